@@ -54,19 +54,22 @@ class Classes(msgspec.Struct, frozen=True):
 class Usage(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
-    """How a model is meant to be run. A device refuses a field that it does not know, since it would ignore it."""
+    """A package's settings for running its model. Unknown fields are refused, so that none is silently ignored."""
 
     state: StateKind = StateKind.NONE
-    """If none is declared, as in packages up to release 0.7.0, the file's operators decide."""
+    """Whether the model's state is kept or cleared between inferences.
+
+    If nothing is declared, as in packages up to release 0.7.0, the file's operators decide.
+    """
     feedback: Annotated[dict[_Name, _Name], Meta(max_length=TENSORS_MAX)] = {}
-    """By input: the output that is fed back into it."""
+    """Maps an input's name to the output that is fed back into it for the next inference."""
     constants: Annotated[dict[_Name, float], Meta(max_length=TENSORS_MAX)] = {}
-    """By input: the value of all its elements."""
+    """Maps an input's name to the constant that fills all its elements."""
     shapes: Annotated[dict[_Name, _Shape], Meta(max_length=TENSORS_MAX)] = {}
-    """By input: its fixed shape, if the file has to leave that open."""
+    """Maps an input's name to its fixed shape, if the model file must keep that shape dynamic."""
     classes: Classes | None = None
     pixels: PixelScaling | None = None
-    """A picture's input is (pixel - mean) / deviation. Each has one value, or those of red, green and blue."""
+    """Mean and deviation for (pixel - mean) / deviation. Each has one value, or three for red, green and blue."""
     joined: Annotated[tuple[_Name, ...], Meta(max_length=TENSORS_MAX)] = ()
     """For a model in stages: the inputs that the device with the last stage fills."""
     softmax: Annotated[int, Meta(ge=0, lt=TENSORS_MAX)] | None = None
@@ -78,12 +81,12 @@ class Usage(
 
     @property
     def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:
-        """The arguments of `bind` that concern the inputs."""
+        """The fed-back inputs, constant inputs and fixed shapes, as arguments for `bind`."""
         return self.feedback, self.constants, self.shapes
 
     @property
     def softmax_output(self) -> tuple[int, str] | None:
-        """The argument `softmax` of `bind`."""
+        """The position of the output that needs a softmax and an empty graph name, for `bind`; None if none does."""
         return None if self.softmax is None else (self.softmax, "")
 
     def state_of(self, found: StateKind) -> StateKind:

@@ -1,4 +1,4 @@
-"""Cases: inputs that an operator chooses, each with the range in which the model's outputs must lie.
+"""Test cases: inputs that an operator chooses, each with the range in which the model's outputs must lie.
 
 The sample shows that a device computes what the operator's machine computed. Cases show that this is what the operator
 wants, such as a low speed near a person. They are part of the signed manifest, and are run by `flockmq model pack` and
@@ -46,7 +46,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
-    """An input, and what the model must make of it."""
+    """A test case for a model: its inputs, and the ranges in which the outputs must lie."""
 
     name: Annotated[str, Meta(min_length=1, max_length=CASE_NAME_MAX)]
     inputs: Annotated[dict[str, list[Any]], Meta(max_length=TENSORS_MAX)]
@@ -59,7 +59,7 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def merge_cases(own: Sequence[Case], earlier: Iterable[Case]) -> tuple[Case, ...]:
-    """Return a version's own cases, followed by the earlier cases that differ from them, also under the same name."""
+    """Return a version's own test cases, then each earlier case that is not identical to one of them."""
     return (*own, *(case for case in earlier if case not in own))
 
 

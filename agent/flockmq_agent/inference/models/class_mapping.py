@@ -1,8 +1,9 @@
 """Translates another model's scores into the classes of the device's own model. This module does no I/O.
 
-Rules and commands read a result by the positions and names of the own model's classes, so classes are matched by name.
-Case, underscores and spaces do not matter. If either package names no classes, they are matched by position. So are
-those of a teacher that has as many classes but no name in common, as with translated labels; that is also a problem.
+Rules and commands read a result by the positions and names of the local model's classes, so classes are matched by
+name. Case, underscores and spaces do not matter. If either package names no classes, they are matched by position. The
+classes of a teacher model are also matched by position if their number is equal but no name is, as with translated
+labels; this is reported as a problem.
 """
 
 from __future__ import annotations
@@ -24,29 +25,31 @@ MAPPINGS_MAX: Final = 128
 
 
 class MappedScores(NamedTuple):
-    """Another model's answer, in terms of the own model."""
+    """Another model's scores, translated into the classes of this device's model."""
 
     output: FloatArray
-    """The scores in the shape and order of the own output. A class that the other model lacks has 0, or the lowest
-    score if that is negative, as logits may be."""
+    """The scores, in the shape and class order of the local model's output.
+
+    A class that the other model lacks gets 0, or the lowest score if that is negative, as logits may be.
+    """
     further: dict[str, float]
     """The scores of the classes that only the other model has."""
     best: int | None
-    """The position of the best class in `output`; None if it is not known to be one of the own classes."""
+    """The position of the best class in `output`; None if the local model is not known to have that class."""
 
 
 class ClassMapping(NamedTuple):
-    """Where each class of another model is among the own model's."""
+    """Maps the classes of another model to those of this device's model."""
 
     positions: npt.NDArray[np.intp]
-    """For each class of the other model: its position among the own ones, or -1."""
+    """For each class of the other model, its position among the local model's classes; -1 if it has none."""
     own_count: int
     further: tuple[tuple[int, str], ...]
     """The position and the name of each class that only the other model has."""
     lacking: frozenset[str]
-    """The names of the own classes that the other model lacks."""
+    """The names of the local model's classes that the other model lacks."""
     may_be_partly_renamed: bool
-    """Whether the other model has as many classes, and the common ones in the same places, but not only those."""
+    """Whether some class names differ, although the class count and the positions of shared names are equal."""
 
     @property
     def has_common_class(self) -> bool:
@@ -55,11 +58,14 @@ class ClassMapping(NamedTuple):
 
     @property
     def may_be_renamed(self) -> bool:
-        """Whether the other model may have the own classes under other names: it has as many, and none in common."""
+        """Whether the models may use different names for the same classes: the counts are equal, but no name is."""
         return len(self.positions) == self.own_count and not self.has_common_class
 
     def apply(self, output: FloatArray, shape: tuple[int, ...]) -> MappedScores:
-        """Translate an output into the own `shape`. Several rows, such as a sound's frames, are averaged if need be."""
+        """Translate the other model's output into the local model's classes and `shape`.
+
+        Several rows, such as a sound's frames, are averaged if the models have different numbers of rows.
+        """
         rows = output.reshape(-1, len(self.positions))
         scores = rows.mean(axis=0, dtype=np.float32)
         mapped = np.full(shape, min(0.0, float(rows.min())), np.float32)

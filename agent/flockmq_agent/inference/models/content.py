@@ -71,7 +71,7 @@ class Content(msgspec.Struct, frozen=True, gc=False):
         return [joined[at : at + DIGEST_BYTES] for at in range(0, len(joined), DIGEST_BYTES)]
 
     def digest(self, index: int) -> bytes:
-        """Return the SHA-256 of one chunk, in a tenth of the time that all take."""
+        """Return the SHA-256 of one chunk. This is ten times as fast as decoding all digests."""
         begin, end = index * DIGEST_BYTES, (index + 1) * DIGEST_BYTES
         first, last = begin // 3, -(-end // 3)  # base64 uses four characters for three bytes
         return base64.b64decode(self.chunks[4 * first : 4 * last])[begin - 3 * first :][

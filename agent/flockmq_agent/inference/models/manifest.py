@@ -83,9 +83,9 @@ Dimension: TypeAlias = Annotated[int, Meta(ge=1, le=VALUES_MAX)]
 NOT_SHARED: Final = (
     "devices share only models with one input and one output of float32 or 8 bits, in fixed shapes"
 )
-"""The reason why a model that is not plain cannot be offloaded to other devices."""
+"""The message that explains why a model with several or unsupported tensors cannot be offloaded."""
 FEEDBACK_NOT_SHARED: Final = "a model whose outputs are fed back runs only in [model]"
-"""The reason why such a model is neither offloaded nor served to programs."""
+"""The message that explains why a model with fed-back outputs is neither offloaded nor served to programs."""
 
 _WIDE_INTEGERS: Final = "int16", "int32", "int64"
 
@@ -122,7 +122,7 @@ class Tensor(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TensorForm(msgspec.Struct, frozen=True, kw_only=True):
-    """An input or output of a model that is not plain."""
+    """An input or output of a model that has several of them, or other types than float32 and 8-bit values."""
 
     name: Annotated[str, Meta(min_length=1, max_length=TENSOR_NAME_MAX)]
     shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)]
@@ -143,7 +143,7 @@ class TensorForm(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Tensors(msgspec.Struct, frozen=True, kw_only=True):
-    """The inputs and outputs of a model that is not plain, in the order of its file."""
+    """The inputs and outputs, in file order, of a model with several of them, other types or dynamic shapes."""
 
     inputs: Annotated[tuple[TensorForm, ...], Meta(min_length=1, max_length=TENSORS_MAX)]
     outputs: Annotated[tuple[TensorForm, ...], Meta(min_length=1, max_length=TENSORS_MAX)]
@@ -197,7 +197,7 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     health_window_s: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
     """How long a device watches a new version before it counts as healthy."""
     error_share_max: Share = 0.0
-    """Share of inferences within that window that may fail before the version is rolled back."""
+    """Share of inferences within the health window that may fail before the version is rolled back."""
     latency_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 3.0
     """Maximum inference latency as a multiple of the previous version's, plus 10 ms; 0 allows any latency. A version of
     twice the size passes. A version that lost its accelerated operators, and is ten times as slow or more, does not.
@@ -208,11 +208,11 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Whether devices skip the random delay before their trial, as in a rollback."""
 
     ignores_readers: bool | msgspec.UnsetType = msgspec.UNSET
-    """Whether the version may lack or renumber what rules, commands and inputs read."""
+    """Whether the version may remove or reorder outputs and classes that rules, commands and inputs read."""
 
     @property
     def is_watched(self) -> bool:
-        """Whether a version counts as healthy only after inferences."""
+        """Whether a new version must be monitored on real inferences before it counts as healthy."""
         return self.health_window_s > 0 or self.canary_share > 0
 
 
@@ -243,7 +243,7 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     input: Tensor
     output: Tensor
     variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
-    """At most one variant of each kind."""
+    """The model files, at most one of each kind (TFLite, ONNX or Edge TPU)."""
     sample: Sample
     needs: StageRequirements = StageRequirements()
     tensors: Tensors | msgspec.UnsetType = msgspec.UNSET
@@ -251,7 +251,7 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     all outputs. `output` then describes the flattened outputs."""
 
     def __post_init__(self) -> None:
-        """Refuse contradictions."""
+        """Refuse duplicate kinds of variant, and a sample that does not fit the stage's tensors."""
         _check_kinds(self.variants)
         inputs = self.tensors.inputs if self.tensors else (self.input,)
         _check_sample(self.sample, inputs, (self.output,))
@@ -287,11 +287,11 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     task: Annotated[str, Meta(min_length=1, max_length=64)]
     """Purpose, in the operator's words."""
     inputs: Annotated[tuple[Tensor, ...], Meta(max_length=8)]
-    """The input of a plain model; empty for others."""
+    """The input of a model with one input and one output of float32 or 8 bits; empty if `tensors` is set."""
     outputs: Annotated[tuple[Tensor, ...], Meta(max_length=8)]
-    """The output of a plain model; empty for others."""
+    """The output of a model with one input and one output of float32 or 8 bits; empty if `tensors` is set."""
     variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
-    """At most one variant of each kind."""
+    """The model files, at most one of each kind (TFLite, ONNX or Edge TPU)."""
     sample: Sample
     rollout: RolloutPolicy = RolloutPolicy()
     deltas: Annotated[tuple[Delta, ...], Meta(max_length=DELTAS_MAX)] = ()
@@ -302,18 +302,18 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     ] = ()
     """The file's own (input, output) names; several pairs if the file has several. Programs may use these names."""
     detection: Detection = Detection()
-    """For detection models."""
+    """The output format and class names that cameras need, if this is an object detection model."""
     tensors: Tensors | None = None
-    """The inputs and outputs of a model that is not plain."""
+    """The inputs and outputs of a model with several of them, other types or dynamic shapes; otherwise None."""
     labels_file: Content | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="labels")
-    """See `labels`."""
+    """The digests of the file of learned labels, for a model whose outputs are features; unset if there is none."""
     cases: Annotated[tuple[Case, ...], Meta(max_length=CASES_MAX)] = ()
     """The test cases that the version must pass, including those that the manifest inherits from its predecessor."""
     declared: Usage | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="usage")
-    """See `usage`."""
+    """The package's settings for running the model, such as state, classes and softmax; unset if it has none."""
 
     def __post_init__(self) -> None:
-        """Refuse contradictions."""
+        """Refuse a draft whose variants, tensors, sample, deltas or stages are inconsistent."""
         _check_kinds(self.variants)
         if (len(self.inputs), len(self.outputs)) != ((1, 1) if self.plain else (0, 0)):
             raise ValueError("it has neither one input and one output, nor tensors")
@@ -415,10 +415,10 @@ class Manifest(Draft, frozen=True, kw_only=True):
     """SHA-256 of the manifest that was current when this one was signed. Empty if there was none, or if an earlier
     release signed this manifest."""
     cases_since: Annotated[int, Meta(ge=0, le=COUNTER_MAX)] = 0
-    """The counter under which an operator last replaced the cases. Cases of manifests before it no longer hold."""
+    """The counter at which an operator last replaced the test cases. Cases of earlier manifests no longer apply."""
 
     def __post_init__(self) -> None:
-        """Refuse contradictions."""
+        """Refuse an inconsistent draft, and an expiry that is not within EXPIRY_DAYS_MAX after signing."""
         super().__post_init__()
         if not self.made_ms < self.expires_ms <= self.made_ms + EXPIRY_DAYS_MAX * DAY_MS:
             raise ValueError(

@@ -214,11 +214,11 @@ class OnnxBackend(Backend):
             bind(name, "cpu", 0, np.float32, array.shape, array.ctypes.data)
 
     def tensor_names(self) -> list[tuple[str, str]]:
-        """See Backend.tensor_names."""
+        """Return the names of the first input and the first output in the ONNX file, as a list of one pair."""
         return [(self._input_names[0], self._output_names[0])]
 
     def invoke(self, features: InputArray) -> FloatArray:
-        """Run one inference; see Backend.invoke."""
+        """Run one inference on the flattened input, and return the flattened output."""
         if not self.plain:
             return super().invoke(features)
         if self._binding is None:
@@ -237,7 +237,7 @@ class OnnxBackend(Backend):
         return self._result.copy()
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.run. Raises UnknownCategoryError for an unknown category."""
+        """Run one inference on an array for each input. Raises UnknownCategoryError for an unknown category."""
         if self._categories:
             self._check_categories(arrays)
         try:
@@ -307,7 +307,7 @@ def _sample(known: ColumnCategories, *, is_text: bool) -> str | float | None:
 
 
 def _is_plain(inputs: Sequence[Any], outputs: Sequence[Any]) -> bool:
-    """Return whether a model is plain; see Backend. Input and output may share a dynamic batch dimension."""
+    """Return whether a model has one float32 input and one float32 output, with only the batch size dynamic."""
     if len(inputs) != 1 or len(outputs) != 1 or {inputs[0].type, outputs[0].type} != {FLOAT}:
         return False
     free_in, free_out = (

@@ -48,14 +48,14 @@ if TYPE_CHECKING:
 RUNTIMES: Final = ("ai_edge_litert.interpreter", "tflite_runtime.interpreter")
 
 STREAMING_OPERATORS: Final = frozenset({"ASSIGN_VARIABLE", "LSTM", "RNN", "SVDF"})
-"""Operators that store a value or compute one time step, which only makes sense if the next inference continues."""
+"""Operators that store a value or compute one time step, so that their model must keep state between inferences."""
 SEQUENCE_OPERATORS: Final = frozenset(
     f"{way}DIRECTIONAL_SEQUENCE_{cell}" for way in ("UNI", "BI") for cell in ("LSTM", "RNN")
 )
 """Operators that compute a whole sequence, and leave it to the caller to clear their state (tensorflow#47813)."""
 
 FLEX_OPERATOR: Final = re.compile(r"\bFlex([A-Z]\w*)")
-"""How the runtimes name an operator that only the whole of TensorFlow has."""
+"""Matches the name of a Flex operator in a runtime's error. Flex operators need the full TensorFlow library."""
 FLEX_REMEDY: Final = "convert the model without SELECT_TF_OPS, or to ONNX with tf2onnx"
 
 PROBE_MODEL: Final = base64.b64decode(
@@ -170,7 +170,7 @@ class TfliteBackend(Backend):
         ]
 
     def tensor_names(self) -> list[tuple[str, str]]:
-        """See Backend.tensor_names. Besides its tensors, a file may name inputs and outputs in a signature."""
+        """Return the (input, output) name pairs of the file: that of its tensors, then one for each signature."""
         tensors = (
             [tensor["name"] for tensor in self._interpreter.get_input_details()],
             [tensor["name"] for tensor in self._interpreter.get_output_details()],
@@ -184,13 +184,13 @@ class TfliteBackend(Backend):
         ]
 
     def ignore_wide_scales(self) -> None:
-        """See Backend.ignore_wide_scales."""
+        """Treat tensors that are quantised with more than 8 bits as plain integers, as releases up to 0.8.0 did."""
         self.inputs = tuple(map(_unscaled, self.inputs))
         self.outputs = tuple(map(_unscaled, self.outputs))
         self._raw_outputs = [(index, _unscaled(tensor)) for index, tensor in self._raw_outputs]
 
     def invoke(self, features: InputArray) -> FloatArray:
-        """Run one inference; see Backend.invoke."""
+        """Run one inference on the flattened input, and return the flattened output."""
         if not self.plain or self.state is StateKind.KEPT:
             return super().invoke(features)
         if features.dtype != self._quantised.dtype:
@@ -209,7 +209,7 @@ class TfliteBackend(Backend):
         return outputs[0] if len(outputs) == 1 else detection_outputs.join(*outputs)
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.run."""
+        """Run one inference from the model's initial state, and return an array for each output."""
         try:
             if self._has_stepped:  # no call resets resource variables
                 self._interpreter, self._shapes = self._new_interpreter(), []
@@ -220,7 +220,7 @@ class TfliteBackend(Backend):
         return self.step(arrays)
 
     def step(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.step."""
+        """Run one inference from the state that the previous one left, and return an array for each output."""
         self._has_stepped = self.state is StateKind.KEPT
         try:
             self._resize([array.shape for array in arrays])
@@ -265,7 +265,7 @@ class TfliteBackend(Backend):
 
 
 def _state_of(interpreter: Any) -> StateKind:
-    """Return what a model's operators say about its state."""
+    """Infer from a model's operators whether it has state, and whether to keep or clear it between inferences."""
     graph = interpreter._interpreter  # noqa: SLF001 - neither runtime lists operators publicly
     operators = {graph.NodeName(at) for at in range(graph.NumNodes())}
     if operators & STREAMING_OPERATORS:
@@ -274,7 +274,7 @@ def _state_of(interpreter: Any) -> StateKind:
 
 
 def _is_plain(inputs: Sequence[TensorInfo], outputs: Sequence[TensorInfo]) -> bool:
-    """Return whether a model is plain; see Backend."""
+    """Return whether a model has one input and one output, float32 or 8-bit, with only the batch size dynamic."""
     tensors = (*inputs, *outputs)
     return len(inputs) == len(outputs) == 1 and all(
         tensor.is_float and not tensor.is_wide_quantised and tensor.open in {(), (0,)}

@@ -30,7 +30,7 @@ def bind(
     softmax: tuple[int, str] | None = None,
     integers: Sequence[str] = (),
 ) -> Backend:
-    """Return a backend as a package describes it: without the bound inputs, with its softmax, and with its integers.
+    """Wrap a backend to apply a package's settings: fed-back and constant inputs, softmax and integer tensors.
 
     Args:
         backend: The model as its file declares it.

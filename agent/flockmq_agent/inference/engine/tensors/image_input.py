@@ -111,11 +111,11 @@ class ImageBackend(Backend):
         self._convert = PixelConverter(self.inputs[0], pixels).convert
 
     def tensor_names(self) -> list[tuple[str, str]]:
-        """See Backend.tensor_names."""
+        """Return the (input, output) name pairs of the wrapped model."""
         return self._backend.tensor_names()
 
     def invoke(self, features: InputArray) -> FloatArray:
-        """Run one inference; see Backend.invoke."""
+        """Normalise an image, run one inference on it, and return the flattened output."""
         if not self.plain:
             return super().invoke(features)
         result = self._backend.invoke(self._convert(features))
@@ -123,13 +123,13 @@ class ImageBackend(Backend):
         return result
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.run."""
+        """Normalise the image in the first input, and run one inference from the model's initial state."""
         image, *others = arrays
         results = self._backend.run([self._convert(image), *others])
         self.outputs = self._backend.outputs
         return results
 
     def step(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.step."""
+        """Normalise the image in the first input, and run one inference from the previous inference's state."""
         image, *others = arrays
         return self._backend.step([self._convert(image), *others])

@@ -41,7 +41,7 @@ class ResultFields(NamedTuple):
 
     forecast: tuple[float, ...]
     outputs: dict[str, Any]
-    """Arrays are encoded already, as fragments of JSON."""
+    """The outputs by name, each already encoded as a JSON fragment."""
     classes: dict[str, float]
     too_large: list[str]
     """The names of the outputs that do not fit into the message."""
@@ -64,7 +64,7 @@ def result_fields(
     further: Mapping[str, float] | None = None,
     reserved_bytes: int = 0,
 ) -> ResultFields:
-    """Return what a result says about a model's outputs.
+    """Convert a model's outputs to the fields of a result message.
 
     If the model file labels the values of a row, each row becomes a map. If the package names classes, the best ones
     are listed, and replace a long row of scores. Numbers use the shortest representation that round-trips.
@@ -118,7 +118,7 @@ def published_tensors(tensors: Sequence[TensorInfo]) -> tuple[list[TensorInfo], 
 
 
 def _is_replaced(tensor: TensorInfo) -> bool:
-    """Return whether results have only the best classes of an output."""
+    """Return whether an output has so many classes that results list only the best, instead of all scores."""
     return len(tensor.classes) > OUTPUTS_MAX
 
 

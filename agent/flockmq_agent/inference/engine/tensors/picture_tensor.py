@@ -21,15 +21,15 @@ LUMA: Final = np.array([[0.299], [0.587], [0.114]], np.float32)
 
 
 class Original(NamedTuple):
-    """The frame or file behind a model's picture, from which a teacher or an expert gets its own."""
+    """The camera frame or file that a model's picture was made from, kept to be resized for other models."""
 
     at_size: PictureAtSize
     size_bytes: int
-    """The memory that it takes while it waits."""
+    """The memory that the frame or file occupies while its reading is queued."""
 
 
 def says_how_to_scale(tensor: TensorInfo) -> bool:
-    """Return whether an input's values follow from pixels: by its package, or because it takes them as they are."""
+    """Return whether an input's pixel scaling is known: its package states it, or the input takes raw uint8."""
     return bool(tensor.pixels) or tensor.dtype == "uint8"
 
 

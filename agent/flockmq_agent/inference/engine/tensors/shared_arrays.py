@@ -1,4 +1,4 @@
-"""Passes lists of arrays through shared memory, for batches and for models that are not plain.
+"""Passes lists of arrays through shared memory, for batches and for models with several or non-float tensors.
 
 The memory holds a JSON header with the types and shapes, followed by the arrays. A reply is written behind its request,
 because the model may still be using the request's arrays. The memory grows on demand, up to a limit for each direction.

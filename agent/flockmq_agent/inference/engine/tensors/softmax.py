@@ -34,7 +34,7 @@ def _probabilities(logits: Array, length: int) -> FloatArray:
 
 
 class SoftmaxBackend(Backend):
-    """Wraps a backend. Raises ModelRejected.
+    """Wraps a backend, and applies a softmax to one of its outputs. Raises ModelRejected.
 
     Args:
         backend: The model.
@@ -52,21 +52,21 @@ class SoftmaxBackend(Backend):
         self.outputs = self._describe()
 
     def tensor_names(self) -> list[tuple[str, str]]:
-        """See Backend.tensor_names."""
+        """Return the (input, output) name pairs of the wrapped model."""
         return self._backend.tensor_names()
 
     def invoke(self, features: InputArray) -> FloatArray:
-        """Run one inference; see Backend.invoke."""
+        """Run one inference on the flattened input, and return the flattened output with the softmax applied."""
         if not self.plain:
             return super().invoke(features)
         return self._converted([self._backend.invoke(features)])[0]
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.run."""
+        """Run one inference from the model's initial state, and apply the softmax."""
         return self._converted(self._backend.run(arrays))
 
     def step(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.step."""
+        """Run one inference from the state that the previous one left, and apply the softmax."""
         return self._converted(self._backend.step(arrays))
 
     def _converted(self, results: list[Array]) -> list[Array]:

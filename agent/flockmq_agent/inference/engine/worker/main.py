@@ -74,7 +74,7 @@ class ModelWorker:
         self._runtimes: dict[Kind, Runtime] = {}
         self._backend: Backend | None = None
         self._streaming: Callable[[], Backend]
-        """Returns the instance for the stream, which it loads on the first call."""
+        """Returns the model instance that keeps state between inferences, and loads it on the first call."""
         self._input: InputArray
         self._output: FloatArray
         self._arrays = SharedArrays(memory, settings.tensor_bytes_max)

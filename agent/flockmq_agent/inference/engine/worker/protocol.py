@@ -65,7 +65,7 @@ ALIGNMENT_BYTES: Final = 64  # a cache line
 
 
 class Verb(enum.IntEnum):
-    """The type of a message; see the tables above."""
+    """The type of a request or reply between the device and a worker or the fork server."""
 
     LOAD = 1
     INVOKE = 2
@@ -85,11 +85,11 @@ class Verb(enum.IntEnum):
 
 
 VERBS: Final = {verb.value: verb for verb in Verb}
-"""Lookup table, because calling `Verb(...)` costs each inference 10 us (measured)."""
+"""Maps a message's type number to its `Verb`. Calling `Verb(...)` would cost each inference 10 us (measured)."""
 
 
 class WorkerMessage(NamedTuple):
-    """One message in either direction."""
+    """A request or reply between the device and a worker or the fork server."""
 
     verb: Verb
     number: int = 0

@@ -21,8 +21,11 @@ VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
 WORK_SHARE_MIN: Final = 0.1
 """The suggested cut leaves at least this share of the work on each side. The value is an estimate, not measured."""
 GRID_MAX: Final = 7 * 7
-"""The largest grid of features that hides a picture. From MobileNet-V2's grids of 28, 14 and 7 cells a side, a linear
-decoder restores pictures that correlate with the original by 0.91, 0.85 and 0.36 (measured); the first shows a face."""
+"""The largest feature map, in cells, from which no recognisable picture can be restored.
+
+From MobileNet-V2's maps of 28, 14 and 7 cells a side, a linear decoder restores pictures that correlate with the
+original by 0.91, 0.85 and 0.36 (measured); the first shows a face.
+"""
 NAMED_MAX: Final = 4
 """Maximum number of tensors named in an error message."""
 
@@ -74,7 +77,7 @@ class CuttableFile(ABC):
     source: TensorKey
     """The input that passes through all stages."""
     joined: tuple[TensorKey, ...]
-    """The other inputs, which only the last stage may read."""
+    """The model's inputs other than `source`. Only the last stage may read them."""
     results: tuple[TensorKey, ...]
     activations: dict[TensorKey, Activation]
 
@@ -174,7 +177,7 @@ class CuttableFile(ABC):
 
 
 def has_fine_grid(shape: tuple[int, ...], layout: PictureLayout) -> bool:
-    """Return whether a tensor of a model of pictures has a grid of more than GRID_MAX cells, in whatever layout."""
+    """Return whether a vision model's tensor is a feature map of more than GRID_MAX cells, in any layout."""
     match shape:
         case (_, first, second, third):
             # Channels come first or last. The grid is the pair of axes with the picture's proportions, or the larger.

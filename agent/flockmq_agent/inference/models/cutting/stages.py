@@ -1,4 +1,4 @@
-"""Cuts a version into stages, each with a sample of its own.
+"""Cuts a model version into stages, and gives each a test input with its expected output (a sample).
 
 The cuts are chosen in the TFLite file, or in the ONNX file if there is none. If there are both, the ONNX file is cut at
 the tensors with the same values. Files compiled for an Edge TPU cannot be cut, but a stage's TFLite file can be
@@ -103,7 +103,7 @@ class _PipelineRun(NamedTuple):
 
 
 def open_file(data: bytes, what: str, tensors: Sequence[str] = ()) -> CuttableFile:
-    """Open a model file to cut it at some tensors, on the way of the input that leads to them. Raises ModelUnusable."""
+    """Open a model file for cutting at `tensors`, with the input that feeds them as source. Raises ModelUnusable."""
     wanted = {name.partition(";")[0] for name in tensors}
     return max(
         open_sources(data, what),

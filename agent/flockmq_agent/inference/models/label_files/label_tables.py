@@ -36,9 +36,9 @@ NUMBER_HEADINGS: Final = (
 )
 """Headings of the column with the class numbers. pandas leaves the heading of its index empty."""
 OTHER_HEADINGS: Final = ("code", "mid", "key", "no", "nr", "synset", "description")
-"""Further headings that tell a table's heading from a title or a class, beside one of NAME_HEADINGS."""
+"""Other common column headings. Beside one of NAME_HEADINGS, they identify a row as the table's header."""
 TITLE_LINES_MAX: Final = 10
-"""Maximum lines above a table, with empty ones. An estimate."""
+"""Maximum number of title lines above a table, including empty lines. An estimate."""
 
 
 def without_title(lines: list[str]) -> list[str]:
@@ -74,7 +74,7 @@ def without_title(lines: list[str]) -> list[str]:
 
 
 def in_table(lines: list[str]) -> dict[int, str]:
-    """Return class number to name; empty if the lines are no such table.
+    """Parse a table with a header row into names by class number; empty if the lines are not such a table.
 
     Raises:
         ValueError: They are a table, but its names cannot be told. The message is meant for the user.

@@ -158,7 +158,7 @@ def _show_sizes(backend: Backend, what: str) -> None:
 
 
 def _what_is_open(tensor: TensorInfo) -> str:
-    """Say what the operator may have to state about an input before the model runs; empty if nothing."""
+    """Suggest the pack option that an input may need before the model can run; empty if there is none."""
     if len(tensor.shape) == IMAGE_DIMENSIONS and len(set(tensor.open) - {0}) > 1:
         return (
             f"leaves open how large the images of {tensor.name} are; add --size 224 224, the width and height of its "
@@ -290,7 +290,7 @@ def difference(draft: Draft, backend: Backend) -> float:
 
 
 def tensors_of(backend: Backend) -> Tensors:
-    """Describe the inputs and outputs of a model that is not plain."""
+    """Describe all inputs and outputs of a model for the manifest's `tensors` field."""
     inputs, outputs = (
         tuple(
             TensorForm(

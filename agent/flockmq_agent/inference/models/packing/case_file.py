@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX: Final = 32 * CASES_BYTES_MAX
 """Maximum size of the file, which has comments and spaces beside its cases."""
 LIMIT_MAX: Final = 1e30
-"""Largest magnitude of a number in a case, as of those in the sample. It fits float32."""
+"""Largest magnitude of a number in a test case. It equals the limit for a manifest's sample, and fits float32."""
 EXAMPLE: Final = 'a case is a [[case]] table with name = "...", inputs.NAME = [...] and expect.NAME = { max = 0.3 }'
 
 
@@ -140,7 +140,7 @@ def _refuse_other_keys(table: dict[str, Any], known: Sequence[str], prefix: str)
 
 
 def check_case_names(cases: Sequence[Case], backend: Backend) -> None:
-    """Check that cases call inputs and outputs as the model's file does, and as device.toml must.
+    """Check that test cases use the model file's names for inputs and outputs, as device.toml must too.
 
     Raises:
         ModelUnusable: A case uses another name.

@@ -82,7 +82,7 @@ def add_deltas(draft: Draft, tried: Iterable[DeltaAttempt]) -> tuple[Draft, dict
 
 
 def _check_compiled(draft: Draft, base: Draft) -> None:
-    """Raise ModelUnusable if a compiled file is that of a base, although its source has changed.
+    """Raise ModelUnusable if a compiled file is unchanged since version `base`, although its source has changed.
 
     A device's trial would not notice that: after fine-tuning, the sample's output hardly differs.
     """

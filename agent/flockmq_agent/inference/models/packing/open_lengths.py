@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def has_open_length(data: bytes, kind: Kind) -> bool:
-    """Return whether `with_length` would change a file."""
+    """Return whether an uncompiled model file has an input with a dynamic dimension."""
     return not kind.traits.source and bool(_open_shapes(data, kind))
 
 

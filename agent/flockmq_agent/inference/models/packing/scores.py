@@ -17,18 +17,18 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend
 
 INPUT_RANGES: Final = ((0, 1), (-1, 0), (-3, 3), (0, 255), (-255, 0))
-"""The ranges of scaled and of raw inputs, and their opposites."""
+"""The ranges of the random test inputs: typical normalised and raw values, with both signs."""
 ROUNDING: Final = 0.01
 """By how much a quantised probability may lie outside 0 to 1: two steps of 8 bits."""
 
 
 class ScoreRange(NamedTuple):
-    """What an output has given."""
+    """The range of the scores that an output has produced on random inputs."""
 
     low: float
     high: float
     sums_to_one: bool
-    """Whether each row did, as after a softmax."""
+    """Whether every row of scores summed to 1, as after a softmax."""
 
     @property
     def are_probabilities(self) -> bool:

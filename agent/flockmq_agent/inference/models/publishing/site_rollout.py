@@ -1,4 +1,4 @@
-"""Publishes a version to several sites through the backbone.
+"""Publishes a model version to several sites through the backbone, the MQTT broker that connects them.
 
 The files are stored at the backbone once, as retained chunks, with a signed manifest for each site. Gateways fetch the
 files that their site lacks (`optional/sites/gateway/model_rollout.py`), including gateways that are offline

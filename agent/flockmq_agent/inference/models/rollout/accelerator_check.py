@@ -25,8 +25,11 @@ if TYPE_CHECKING:
 NOISE_RUNS: Final = 4
 """Number of inferences that measure the noise; the largest result counts."""
 NOISE_FACTOR: Final = 3.0
-"""Allowed distance as a multiple of the noise. Measured with ten image models on five samples each: two CPU runtimes
-differ by up to 1.5 times the noise, and files with other weights by at least 5 times."""
+"""How far an Edge TPU's output may be from the expected one, as a multiple of the model's rounding noise.
+
+Measured with ten image models on five samples each: two CPU runtimes differ by up to 1.5 times the noise, and files
+with other weights by at least 5 times.
+"""
 INPUT_STEPS: Final = 255
 """Steps in the range of an 8-bit input."""
 
@@ -66,7 +69,7 @@ async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelI
 
 
 def _nudged(features: FloatArray, sample: Sample, info: ModelInfo, seed: int) -> FloatArray:
-    """Return flattened inputs with each value moved by up to one step."""
+    """Return the flattened inputs with each value changed at random by up to one quantisation step."""
     steps = np.concatenate(
         [np.full(math.prod(each.shape), _step(each, sample), np.float32) for each in info.inputs]
     )

@@ -182,7 +182,7 @@ class ManifestValidator:
     def accept_again(self, accepted: AcceptedManifest, *, needs_disk: bool = True) -> None:
         """Repeat the checks of `accept` whose result can change over time, such as the operator's revocation.
 
-        Without `needs_disk`, a counter that cannot be stored holds in memory, and goes into the next write.
+        If `needs_disk` is False, a counter that cannot be stored is kept in memory and saved with the next write.
 
         Raises:
             ManifestRefusedError: The manifest is no longer accepted.
@@ -205,7 +205,7 @@ class ManifestValidator:
         return self._examine(payload)[0]
 
     def last_good(self) -> AcceptedManifest | None:
-        """Return the last proven version, even if its operator has since been revoked; None if there is none."""
+        """Return the last version that passed its health window, even if its operator was revoked since; or None."""
         payload = self._history.good(self._model)
         if payload is None:
             return None
@@ -219,7 +219,7 @@ class ManifestValidator:
         return self._moment().now_ms > published.manifest.expires_ms
 
     def store_good(self, accepted: AcceptedManifest) -> None:
-        """Store a version as proven, so that the device starts with it after a restart.
+        """Record that a version passed its health window, so that the device starts with it after a restart.
 
         Raises:
             SecretUnusable: The history cannot be written.

@@ -11,7 +11,7 @@ import math
 from typing import Final
 
 BLOCK_S: Final = 60.0
-"""Minimum length of a block: about one cycle of traffic lights."""
+"""Minimum time over which forecast errors are averaged into one block: about one cycle of traffic lights."""
 BLOCK_HORIZONS: Final = 2
 """Minimum length of a block in forecast horizons. Forecasts within one horizon of each other have correlated errors."""
 BLOCKS_MIN: Final = 7
@@ -21,7 +21,7 @@ more (`bench results`)."""
 BLOCKS_MAX: Final = 30
 """Maximum number of blocks. After that both versions count as equally good, and only one continues to run."""
 DEVIATIONS: Final = 2.5
-"""How many standard errors the mean difference must be above 0."""
+"""Significance threshold: the increase of the mean error must exceed this many standard errors."""
 
 
 class ErrorComparison:

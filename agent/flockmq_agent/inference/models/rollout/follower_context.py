@@ -35,4 +35,4 @@ class FollowerContext(NamedTuple):
     protect: Callable[..., Awaitable[None]]
     """Protects the files with these digests from eviction, because the running version needs them."""
     describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = lambda *_: ""
-    """Given a new and the running model, returns which reader of the results the new one would silence, if any."""
+    """Given the new and the running model, describes a rule, command or input that the change would break, if any."""

@@ -92,7 +92,7 @@ class VersionHealth:
         self._changed()
 
     def fastest(self, kinds: Iterable[Kind]) -> dict[Kind, int]:
-        """Return the fastest recent latency of each kind that has at least LATENCIES measurements."""
+        """Return the lowest recent latency for each kind of model file with at least LATENCIES measurements."""
         return {
             kind: min(self._latencies[kind])
             for kind in kinds
@@ -100,7 +100,7 @@ class VersionHealth:
         }
 
     def slow(self) -> tuple[Kind, int] | None:
-        """Return a kind whose inferences are too slow, with its fastest latency; None if there is none."""
+        """Return a kind of model file whose inferences are too slow, with its lowest latency; None if there is none."""
         for kind, taken_ns in self.fastest(self._usual_ns).items():
             if too_slow(taken_ns, self._usual_ns[kind], self.rollout.latency_factor_max):
                 return kind, taken_ns

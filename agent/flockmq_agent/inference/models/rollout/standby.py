@@ -24,11 +24,11 @@ FREE_MB_MIN: Final = 200
 """The previous version ends if less memory than this is free: enough for another worker with the largest model. The
 value is an estimate, not measured."""
 CHECK_S: Final = 5.0
-"""Interval for checking the free memory."""
+"""Interval for checking whether enough memory is free to keep the standby version loaded."""
 
 
 def loads_alike(loaded: Manifest, wanted: Manifest) -> bool:
-    """Return whether a worker that has passed the sample of one manifest can serve another."""
+    """Return whether two manifests have the same files, usage, tensors and sample, so a worker can be reused."""
     return (
         loaded.runs_like(wanted)
         and loaded.tensors == wanted.tensors
@@ -55,7 +55,7 @@ class StandbyVersion:
         self._check(STANDBY_S)
 
     def find(self, wanted: Manifest) -> LoadedVersion | None:
-        """Return the kept version if it can serve a manifest."""
+        """Return the standby version if its files and settings match a manifest; otherwise None."""
         if self._kept is None:
             return None
         manifest, version = self._kept

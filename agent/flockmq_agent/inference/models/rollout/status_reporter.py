@@ -73,7 +73,7 @@ class ModelStatusReporter:
         return self._refused + Counter(self._unverified)
 
     def count(self, category: str, text: str = "") -> None:
-        """Count a reason, and keep its text if there is one."""
+        """Count a refusal or failure under its category, and remember its text if there is one."""
         self._refused[category] += 1
         if text:
             self.last_refused = text[:REASON_CHARACTERS_MAX]

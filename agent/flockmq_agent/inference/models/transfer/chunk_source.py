@@ -77,7 +77,7 @@ class ChunkSource:
         return now_ns >= self.avoided_until_ns
 
     def cost_ns(self, everything: int, now_ns: int) -> int:
-        """Estimate the time for the next chunk. The estimate is inflated for a seed, to keep its uploads low."""
+        """Estimate the time for the next chunk. It is inflated for a source with the whole file, to spread the load."""
         cost_ns = (len(self.in_transit) + 1) * max(self._service_ns, SERVICE_MIN_NS)
         if self.in_transit:
             oldest_ns = next(iter(self.in_transit.values()))[0]

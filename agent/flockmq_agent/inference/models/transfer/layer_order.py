@@ -38,9 +38,9 @@ _SHARES: Final = (1.0, 0.8, 0.4)
 """For each of these shares of the largest autocorrelation, the shortest distance that reaches it is tried as the
 stride. A row may have periods of its own, like the positions of a kernel, and multiples of the stride correlate too."""
 _LEVELS: Final = 127
-"""Highest level, so that the sum of two stays below 256."""
+"""Highest level (logarithmic mean change) of a row or column, chosen so that the sum of two fits a byte."""
 _OCTAVE: Final = 4
-"""Number of levels for each doubling of the average."""
+"""Resolution of the logarithmic scale of weight changes: levels per doubling of a row's or column's mean change."""
 
 
 class LayerOrder(NamedTuple):
@@ -51,7 +51,7 @@ class LayerOrder(NamedTuple):
     stride: int
     """Length of a row."""
     levels: bytes
-    """The levels as one byte for each row, the last of which may be short, and then one byte for each column."""
+    """The logarithmic mean change of the weights: a byte per row (the last may be short), then one per column."""
 
     def order(self) -> Positions:
         """Return the original position of each byte in the sorted layer."""
@@ -72,7 +72,7 @@ def level_count(length: int, stride: int) -> int:
 
 
 def compute_levels(layer: Bytes, stride: int) -> bytes:
-    """Compute the levels of a layer's differences."""
+    """Return the mean weight change of each row and then each column of a layer, on a logarithmic scale."""
     rows = -(-len(layer) // stride)
     moved = np.zeros(rows * stride, np.float32)
     moved[: len(layer)] = np.abs(layer.view(np.int8).astype(np.float32))
@@ -109,7 +109,7 @@ def _moved(layer: Bytes) -> NDArray[np.float32]:
 
 
 def _levels(means: NDArray[np.float32]) -> Bytes:
-    """Convert averages to levels; 0 where nothing moved."""
+    """Convert mean weight changes to logarithmic levels of one byte; 0 where nothing changed."""
     levels = np.zeros(len(means), np.uint8)
     moved = means > 0
     octaves = np.round(_OCTAVE * np.log2(means[moved]))

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 MODEL: Final = re.compile(rb"^[^#\n]*\bmodel\b|^swarm\b", re.MULTILINE)
-"""Matches the word `model` outside comments, or the key `swarm`. The device.toml of a device with a model has one."""
+"""Detects a device.toml that may have a model: matches `model` outside comments, or the key `swarm`."""
 BYTES_MAX: Final = 1024 * 1024
 """Maximum size of device.toml; a device rejects larger files."""
 THREADS: Final = Path("/proc/self/task")
