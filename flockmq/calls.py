@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["Calls"]
 
 
-class Calls(broker_calls.Calls):
+class Calls(broker_calls.RpcEndpoint):
     """Makes and serves remote calls for one node or device. A program may create several instances.
 
     Args:
@@ -24,9 +24,9 @@ class Calls(broker_calls.Calls):
             site.
     """
 
-    def __init__(self, node: Node | Device | broker_node.Node, site: str = "") -> None:
+    def __init__(self, node: Node | Device | broker_node.BrokerNode, site: str = "") -> None:
         inner = getattr(node, "node", node)
-        if not isinstance(inner, broker_node.Node):
+        if not isinstance(inner, broker_node.BrokerNode):
             raise TypeError(f"Calls needs a flockmq.Node or a flockmq.Device, not {node!r:.80}")
         site = site or broker_calls.own_site(inner)
         check_name(site)

@@ -35,7 +35,7 @@ from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import CallFailed, NotBelieved
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
-from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour, ask_ports
+from flockmq_broker.api.node import COMMANDS_PREFIX, Neighbour, RpcEndpoint, ask_ports
 from flockmq_broker.api.runtime import payload_bytes
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import (
@@ -93,12 +93,12 @@ class FleetClient:
         self._held = held
         self.has_failed = False
         """Whether the program is exiting with an exception, in which case its work queue jobs are not done."""
-        self._inner = inner = cast("broker_node.Node", node)
+        self._inner = inner = cast("broker_node.BrokerNode", node)
         self._confirming: asyncio.TimerHandle | None = None
         """Timer of the next check; set until the device is known to have received everything that was published."""
         self.world = World(site, node.device)
         self._halls = Halls(self.world)
-        self.calls = Calls(inner, site)
+        self.calls = RpcEndpoint(inner, site)
         self._changes = WorldChanges(self.world, partial(inner.subscribe, takes_previews=True))
         self._here = LocalDevice(inner, site)
         self._records = RecordFeed(inner, self.world)
@@ -235,7 +235,7 @@ async def join(
         member = FleetClient(node, site, neighbour.name, held)
         try:
             await node.start()
-            await _wait_for(cast("broker_node.Node", node), neighbour, deadline_s)
+            await _wait_for(cast("broker_node.BrokerNode", node), neighbour, deadline_s)
         except BaseException:
             await node.stop()
             raise
@@ -246,7 +246,7 @@ async def join(
     return member
 
 
-async def _wait_for(node: broker_node.Node, neighbour: Neighbour, deadline_s: float) -> None:
+async def _wait_for(node: broker_node.BrokerNode, neighbour: Neighbour, deadline_s: float) -> None:
     """Wait until the link to a neighbour is up and its retained values have arrived."""
     while node.joining or not node.has_neighbours():
         if time.monotonic() > deadline_s:

@@ -29,7 +29,7 @@ from flockmq_agent.core.program_api.streams import MessageStreams
 from flockmq_broker.api.errors import StoreFailed
 from flockmq_broker.api.mqtt import client_packets as mqtt
 from flockmq_broker.api.mqtt import first_level
-from flockmq_broker.api.node import LINKS, Calls, Durability, Neighbour, Store
+from flockmq_broker.api.node import LINKS, Durability, Neighbour, RpcEndpoint, Store
 from flockmq_broker.api.node import node as broker_node
 from flockmq_broker.api.runtime import (
     Startable,
@@ -85,7 +85,7 @@ if TYPE_CHECKING:
             """Return a topic's retained payload; empty if it was deleted, None if there never was one."""
 
 else:
-    _Base = broker_node.Node
+    _Base = broker_node.BrokerNode
 
 
 class Node(_Base, Startable):
@@ -142,7 +142,7 @@ class Node(_Base, Startable):
         check_port(tls_port)
         neighbours = _checked_neighbours(neighbours, name)
         self._will = None if will is None else _checked_will(will)
-        node = self._node = cast("broker_node.Node", self)
+        node = self._node = cast("broker_node.BrokerNode", self)
         dialled = [] if identity is not None else [each.host for each in neighbours]
         for address in (host, *dialled):
             if not (plain_listen or is_loopback(address)):
@@ -157,7 +157,7 @@ class Node(_Base, Startable):
         folder = Path(self._temporary.name if self._temporary else state or "").expanduser()
         store = Store(folder)
         try:
-            broker_node.Node.__init__(
+            broker_node.BrokerNode.__init__(
                 node,
                 name,
                 store,
@@ -184,7 +184,7 @@ class Node(_Base, Startable):
         self._link_watch = LinkWatch(node)
         own_site = node.site_filter.site or site or "home"
         node.show_current(partial(_minimal_world_report, name, own_site))
-        Calls(node, own_site)  # answers calls to unknown services with an error
+        RpcEndpoint(node, own_site)  # answers calls to unknown services with an error
         self._stopping: asyncio.Task[None] | None = None
         """The task that stops the node; None until `stop` is called."""
         self._held_will: HeldWill | None = None
@@ -206,7 +206,7 @@ class Node(_Base, Startable):
         async with self._starting:
             if self._is_started:
                 return
-            await broker_node.Node.start(self._node)
+            await broker_node.BrokerNode.start(self._node)
             self._is_started = True
             wills = self._node.clients.wills
             # A previous run that was killed has left its will behind.
@@ -237,7 +237,7 @@ class Node(_Base, Startable):
         if self._renewal is not None:
             self._renewal.cancel()
             await asyncio.gather(self._renewal, return_exceptions=True)
-        await broker_node.Node.stop(self._node)
+        await broker_node.BrokerNode.stop(self._node)
         if self._temporary is not None:
             self._temporary.cleanup()
 
@@ -250,7 +250,7 @@ class Node(_Base, Startable):
         check_neighbour(neighbour, self.device, "dial was given")
         if self._node.has_stopped:
             raise ConfigError(f"{self.device} was stopped, so it cannot dial a neighbour")
-        broker_node.Node.dial(self._node, neighbour)
+        broker_node.BrokerNode.dial(self._node, neighbour)
 
     async def linked(self, neighbour: str, *, timeout: float | None = None) -> None:
         """Wait until there is a link to a neighbour, whichever side has dialled.
@@ -309,7 +309,7 @@ class Node(_Base, Startable):
         check_text(topic, "the topic")
         if not self._is_started and self._stopping is None:
             warn_not_started(self.device, f"the message on {topic}")
-        return await broker_node.Node.publish(
+        return await broker_node.BrokerNode.publish(
             self._node,
             topic,
             payload,

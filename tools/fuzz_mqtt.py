@@ -25,7 +25,7 @@ from flockmq_broker.mqtt.properties import (
     TOPIC_ALIAS,
     encode_properties,
 )
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.store.state_store import Store
 
 PACKETS: Final = 100_000
@@ -181,7 +181,7 @@ async def fuzz(count: int, seed: int) -> None:
     defects: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: defects.append(context))
     with tempfile.TemporaryDirectory() as state:
-        node = Node("fuzzed", Store(Path(state)), port=0, seed=seed)
+        node = BrokerNode("fuzzed", Store(Path(state)), port=0, seed=seed)
         await node.start()
         good = Good()
         try:

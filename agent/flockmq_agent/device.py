@@ -41,7 +41,7 @@ from flockmq_agent.world.kinds.tables import record_payload
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.newest_readings import NewestReadings
 from flockmq_broker.api.errors import CannotListen, StoreFailed
-from flockmq_broker.api.node import Calls, Store
+from flockmq_broker.api.node import RpcEndpoint, Store
 from flockmq_broker.api.runtime import Startable, get_logger, timeout_ms, warn_not_started
 from flockmq_broker.api.topics import topic_names
 
@@ -223,7 +223,7 @@ class Device(Startable):
         self.node = node = make_node(config, store, tls, users)
         self._close_on_stop: list[Callable[[], None]] = []
         self._parts = parts = PartSupervisor(self._world)
-        here, calls = LocalDevice(node, config.site), Calls(node, config.site)
+        here, calls = LocalDevice(node, config.site), RpcEndpoint(node, config.site)
         self._context = PartContext(
             config, node, self._world, here, calls, tls, sensors, observer, parts
         )

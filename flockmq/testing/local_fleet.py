@@ -279,7 +279,7 @@ class LocalFleet(Startable):
     async def _boot(self, name: str, member: _Member) -> None:
         running = member.running = member.create()
         if isinstance(running, Node):
-            self._network.nodes[name] = cast("broker_node.Node", running)
+            self._network.nodes[name] = cast("broker_node.BrokerNode", running)
         else:
             self._network.nodes[name] = running.node
             await self.agreed()  # so that the others get its first readings

@@ -16,7 +16,7 @@ from flockmq_broker.api.node import LINK_AHEAD_BYTES
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_broker.api.node import ConstantRatePacer, Node
+    from flockmq_broker.api.node import BrokerNode, ConstantRatePacer
 
 __all__ = ["LATENCY_S", "Network"]
 
@@ -28,7 +28,7 @@ class Network:
     """The running nodes, and the links between them."""
 
     def __init__(self) -> None:
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, BrokerNode] = {}
         self.parts: dict[str, int] = {}
         """By device: the number of its network partition; a device that is not listed is in partition 0."""
         self._ends: dict[tuple[str, str], _End] = {}

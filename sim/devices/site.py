@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.storage.store.state_store import Store
     from flockmq_broker.topics.delivered import Delivered
     from sim.devices.ledger import Ledger
@@ -57,7 +57,7 @@ class Device:
         self.neighbours: list[Machine] = []
         self.medium = WIRED
         self.hub: Machine | None = None
-        self.node: Node | None = None
+        self.node: BrokerNode | None = None
         """None while no process runs."""
         self._site = site
         self._has_process = False
@@ -119,7 +119,7 @@ class Device:
         outward = topics("data/#", 1, keep_s=KEEP_S), topics("state/#", 1)
         return code.bridge.BridgeAt(HUB, "home", address, (topics("orders/#", 1),), outward, memory)
 
-    async def _shut_down(self, node: Node) -> None:
+    async def _shut_down(self, node: BrokerNode) -> None:
         await node.stop()
         await asyncio.sleep(0)  # the transports report their ends
         self.kill()
@@ -173,7 +173,7 @@ class Site:
         for name, earlier in releases.items():
             self.devices[name].release = release(earlier)
 
-    def nodes(self) -> dict[str, Node]:
+    def nodes(self) -> dict[str, BrokerNode]:
         """Return the nodes that run, by name."""
         return {name: each.node for name, each in self.devices.items() if each.node is not None}
 

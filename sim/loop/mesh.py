@@ -169,7 +169,7 @@ class StandInNode:
         """Do nothing, since `reads` is asked for each report."""
 
     def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
-        """See `Node.sample`."""
+        """See `BrokerNode.sample`."""
         self._sampler.set_interval(topic, interval_ms)
         if is_news:
             self._sampler.hurry(topic)

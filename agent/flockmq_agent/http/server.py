@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from flockmq_agent.core.config.device_config import HttpConfig
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 logger = get_logger(__name__)
 
@@ -61,7 +61,7 @@ class HttpServer:
     """
 
     def __init__(
-        self, config: HttpConfig, node: Node, routes: Iterable[Callable[[HttpRoutes], None]]
+        self, config: HttpConfig, node: BrokerNode, routes: Iterable[Callable[[HttpRoutes], None]]
     ) -> None:
         self._config = config
         self._node = node

@@ -132,9 +132,9 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
     """The part of the node's interface that a bridge uses."""
 
     old_values: set[int] | None
-    """See `Node.old_values`."""
+    """See `BrokerNode.old_values`."""
     callers: dict[str, Callable[..., Awaitable[Any]]]
-    """See `Node.callers`."""
+    """See `BrokerNode.callers`."""
 
     @property
     def clients(self) -> EmbeddedBroker:
@@ -151,10 +151,10 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
         prefixes: tuple[str, ...] = (),
         takes_samples: bool = False,
     ) -> None:
-        """See `Node.subscribe`."""
+        """See `BrokerNode.subscribe`."""
 
     def add_reader(self, reads: Callable[[str], bool]) -> None:
-        """See `Node.add_reader`."""
+        """See `BrokerNode.add_reader`."""
 
     def watch_events(self, callback: Callable[[Event], None]) -> None:
         """Call back with each event of the mesh before it is routed."""

@@ -48,7 +48,7 @@ class Operations:
         self._publish = publish
         self._problems = problems
         self.agent: ApplyOperation = self._refuse_without_agent
-        """See `Node.serve_operations`."""
+        """See `BrokerNode.serve_operations`."""
         self.unfinished: PendingOperation | None = None
         """The last operation, if it ends in a later turn."""
         self._request_sync = request_sync

@@ -1,4 +1,4 @@
-"""The result types of `Node.statistics` and `Node.progress`."""
+"""The result types of `BrokerNode.statistics` and `BrokerNode.progress`."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class Subscribers:
         self.prefixes: tuple[str, ...] = ()
         """The topic prefixes of all subscribers together."""
         self.on_hidden: Callable[[Delivered], None] = lambda _: None
-        """See `Node.watch_hidden`."""
+        """See `BrokerNode.watch_hidden`."""
 
     def add(
         self,
@@ -55,11 +55,11 @@ class Subscribers:
         *,
         waits_for_disk: bool,
     ) -> None:
-        """See `Node.subscribe`."""
+        """See `BrokerNode.subscribe`."""
         self._set_callbacks([*self._callbacks, (callback, _shortest(prefixes), waits_for_disk)])
 
     def remove(self, callback: Callable[[list[Delivered]], None]) -> None:
-        """See `Node.unsubscribe`."""
+        """See `BrokerNode.unsubscribe`."""
         self.preview_callbacks = [each for each in self.preview_callbacks if each != callback]
         self._set_callbacks([each for each in self._callbacks if each[0] != callback])
 

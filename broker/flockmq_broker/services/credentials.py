@@ -36,7 +36,7 @@ from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.authority.expiry import ValidityPeriod
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator, TagStatistics
     from flockmq_broker.security.signing.signers import Signers
@@ -102,7 +102,7 @@ class CredentialUpdater:
     """
 
     def __init__(
-        self, node: Node, trust: Trust, site: str, seals: BundleAuthenticator | None = None
+        self, node: BrokerNode, trust: Trust, site: str, seals: BundleAuthenticator | None = None
     ) -> None:
         self._node = node
         self._site = site

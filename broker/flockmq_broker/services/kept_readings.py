@@ -28,8 +28,8 @@ from flockmq_broker.topics.contract import classify
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.mesh.wire.bundle import Position
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.services.rpc.calls import Calls, Request
+    from flockmq_broker.node.node import BrokerNode
+    from flockmq_broker.services.rpc.calls import Request, RpcEndpoint
 
 MESSAGES_MAX: Final = 500
 BYTES_MAX: Final = 56 * 1024
@@ -45,7 +45,7 @@ class ReadingsLog:
         keep_s: How long readings stay in the log.
     """
 
-    def __init__(self, node: Node, calls: Calls, keep_s: float) -> None:
+    def __init__(self, node: BrokerNode, calls: RpcEndpoint, keep_s: float) -> None:
         self._device = node.device
         self._log = node.clients.log
         self._reader = self._log.open(ReaderKind.PAST, "gateways", keep_s)

@@ -12,8 +12,8 @@ from flockmq_broker.topics.trace_messages import CALL, SERVICE
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.services.rpc.calls import Calls, Request
+    from flockmq_broker.node.node import BrokerNode
+    from flockmq_broker.services.rpc.calls import Request, RpcEndpoint
 
 
 ITSELF: Final = "the device itself"
@@ -25,7 +25,7 @@ class TraceRequest(msgspec.Struct):
     topic: str
 
 
-def serve_traces(node: Node, calls: Calls, reads: Callable[[str], bool]) -> None:
+def serve_traces(node: BrokerNode, calls: RpcEndpoint, reads: Callable[[str], bool]) -> None:
     """Start serving trace requests.
 
     Args:

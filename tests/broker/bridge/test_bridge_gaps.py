@@ -18,12 +18,12 @@ from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
 from flockmq_broker.mesh.repair import repair
 from flockmq_broker.mesh.spread import log as mesh_log
 from flockmq_broker.mesh.wire.expiry import with_expiry
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services import kept_readings
 from flockmq_broker.services.kept_readings import ReadingsLog
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.delivery_log.readings_call import SERVICE, ReadingsResponse
@@ -65,7 +65,7 @@ class Site:
             kept = (Filter("flock/v1/+/sensor/#", 1, keep_s=WEEK_S),)
             bridges = [BridgeAt("hub", "home", address, (), kept, self.folder / f"{name}.json")]
         node = self.network.nodes[name] = make_node(name, self.folder, bridges=bridges)
-        node.calls = Calls(node, "home")
+        node.calls = RpcEndpoint(node, "home")
         if keeps and not bridges:
             ReadingsLog(node, node.calls, WEEK_S)
         await node.start()
@@ -127,7 +127,7 @@ class Site:
 
 def make_node(name, folder, **options):
     store = Store(folder / name)
-    return Node(name, store, port=0, durability=Durability.PROCESS, seed=1, **options)
+    return BrokerNode(name, store, port=0, durability=Durability.PROCESS, seed=1, **options)
 
 
 @contextlib.asynccontextmanager

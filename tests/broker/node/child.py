@@ -13,7 +13,7 @@ from collections import deque
 from pathlib import Path
 
 from flockmq_broker.mesh.repair import repair
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
 
@@ -57,7 +57,7 @@ def die(node):
 
 
 async def main(name, state, *options):
-    node = Node(name, Store(Path(state), relay_log_on_disk="disk" in options), port=0)
+    node = BrokerNode(name, Store(Path(state), relay_log_on_disk="disk" in options), port=0)
     await node.start()
     write_line(f"port {node.port}")
     reader = asyncio.StreamReader()

@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager
 from itertools import pairwise
 
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
 from tests.support.waiting import until
@@ -25,7 +25,7 @@ class Listener:
 
 
 async def start(name, directory, neighbours=(), **options):
-    node = Node(
+    node = BrokerNode(
         name,
         Store(directory / name),
         port=options.pop("port", 0),

@@ -10,7 +10,7 @@ from flockmq.testing.network import Network
 from flockmq_broker.mesh.wire.expiry import expiry_ms, with_expiry
 from flockmq_broker.mqtt.client_packets import Will
 from flockmq_broker.mqtt.packets import string_field
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.clients.queues.queued_message import (
     expires_flags,
     left_ms,
@@ -38,7 +38,7 @@ class Machine(MachineClocks):
 
     async def start(self, name="a"):
         store = Store(self._folder / name, relay_log_on_disk=True)
-        node = Node(name, store, port=0, durability=Durability.PROCESS)
+        node = BrokerNode(name, store, port=0, durability=Durability.PROCESS)
         await node.start()
         return node
 

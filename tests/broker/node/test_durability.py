@@ -14,7 +14,7 @@ from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.commits import SYNC_S, Durability
 from flockmq_broker.storage.store.state_store import Store
@@ -66,7 +66,7 @@ class SlowDisk(Store):
 
 async def started(name, store, *, neighbours=(), **options):
     to = [Neighbour(node.device, "127.0.0.1", node.port) for node in neighbours]
-    node = Node(name, store, port=0, neighbours=to, seed=1, **options)
+    node = BrokerNode(name, store, port=0, neighbours=to, seed=1, **options)
     await node.start()
     return node
 

@@ -12,7 +12,7 @@ from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt, Filter
 from flockmq_broker.mesh.wire.expiry import with_expiry
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.delivery_log import early_expiry
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from flockmq_broker.storage.store.commits import Durability
@@ -206,7 +206,7 @@ async def test_nothing_expires_early_if_the_clock_was_also_ahead_before_the_rebo
 
 async def test_messages_of_a_bridge_are_reported(tmp_path):
     async def start(name, **options):
-        node = Node(name, Store(tmp_path / name), durability=Durability.PROCESS, **options)
+        node = BrokerNode(name, Store(tmp_path / name), durability=Durability.PROCESS, **options)
         await node.start()
         return node
 

@@ -9,7 +9,7 @@ from collections import defaultdict
 
 from flockmq.testing.network import Network
 from flockmq_broker.mqtt.client_packets import Will
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 
@@ -118,7 +118,7 @@ class VirtualFleet:
         self._dialling = asyncio.create_task(self._dial())
 
     def boot(self, name):
-        node = self.nodes[name] = Node(
+        node = self.nodes[name] = BrokerNode(
             name, Store(self._directory / name), durability=Durability.PROCESS, seed=1
         )
         if skew_ms := self._skews_ms.get(name, 0):

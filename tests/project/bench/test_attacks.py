@@ -13,7 +13,7 @@ from bench.attackers.identities import make_identities
 from bench.benchmarks import attacks
 from bench.common.processes import Processes
 from flockmq_agent.apps.demo.fleet.identities import identity_of
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.trust import TlsAt, Trust
 from flockmq_broker.server.links import dialler
 from flockmq_broker.server.links.link import Neighbour
@@ -75,7 +75,7 @@ async def test_neighbour_reconnects_at_its_first_attempt_during_a_flood(
     def node(name):
         trust = Trust(identity_of(tmp_path, name), system_moment)
         store = Store(tmp_path / f"{name}.state")
-        return Node(name, store, port=0, tls=TlsAt(trust, "127.0.0.1", 0), seed=1)
+        return BrokerNode(name, store, port=0, tls=TlsAt(trust, "127.0.0.1", 0), seed=1)
 
     a, b = node("a"), node("b")
     async with Processes() as processes:

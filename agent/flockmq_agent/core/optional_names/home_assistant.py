@@ -10,7 +10,7 @@ from flockmq_agent.core.config.tables.types import ConfigTable
 from flockmq_broker.api.topics import TopicError, check_topic_name
 
 if TYPE_CHECKING:
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 
 class HomeAssistantConfig(ConfigTable, frozen=True):
@@ -39,7 +39,7 @@ def prefix_problem(config: HomeAssistantConfig | None) -> str:
     return ""
 
 
-def home_assistant_topics(node: Node, site: str, device: str) -> list[str]:
+def home_assistant_topics(node: BrokerNode, site: str, device: str) -> list[str]:
     """Return a device's retained Home Assistant topics under any prefix, with the discovery topic first."""
     ends = topics_below("", site, device)
     values = node.retained_entries("#")

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.parts.supervisor import PartSupervisor
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Calls, Node
+    from flockmq_broker.api.node import BrokerNode, RpcEndpoint
     from flockmq_broker.api.security import TlsAt
 
 
@@ -23,10 +23,10 @@ class PartContext(NamedTuple):
     """The services passed to each part's constructor."""
 
     config: Config
-    node: Node
+    node: BrokerNode
     world: World
     here: LocalDevice
-    calls: Calls
+    calls: RpcEndpoint
     tls: TlsAt | None
     """The device's identity, if it has one."""
     sensors: Mapping[str, Sensor]

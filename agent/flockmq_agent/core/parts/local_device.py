@@ -19,7 +19,7 @@ from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import classify
 
 if TYPE_CHECKING:
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 logger = get_logger(__name__)
 
@@ -32,7 +32,7 @@ class LocalDevice:
         site: The site in every topic.
     """
 
-    def __init__(self, node: Node, site: str) -> None:
+    def __init__(self, node: BrokerNode, site: str) -> None:
         self.node = node
         self.site = site
         self.device = node.device
@@ -50,7 +50,7 @@ class LocalDevice:
         """Publish the effect of an agent's operation, and return its clock.
 
         It counts as the client's own message: it is synced before an acknowledgement, and waits for slow neighbours.
-        See `Node.publish_effect` for `is_update`.
+        See `BrokerNode.publish_effect` for `is_update`.
 
         Raises:
             OperationRefused: The value should be retained, and there is no room for it.

@@ -10,7 +10,7 @@ from flockmq_agent.core.program_api.arguments import check_name
 from flockmq_broker.api.runtime import timeout_ms
 
 if TYPE_CHECKING:
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 
 class LinkWatch:
@@ -20,7 +20,7 @@ class LinkWatch:
         node: The node.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: BrokerNode) -> None:
         self._node = node
         self._changed = asyncio.Event()
         self._is_closed = False

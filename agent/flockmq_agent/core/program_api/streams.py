@@ -16,7 +16,7 @@ from flockmq_broker.api.topics import asks_for_past, check_topic_filter, is_id, 
 
 if TYPE_CHECKING:
     from flockmq_agent.core.program_api.messages import QoS
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
 
 
@@ -27,7 +27,7 @@ class MessageStreams:
         node: The node.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: BrokerNode) -> None:
         self._node = node
         self._open: WeakKeyDictionary[MessageStream, str] | None = None
         """The open streams, each with the prefix of its topics; None until the first is opened."""

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from weakref import finalize
 
     from flockmq_agent.core.program_api.messages import QoS
-    from flockmq_broker.api.node import CompletionCallback, Node, SharedMessage
+    from flockmq_broker.api.node import BrokerNode, CompletionCallback, SharedMessage
 
 logger = get_logger(__name__)
 
@@ -75,7 +75,7 @@ class WorkStream(MessageStream):
         node: The node.
     """
 
-    def __init__(self, topic_filter: str, node: Node) -> None:
+    def __init__(self, topic_filter: str, node: BrokerNode) -> None:
         super().__init__(topic_filter, ())
         # The queue references its members. A weak reference lets a dropped stream be garbage-collected anyway.
         self.member = ProgramMember(partial(_deliver, ref(self)))

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_agent.core.config.addresses import parse_address
-from flockmq_broker.api.node import Durability, Neighbour, NeighbourhoodSettings, Node
+from flockmq_broker.api.node import BrokerNode, Durability, Neighbour, NeighbourhoodSettings
 from flockmq_broker.api.security import Anonymous, TagStrength, Users, UsersAt
 
 if TYPE_CHECKING:
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from flockmq_broker.api.security import TlsAt
 
 
-def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | None) -> Node:
+def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | None) -> BrokerNode:
     """Create the device's node. Raises FlockmqError."""
     bridges = [each.at(config.site, Path(config.state)) for each in config.bridge if not each.sites]
-    node = Node(
+    node = BrokerNode(
         config.device,
         store,
         host=config.broker.host,

@@ -12,7 +12,7 @@ A device publishes its share at once, also without a link and from an empty or r
 supersede a share that it has never seen. Each world joins the two (`world/kinds/counters.py`). The device publishes the
 joined share as soon as it knows it. Until then, the other devices retain the superseded share on `outdone-count/`.
 Plain brokers and earlier releases do not do that, so the device also reads its shares back from each new neighbour
-(`Node.recall`).
+(`BrokerNode.recall`).
 
 A device at its limit deletes its shares of the oldest counters at 0. If shares only cancel each other out, as when one
 device adds and another subtracts, no single one may go. The device then waits until the fleet agrees on the counter

@@ -12,14 +12,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Event, Node
+    from flockmq_broker.api.node import BrokerNode, Event
 
 
 class RecordFeed:
     """Follows the records of one site. `on_ended` is called with the topic of each that ends without a message."""
 
     def __init__(
-        self, node: Node, world: World, on_ended: Callable[[str], None] = lambda _: None
+        self, node: BrokerNode, world: World, on_ended: Callable[[str], None] = lambda _: None
     ) -> None:
         self._node, self._tables, self._on_ended = node, world.tables, on_ended
         self.prefix = f"flock/v1/{world.site}/table/"

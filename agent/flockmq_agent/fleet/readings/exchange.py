@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.fleet.readings.replica import ReadingsReplica
-    from flockmq_broker.api.node import Calls, Request
+    from flockmq_broker.api.node import Request, RpcEndpoint
 
 SERVICE: Final = "flockmq-readings"
 PAGE_BYTES: Final = 56 * 1024
@@ -62,7 +62,12 @@ class ReadingsExchange:
     """
 
     def __init__(
-        self, here: LocalDevice, calls: Calls, replica: ReadingsReplica, *, trusts_copies: bool
+        self,
+        here: LocalDevice,
+        calls: RpcEndpoint,
+        replica: ReadingsReplica,
+        *,
+        trusts_copies: bool,
     ) -> None:
         self._here = here
         self._calls = calls

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.http.metrics.families import Families
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.runtime import Histogram
 
 
@@ -39,7 +39,7 @@ class MetricsCollector(Collector):
 
     def __init__(
         self,
-        node: Node,
+        node: BrokerNode,
         world: World,
         report: Callable[[], dict[str, Any]],
         *more: Callable[[], Families],

@@ -15,7 +15,7 @@ from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from flockmq_agent.http.metrics.families import Families
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
 
 
@@ -33,7 +33,7 @@ class LatencyHistograms:
         site: The device's site.
     """
 
-    def __init__(self, node: Node, site: str) -> None:
+    def __init__(self, node: BrokerNode, site: str) -> None:
         self._device = node.device
         topic = topic_names.inference_topic(site=site, device=node.device, name="x")
         self._decode = msgspec.json.Decoder(_Inference).decode

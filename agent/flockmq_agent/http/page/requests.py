@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.other_sites import SitePage
     from flockmq_agent.http.page.queries import SiteQueries
     from flockmq_agent.http.page.rollbacks import RollbackRunner
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 QueryT = TypeVar("QueryT")
 
@@ -97,7 +97,7 @@ class PageRequests:
 
     def __init__(
         self,
-        node: Node,
+        node: BrokerNode,
         answers: SiteQueries,
         other_site: Callable[[web.Request], SitePage | None],
         journal: EventJournal,

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 STOPPED: Final = "the device is stopping, and nothing was published"
 
@@ -43,7 +43,7 @@ class RollbackRunner:
         journal: Records the outcome of each rollback.
     """
 
-    def __init__(self, node: Node, operator: OperatorIdentity, journal: EventJournal) -> None:
+    def __init__(self, node: BrokerNode, operator: OperatorIdentity, journal: EventJournal) -> None:
         self._operator = operator
         self._journal = journal
         self._access = NodeAccess(node, operator.folder)

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 
 class _Ticket(NamedTuple):
@@ -69,7 +69,7 @@ class LivePage:
 
     def __init__(
         self,
-        node: Node,
+        node: BrokerNode,
         world: World,
         journal: EventJournal,
         recorder: HistoryRecorder | None = None,

@@ -30,7 +30,7 @@ from flockmq_broker.api.topics import classify, topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
 
 _AFTER_SLASH: Final = chr(ord("/") + 1)
@@ -219,9 +219,9 @@ class TopicTree:
 
     def _is_dropped(self, topic: str) -> bool:
         """Return whether a value does not stay retained, like an empty set. A remote site has no local topics."""
-        return topic.startswith("local/flockmq/") and not cast("Node", self._node).retained_entry(
-            topic
-        )
+        return topic.startswith("local/flockmq/") and not cast(
+            "BrokerNode", self._node
+        ).retained_entry(topic)
 
     def _forget_retained(self, topic: str) -> None:
         if self._retained.pop(topic, None) is not None and topic not in self._transient:

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
 
     Accepts = Callable[[str, str], ManifestValidator]
 
@@ -108,7 +108,7 @@ class DeviceModels:
     def __init__(
         self,
         here: LocalDevice,
-        calls: Calls,
+        calls: RpcEndpoint,
         world: World,
         store: ContentStore,
         packages: PackageFolder,

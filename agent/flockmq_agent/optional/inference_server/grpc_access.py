@@ -28,7 +28,7 @@ from flockmq_broker.api.security import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.security import Trust
 
 
@@ -55,7 +55,7 @@ class ProgramAccess(GrpcAccess):
         node: The device's node.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: BrokerNode) -> None:
         self._node = node
 
     def credentials(self) -> Any:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Manifest, Tensor
     from flockmq_agent.optional.offloading.other_models.detector_frame import PrepareFrame
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
 
 DISCOVERY_S: Final = 10.0
 """Time after start-up by which a device has received all offers. They are published every 5 s, and links take a moment
@@ -136,7 +136,7 @@ class SharedModels:
         return runs_here or bool(manifest.why_not_shared or self._runner.ranked(name, 0))
 
 
-def models_of_others(here: LocalDevice, calls: Calls, world: World) -> SharedModels:
+def models_of_others(here: LocalDevice, calls: RpcEndpoint, world: World) -> SharedModels:
     """Return the shared models for a member of the fleet that runs none itself."""
     runner = JobRunner(here, calls, world, RemoteWorkerSelector(SelectionPenalties()), [])
     published = PublishedModels(here)

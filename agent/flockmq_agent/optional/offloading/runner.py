@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.optional.offloading.wire.messages import AnswerKind
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Calls, Request
+    from flockmq_broker.api.node import Request, RpcEndpoint
 
 LATE_MS: Final = 20.0
 LATE_FACTOR: Final = 3.0
@@ -158,7 +158,7 @@ class JobRunner:
     def __init__(
         self,
         here: LocalDevice,
-        calls: Calls,
+        calls: RpcEndpoint,
         world: World,
         selector: RemoteWorkerSelector,
         served: Sequence[ServedModel],

@@ -77,7 +77,7 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.offloading.strategies.base import OffloadPlan
     from flockmq_agent.optional.offloading.teacher_answer import TeacherAnswer
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
 
 
 NICE: Final = 5
@@ -103,7 +103,7 @@ class OffloadManager:
         self,
         config: Config,
         here: LocalDevice,
-        calls: Calls,
+        calls: RpcEndpoint,
         world: World,
         models: DeviceModels,
         main: ModelFollower | None,

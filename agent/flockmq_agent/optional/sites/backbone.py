@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.mqtt import Client
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
     from flockmq_broker.api.security import CredentialUpdater
     from flockmq_broker.api.topics import Delivered
 
@@ -98,7 +98,7 @@ class BackboneConnection:
         at: BackboneSettings,
         here: LocalDevice,
         world: World,
-        calls: Calls,
+        calls: RpcEndpoint,
         random: Random,
         credentials: CredentialUpdater | None = None,
     ) -> None:

@@ -31,7 +31,7 @@ SILENT_NS: Final = 10_000 * MS
 
 
 class RemoteSiteView:
-    """The view of one remote site. It implements the parts of `World` and `Node` that a page uses.
+    """The view of one remote site. It implements the parts of `World` and `BrokerNode` that a page uses.
 
     Args:
         name: The site's name.
@@ -95,7 +95,7 @@ class RemoteSiteView:
         is_heard = self._next is None and now_ns - self._heard_ns <= PAUSE_NS
         return is_heard and now_ns - self._returned_ns >= COMPLETE_NS
 
-    # The `Node` interface of a page.
+    # The `BrokerNode` interface of a page.
 
     def subscribe(self, deliver: Callable[[list[Delivered]], None], **_: bool) -> None:
         """Register a callback for all incoming messages."""

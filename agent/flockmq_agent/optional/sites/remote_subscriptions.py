@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.optional.sites.messages import SiteSummary
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Calls, Request
+    from flockmq_broker.api.node import Request, RpcEndpoint
 
 logger = get_logger(__name__)
 
@@ -72,7 +72,7 @@ class RemoteSites:
     def __init__(
         self,
         here: LocalDevice,
-        calls: Calls,
+        calls: RpcEndpoint,
         world: World,
         used: Sequence[str] = (),
         *,

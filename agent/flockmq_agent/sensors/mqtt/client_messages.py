@@ -17,7 +17,7 @@ from flockmq_broker.api.topics import READING_MS, TopicError, check_topic_filter
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
 
 OWN_PREFIXES: Final = ("flock/", "local/flockmq/")
@@ -37,7 +37,7 @@ def filter_problem(topic: str) -> str:
     return ""
 
 
-def waited_ms(node: Node, message: Delivered) -> int:
+def waited_ms(node: BrokerNode, message: Delivered) -> int:
     """Return how long a client's message has waited, in its socket and in this device."""
     if message.made_ns:
         return (time.monotonic_ns() - message.made_ns) // 1_000_000
@@ -78,7 +78,7 @@ class ClientMessages:
 
     def __init__(
         self,
-        node: Node,
+        node: BrokerNode,
         sensors: Iterable[tuple[ClientSubscriber | DatedSubscriber, Callable[[str, str], None]]],
     ) -> None:
         self._node = node

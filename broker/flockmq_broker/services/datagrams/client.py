@@ -25,10 +25,10 @@ from flockmq_broker.services.datagrams.sockets import DatagramSocket
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Datagram
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.identity.member import Certificate
     from flockmq_broker.security.trust import TlsAt, Trust
-    from flockmq_broker.services.rpc.calls import Calls
+    from flockmq_broker.services.rpc.calls import RpcEndpoint
 
 CHECK_S: Final = 1.0
 """How often a channel and its certificate are checked, and the first pause between two attempts."""
@@ -45,7 +45,7 @@ ASK_S: Final = 3.0
 class _Feed:
     """The channel to one origin. It has a socket of its own, whose buffer no absent origin can fill."""
 
-    def __init__(self, origin: str, node: Node, calls: Calls, trust: Trust) -> None:
+    def __init__(self, origin: str, node: BrokerNode, calls: RpcEndpoint, trust: Trust) -> None:
         self._origin, self._node, self._calls, self._trust = origin, node, calls, trust
         self._socket: DatagramSocket | None = None
         self._certificate: Certificate | None = None
@@ -128,7 +128,7 @@ class _Feed:
 class DatagramClient:
     """The receiver's side of datagrams."""
 
-    def __init__(self, node: Node, calls: Calls, tls: TlsAt) -> None:
+    def __init__(self, node: BrokerNode, calls: RpcEndpoint, tls: TlsAt) -> None:
         self._node, self._calls, self._trust = node, calls, tls.trust
         self._is_padded = tls.steady_kbit_s is not None
         self._feeds: dict[str, _Feed] = {}

@@ -18,10 +18,10 @@ from flockmq_broker.services.datagrams.sockets import DatagramSocket, addresses_
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.identity.member import Certificate
     from flockmq_broker.security.trust import TlsAt
-    from flockmq_broker.services.rpc.calls import Calls
+    from flockmq_broker.services.rpc.calls import RpcEndpoint
 
 SERVICE: Final = "flockmq-datagrams"
 HOSTS_MAX: Final = 4
@@ -39,7 +39,7 @@ class DatagramOffer(msgspec.Struct):
 class DatagramServer:
     """The origin's side of datagrams, for a node that has started."""
 
-    def __init__(self, node: Node, calls: Calls, tls: TlsAt) -> None:
+    def __init__(self, node: BrokerNode, calls: RpcEndpoint, tls: TlsAt) -> None:
         self._node, self._trust, self._sender = node, tls.trust, node.datagrams.sender
         self._certificates: dict[Channel, Certificate] = {}
         self._socket: DatagramSocket | None = None

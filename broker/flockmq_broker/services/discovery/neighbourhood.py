@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
     from flockmq_broker.mesh.peer.peer import PeerStatistics
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.server.links.topology import TopologyKind
     from flockmq_broker.services.discovery.address_book import KnownDevice
@@ -102,7 +102,7 @@ class Neighbourhood:
 
     def __init__(
         self,
-        node: Node,
+        node: BrokerNode,
         settings: NeighbourhoodSettings,
         host: str,
         trust: Trust | None = None,

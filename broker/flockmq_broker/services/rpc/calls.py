@@ -58,11 +58,11 @@ if TYPE_CHECKING:
 
     from flockmq_broker.base.values.payload import Payload
     from flockmq_broker.mesh.events import UndeliveredMessage
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.topics.delivered import Delivered
 
 Handler: TypeAlias = "Callable[[Request], object]"
-"""Answers a request, or is a coroutine that does: see `Calls.serve`."""
+"""Answers a request, or is a coroutine that does: see `RpcEndpoint.serve`."""
 
 logger = get_logger(__name__)
 
@@ -114,20 +114,20 @@ class _Service(NamedTuple):
     answers: bool
 
 
-_serials: Final[WeakKeyDictionary[Node, Iterator[int]]] = WeakKeyDictionary()
-"""Serial numbers of a node's calls. All its `Calls` share them, because each sees all answers and must find its own."""
-_own_sites: Final[WeakKeyDictionary[Node, str]] = WeakKeyDictionary()
-"""The site of the first `Calls` of a node, which `flockmq.Node` and `Device` create."""
-_served: Final[WeakKeyDictionary[Node, set[tuple[str, str]]]] = WeakKeyDictionary()
-"""(site, name) of the services of all `Calls` of a node. A caller gets `no-service` only if none of them serves it."""
+_serials: Final[WeakKeyDictionary[BrokerNode, Iterator[int]]] = WeakKeyDictionary()
+"""Serial numbers of a node's calls. Its endpoints share them, because each sees all answers and must find its own."""
+_own_sites: Final[WeakKeyDictionary[BrokerNode, str]] = WeakKeyDictionary()
+"""The site of the first `RpcEndpoint` of a node, which `flockmq.Node` and `Device` create."""
+_served: Final[WeakKeyDictionary[BrokerNode, set[tuple[str, str]]]] = WeakKeyDictionary()
+"""(site, name) of the services of a node's endpoints. A caller gets `no-service` only if none of them serves it."""
 
 
-def own_site(node: Node) -> str:
+def own_site(node: BrokerNode) -> str:
     """Return the default site for a node's calls."""
     return _own_sites.get(node, "home")
 
 
-class Calls:
+class RpcEndpoint:
     """The outgoing and incoming calls of one device. A program may create its own instance beside the device's.
 
     Args:
@@ -135,7 +135,7 @@ class Calls:
         site: The site in the topics, equal on all devices that call each other.
     """
 
-    def __init__(self, node: Node, site: str) -> None:
+    def __init__(self, node: BrokerNode, site: str) -> None:
         self._node = node
         self._site = site
         self._waiting: dict[str, _Waiting] = {}
@@ -550,3 +550,7 @@ def _check_json(payload: bytes | str) -> None:
 
 def _text(error: Exception) -> str:
     return f"{type(error).__name__}: {error}"
+
+
+Calls = RpcEndpoint
+"""The name of this class up to release 0.10.0."""

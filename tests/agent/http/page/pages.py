@@ -24,7 +24,7 @@ from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.world.reducer import World
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.topics import topic_names
 from tests.broker.node.fleet import start
 from tests.support.waiting import DEADLINE_S
@@ -35,7 +35,7 @@ SITE = "town"
 class Served(NamedTuple):
     """A device's page and what is behind it."""
 
-    node: Node
+    node: BrokerNode
     world: World
     page: LivePage
     server: HttpServer

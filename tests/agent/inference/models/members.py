@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_agent.inference.models.transfer.transfers import Transfers
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from tests.broker.node.fleet import graph
 
 SITE = "site"
@@ -13,7 +13,7 @@ SITE = "site"
 class Member:
     def __init__(self, node, directory, **options):
         self.node = node
-        self.calls = Calls(node, SITE)
+        self.calls = RpcEndpoint(node, SITE)
         self.store = ContentStore(directory / f"models-{node.device}", **options)
         self.transfers = Transfers(node, self.calls, self.store, SITE)
 

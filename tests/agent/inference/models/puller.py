@@ -14,9 +14,9 @@ import msgspec
 from flockmq_agent.inference.models.content import Content
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_agent.inference.models.transfer.transfers import Transfers
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.storage.store.state_store import Store
 
 
@@ -27,8 +27,10 @@ def say(text):
 async def main(state, port):
     content = msgspec.json.decode(sys.stdin.readline(), type=Content)
     publisher = Neighbour("a", "127.0.0.1", int(port))
-    node = Node("b", Store(Path(state) / "node"), port=0, neighbours=[publisher])
-    transfers = Transfers(node, Calls(node, "site"), ContentStore(Path(state) / "models"), "site")
+    node = BrokerNode("b", Store(Path(state) / "node"), port=0, neighbours=[publisher])
+    transfers = Transfers(
+        node, RpcEndpoint(node, "site"), ContentStore(Path(state) / "models"), "site"
+    )
     await node.start()
     fetching = asyncio.ensure_future(transfers.fetch(content))
     told, twice = -1, 0

@@ -29,7 +29,7 @@ from flockmq_agent.inference.models.transfer.partial_file import PartialFile
 from flockmq_agent.inference.models.transfer.transfers import Transfers
 from flockmq_broker.base.errors import CallFailed
 from flockmq_broker.server.links.manager import LINKS_MAX
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.topics.topic_names import chunk_topic
 from tests.agent.inference.models.members import SITE, Member, members
 from tests.broker.node.fleet import graph, start
@@ -276,7 +276,7 @@ async def test_malformed_query_is_answered_with_an_error(tmp_path):
 async def test_neighbour_without_models_does_not_prevent_a_fetch(tmp_path):
     async with graph(tmp_path, ["ab", "bc"]) as nodes:
         fleet = {name: Member(nodes[name], tmp_path) for name in "ab"}
-        Calls(nodes["c"], SITE)
+        RpcEndpoint(nodes["c"], SITE)
         fleet["a"].store.add(DATA)
         await fetch_all(fleet)
 
@@ -288,7 +288,7 @@ async def test_file_is_fetched_from_a_distant_device_across_a_relay(tmp_path, mo
     async with graph(tmp_path, ["ab", "bc"]) as nodes:
         publisher = Member(nodes["a"], tmp_path)
         publisher.store.add(DATA)
-        Calls(nodes["b"], SITE)
+        RpcEndpoint(nodes["b"], SITE)
         far = Member(nodes["c"], tmp_path)
         nodes["a"].publish_nowait("here", b"", qos=1)  # so that a way to it is known
         asked = []

@@ -28,7 +28,7 @@ from flockmq_agent.inference.models.rollout.upload_receiver import (
 from flockmq_agent.inference.models.transfer.chunks import encode_chunk, transfer_id
 from flockmq_agent.inference.models.transfer.transfers import Transfers
 from flockmq_broker.security.signing.model_envelope import manifest_in, read_envelope
-from flockmq_broker.services.rpc.calls import Calls, Request
+from flockmq_broker.services.rpc.calls import Request, RpcEndpoint
 from flockmq_broker.topics.topic_names import chunk_topic
 from tests.agent.inference.models.devices import one, running, state
 from tests.agent.inference.models.follow import DATA, SITE, TOPIC, good, payload
@@ -200,7 +200,7 @@ async def test_wrong_bytes_are_rejected_from_any_sender(tmp_path):
         b = await start("b", tmp_path, [a.node])
         await until(lambda: a.node.statistics().mesh.peers, "a link")
         transfers = transfers_of(a)
-        for node, calls in ((b, Calls(b, SITE)), (a.node, transfers._calls)):
+        for node, calls in ((b, RpcEndpoint(b, SITE)), (a.node, transfers._calls)):
             assert (await offer(calls, sent)).wanted == (content.sha256,)
             await until(transfers.progress, "a pull")
             name = transfer_id(content.sha256)

@@ -23,7 +23,7 @@ from flockmq_agent.optional.sites.remote_subscriptions import READINGS_SERVICE, 
 from flockmq_broker.base.errors import CallFailed
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from tests.agent.optional.sites.fleets import backbone, obstacle, site, wishes
 from tests.broker.bridge.brokers import foreign, needs_mosquitto, needs_nats
 from tests.support.waiting import DEADLINE_S, until
@@ -286,7 +286,7 @@ async def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
 
     async with site(tmp_path, "south", [], ["s-1", "s-2"], port=0) as south:
         south["s-1"]._parts.require(SitesPart).watch("north", lambda _: None)
-        calls = Calls(south["s-2"].node, "south")
+        calls = RpcEndpoint(south["s-2"].node, "south")
         with pytest.raises(CallFailed, match="s-2 is not a gateway"):
             await calls.call("s-1", "elsewhere", msgspec.msgpack.encode([]), binary=True)
         await calls.close()

@@ -15,7 +15,7 @@ from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, lane_o
 from flockmq_broker.mesh.wire.control import Entries, encode_control
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY
 from flockmq_broker.mesh.wire.tags import with_tag
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.topics.contract import place
 
 COMMAND = "local/command/"
@@ -104,7 +104,7 @@ def obey_commands():
     insider = Insider(frame.encode_bundle)
     frame.encode_bundle = insider.encode_altered
     EncodedBundle.packed = lambda _: None  # packed bodies could not be altered
-    create = Node.__init__
+    create = BrokerNode.__init__
 
     def create_and_obey(node, *arguments, **options):
         create(node, *arguments, **options)
@@ -117,7 +117,7 @@ def obey_commands():
 
         node._publisher.client_publish = publish_or_run
 
-    Node.__init__ = create_and_obey
+    BrokerNode.__init__ = create_and_obey
 
 
 if __name__ == "__main__":

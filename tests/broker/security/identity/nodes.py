@@ -6,7 +6,7 @@ import ssl
 
 import uvloop
 
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.storage.store.state_store import Store
 
@@ -17,7 +17,7 @@ async def running(*members, **options):
     nodes = []
     try:
         for name, directory, tls in members:
-            node = Node(
+            node = BrokerNode(
                 name, Store(directory / f"{name}.state"), port=0, tls=tls, seed=1, **options
             )
             await node.start()

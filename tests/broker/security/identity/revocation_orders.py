@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Coroutine
 
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.authority.registry import IssuedCertificate
     from flockmq_broker.security.identity.member import Certificate
     from flockmq_broker.topics.delivered import Delivered
@@ -139,7 +139,7 @@ class Device(SimulatedGateway):
         super().__init__(site, name, broker)
         self._node = _Node(self)
         self._credentials = CredentialUpdater(
-            cast("Node", self._node), self.trust, site.name, self.seals
+            cast("BrokerNode", self._node), self.trust, site.name, self.seals
         )
         # Without a thread, a seed always runs the same way.
         vars(self._credentials._writes)["start"] = lambda _, write: write()

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.identity.limits import DAY_MS, LIFE_DAYS
 from flockmq_broker.security.identity.member import Moment
 from flockmq_broker.server.links.link import Neighbour
@@ -34,7 +34,7 @@ class Member:
 
     async def start(self):
         store = Store(self.directory / f"{self.name}.state")
-        self.node = Node(self.name, store, port=0, tls=self.tls, seed=1)
+        self.node = BrokerNode(self.name, store, port=0, tls=self.tls, seed=1)
         self.credentials = CredentialUpdater(self.node, self.trust, "home")
         self.trust.clock = lambda: Moment(self.fleet.now_ms, synchronised=True)
         await self.node.start()

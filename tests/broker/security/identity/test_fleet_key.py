@@ -11,7 +11,7 @@ import pytest
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.mesh.wire.bundle import Header
 from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.folder import FLEET_KEY_FILE
@@ -286,7 +286,7 @@ class Member:
 
     async def start(self):
         store = Store(self.directory / f"{self.name}.state")
-        self.node = Node(self.name, store, port=0, tls=self.tls, seed=1)
+        self.node = BrokerNode(self.name, store, port=0, tls=self.tls, seed=1)
         self.node.subscribe(lambda batch: self.payloads.extend(m.payload for m in batch))
         credentials = CredentialUpdater(self.node, self.tls.trust, "home", self.seals)
         await self.node.start()

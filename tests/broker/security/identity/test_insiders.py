@@ -22,7 +22,7 @@ from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.inference.models.manifest import encode_manifest
 from flockmq_broker.mqtt import packets
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.strength import TagStrength
@@ -70,7 +70,7 @@ class HonestDevice:
     async def start(self):
         store = Store(self.scene.directory / f"{self.name}.state")
         tls = TlsAt(self.tls.trust, "127.0.0.1", self.port, self.seals)
-        self.node = Node(self.name, store, port=0, tls=tls, seed=1)
+        self.node = BrokerNode(self.name, store, port=0, tls=tls, seed=1)
         self.listener = Listener(self.node)
         await self.node.start()
         self.port = self.node.link_port

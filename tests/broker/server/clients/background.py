@@ -9,7 +9,7 @@ from pathlib import Path
 
 import uvloop
 
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.statistics import BrokerStatistics
 from flockmq_broker.storage.store.commits import Durability
 from tests.broker.node.fleet import established, start
@@ -19,7 +19,7 @@ from tests.support.waiting import DEADLINE_S, until
 class Place:
     """A device that clients connect to."""
 
-    def __init__(self, node: Node, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, node: BrokerNode, loop: asyncio.AbstractEventLoop) -> None:
         self.port = node.port
         self.websocket_port = node.websocket_port
         self._node = node
@@ -38,8 +38,8 @@ class Place:
         return self._node._turn.closed
 
 
-async def _start(directory: Path, names: str, **options: object) -> list[Node]:
-    nodes: list[Node] = []
+async def _start(directory: Path, names: str, **options: object) -> list[BrokerNode]:
+    nodes: list[BrokerNode] = []
     for name in names:
         more = {"websocket_port": 0, "durability": Durability.PROCESS, **options}
         nodes.append(await start(name, directory, nodes[-1:], **more))

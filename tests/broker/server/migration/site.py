@@ -8,7 +8,7 @@ from flockmq.testing.local_fleet import _copy_consistently
 from flockmq.testing.network import Network
 from flockmq_broker.mesh.wire.frame import decode_bundle
 from flockmq_broker.mqtt import packets, properties
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.server.clients.client5 import Client5, connect5, subscribe5
@@ -39,7 +39,7 @@ class Site:
     async def boot(self, names, wait_s=1.0):
         for name in names:
             store = Store(self.folder / name)
-            node = Node(
+            node = BrokerNode(
                 name, store, port=0, durability=Durability.PROCESS, seed=1, users=self.users()
             )
             await node.start()

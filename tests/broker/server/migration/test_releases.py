@@ -7,7 +7,7 @@ import pytest
 
 from flockmq.testing import until
 from flockmq_broker.mqtt import packets
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.migration.transfer import search
 from flockmq_broker.storage.store.state_store import Store
@@ -70,7 +70,7 @@ async def test_session_moves_through_an_earlier_release_but_not_to_it(
             ports = []
             for name in "ab":
                 neighbours = [Neighbour("old", "127.0.0.1", old)]
-                node = Node(name, Store(tmp_path / name), port=0, neighbours=neighbours)
+                node = BrokerNode(name, Store(tmp_path / name), port=0, neighbours=neighbours)
                 await node.start()
                 stack.push_async_callback(node.stop)
                 ports.append(node.port)
@@ -101,7 +101,7 @@ async def leave(client):
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
 async def test_session_moves_to_and_from_a_release_and_outlasts_it(tmp_path, release):
     with old_broker(environment(release, tmp_path / release), tmp_path / "old") as (process, old):
-        node = Node(
+        node = BrokerNode(
             "a", Store(tmp_path / "a"), port=0, neighbours=[Neighbour("old", "127.0.0.1", old)]
         )
         await node.start()

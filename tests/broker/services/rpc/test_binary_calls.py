@@ -11,7 +11,7 @@ from flockmq_broker.base.errors import CallFailed, CallTimeout, Refused, Unreach
 from flockmq_broker.base.multipart import divide
 from flockmq_broker.mesh.events import UndeliveredMessage
 from flockmq_broker.services.rpc import calls as calls_module
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.topics.topic_names import call_topic, reply_topic
 from tests.support.waiting import until
 
@@ -67,7 +67,7 @@ def request(call="1-1", service="take"):
 
 async def test_request_and_answer_with_the_same_id_are_kept_apart():
     node, got = Node(), []
-    calls = Calls(node, SITE)
+    calls = RpcEndpoint(node, SITE)
     calls.serve("take", lambda asked: got.append(asked.payload) or b"", binary=True)
     calling = asyncio.ensure_future(calls.call("b", "give", b"", binary=True))
     await asyncio.sleep(0)
@@ -84,7 +84,7 @@ async def test_request_and_answer_with_the_same_id_are_kept_apart():
 async def test_rest_of_a_request_is_not_sent_to_a_device_that_cannot_be_reached():
     node = Node(room=1)
     calling = asyncio.ensure_future(
-        Calls(node, SITE).call("b", "take", bytes(200_000), binary=True)
+        RpcEndpoint(node, SITE).call("b", "take", bytes(200_000), binary=True)
     )
     await until(lambda: node.refused, "a part without room")
     node.on_undelivered(UndeliveredMessage("b", node.sent[0][0], 0, "unreachable"))
@@ -95,7 +95,7 @@ async def test_rest_of_a_request_is_not_sent_to_a_device_that_cannot_be_reached(
 
 
 async def test_caller_that_needs_no_reason_waits_only_until_the_deadline():
-    calls = Calls(Node(), SITE)
+    calls = RpcEndpoint(Node(), SITE)
     patient, other = (
         asyncio.ensure_future(calls.call("b", "take", b"1", deadline_ms=10, grace_s=grace_s))
         for grace_s in (60.0, 0.0)
@@ -112,7 +112,7 @@ async def test_incomplete_body_is_dropped_even_if_no_other_comes(monkeypatch):
         monkeypatch.setattr(module, "JOINING_S_MAX", 0.2, raising=False)
 
     node = Node()
-    calls = Calls(node, SITE)
+    calls = RpcEndpoint(node, SITE)
     calls.serve("take", lambda _: b"", binary=True)
     node.deliver(request(), divide(bytes(200_000))[0])
     assert calls._joiner._bodies
@@ -122,7 +122,7 @@ async def test_incomplete_body_is_dropped_even_if_no_other_comes(monkeypatch):
 
 async def test_busy_service_leaves_the_others_free():
     node = Node()
-    calls = Calls(node, SITE)
+    calls = RpcEndpoint(node, SITE)
 
     async def stuck(_):
         await asyncio.Event().wait()
@@ -140,7 +140,7 @@ async def test_busy_service_leaves_the_others_free():
 @pytest.mark.parametrize("binary", [True, False])
 async def test_answer_in_another_form_is_a_failure(binary):
     node = Node()
-    calling = asyncio.ensure_future(Calls(node, SITE).call("b", "give", b"1", binary=binary))
+    calling = asyncio.ensure_future(RpcEndpoint(node, SITE).call("b", "give", b"1", binary=binary))
     await asyncio.sleep(0)
     call = node.sent[0][0].rpartition("/")[2]
     reply = reply_topic(site=SITE, to="a", sender="b", call=call)
@@ -151,7 +151,7 @@ async def test_answer_in_another_form_is_a_failure(binary):
 
 async def test_service_that_does_not_answer_only_takes_messages():
     node, got = Node(), []
-    calls = Calls(node, SITE)
+    calls = RpcEndpoint(node, SITE)
     calls.serve("take", lambda asked: got.append(asked.payload) or b"", binary=True, answers=False)
     calls.tell("b", "take", b"21.5", deadline_ms=1_000)
     ((topic, part),) = node.sent

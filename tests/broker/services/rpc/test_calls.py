@@ -11,7 +11,7 @@ import pytest
 
 from flockmq_broker.base.errors import CallFailed, CallTimeout, Refused, Unreachable
 from flockmq_broker.services.rpc import calls as calls_module
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.topics.topic_names import call_topic, chunk_topic, reply_topic
 from tests.broker.node.clients import lines, mosquitto_pub, mosquitto_sub, needs_mosquitto
 from tests.broker.node.fleet import Listener, chain, graph, start
@@ -63,7 +63,7 @@ async def heartbeats(nodes):
 async def test_plain_and_asynchronous_services_answer_calls(tmp_path):
     async with chain(tmp_path) as (a, b, c):
         await publish_from_all([a, b, c])
-        asking, serving = Calls(a, SITE), Calls(c, SITE)
+        asking, serving = RpcEndpoint(a, SITE), RpcEndpoint(c, SITE)
         requests = []
 
         async def later(request):
@@ -85,7 +85,7 @@ async def test_plain_and_asynchronous_services_answer_calls(tmp_path):
 
 async def test_device_calls_itself(tmp_path):
     node = await start("a", tmp_path)
-    calls = Calls(node, SITE)
+    calls = RpcEndpoint(node, SITE)
     calls.serve("echo", lambda request: request.payload)
     assert await calls.call("a", "echo", b'"x"') == b'"x"'
     await node.stop()
@@ -96,7 +96,7 @@ async def test_device_calls_itself(tmp_path):
 async def test_call_over_four_hops_succeeds_while_a_relay_dies(tmp_path, how):
     async with graph(tmp_path, RING) as nodes:
         await publish_from_all(nodes.values())
-        asking, serving = Calls(nodes["a"], SITE), Calls(nodes["e"], SITE)
+        asking, serving = RpcEndpoint(nodes["a"], SITE), RpcEndpoint(nodes["e"], SITE)
         served, dead = asyncio.Event(), asyncio.Event()
 
         async def slow(request):
@@ -128,14 +128,14 @@ async def test_call_over_four_hops_succeeds_while_a_relay_dies(tmp_path, how):
 async def test_unknown_device_is_unreachable(tmp_path):
     async with chain(tmp_path, "ab") as (a, _):
         with pytest.raises(Unreachable, match="echo of nobody"):
-            await Calls(a, SITE).call("nobody", "echo", b"0", deadline_ms=1_500)
+            await RpcEndpoint(a, SITE).call("nobody", "echo", b"0", deadline_ms=1_500)
         assert "not delivered to nobody: unreachable" in a.statistics().last_problem
         assert counter(a, "unicast_unreachable") == 1
 
 
 async def test_errors_are_returned_to_the_caller(tmp_path):
     async with chain(tmp_path, "ab") as (a, b):
-        asking, serving = Calls(a, SITE), Calls(b, SITE)
+        asking, serving = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE)
 
         async def broken(request):
             raise KeyError(request.call)
@@ -162,7 +162,7 @@ async def test_errors_are_returned_to_the_caller(tmp_path):
 
 async def test_binary_calls_carry_any_bytes_and_more_than_one_message(tmp_path):
     async with chain(tmp_path, "ab") as (a, b):
-        asking, serving = Calls(a, SITE), Calls(b, SITE)
+        asking, serving = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE)
 
         async def reverse(request):
             return request.payload[::-1]
@@ -190,7 +190,7 @@ async def test_silent_service_times_out_and_too_many_requests_are_busy(tmp_path,
     monkeypatch.setattr(calls_module, "HANDLERS_MAX", 3)
 
     async with chain(tmp_path, "ab") as (a, b):
-        asking, serving = Calls(a, SITE), Calls(b, SITE)
+        asking, serving = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE)
         never = asyncio.Event()
 
         async def stuck(request):
@@ -214,7 +214,7 @@ async def test_closing_before_a_service_has_started_leaves_no_unawaited_coroutin
         return b"0"
 
     node = await start("a", tmp_path)
-    calls = Calls(node, SITE)
+    calls = RpcEndpoint(node, SITE)
     answering = later()
     calls.serve("later", lambda request: answering)
     node.publish_nowait(ask("a", "a", "later"), b"0")
@@ -228,7 +228,7 @@ async def test_invalid_calls_are_rejected_at_once(tmp_path, monkeypatch):
     monkeypatch.setattr(calls_module, "WAITING_MAX", 0)
 
     node = await start("a", tmp_path)
-    calls = Calls(node, SITE)
+    calls = RpcEndpoint(node, SITE)
     with pytest.raises(ValueError, match="JSON"):
         await calls.call("b", "echo", b"no json")
     with pytest.raises(Refused):
@@ -241,7 +241,7 @@ async def test_invalid_calls_are_rejected_at_once(tmp_path, monkeypatch):
 async def test_calls_in_the_name_of_another_device_are_ignored(tmp_path):
     async with chain(tmp_path) as (a, b, c):
         await publish_from_all([a, b, c])
-        serving = Calls(c, SITE)
+        serving = RpcEndpoint(c, SITE)
         received = []
         serving.serve("echo", lambda request: received.append(request) or b"0")
         await b.publish(ask("a", "c"), b"0")
@@ -269,7 +269,7 @@ async def test_chunks_reach_one_device_unchanged_and_too_many_are_refused(tmp_pa
 async def test_mqtt_clients_can_call_and_serve_at_the_addressed_device(tmp_path):
     async with chain(tmp_path) as (a, b, c):
         await publish_from_all([a, b, c])
-        Calls(c, SITE).serve("echo", lambda request: request.payload)
+        RpcEndpoint(c, SITE).serve("echo", lambda request: request.payload)
         elsewhere = Listener(b)
         async with (
             mosquitto_sub(c, "-t", "flock/#", "-q", "1") as at_c,

@@ -9,7 +9,7 @@ import pytest
 from flockmq_broker.base.errors import CallFailed, Unreachable
 from flockmq_broker.base.multipart import BodyInvalid
 from flockmq_broker.mesh.wire.frame import DIRECT, decode_link_message, encode_link_message
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.services.rpc.direct import decode_message, encode_message
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
@@ -33,7 +33,7 @@ async def test_repeatable_call_passes_the_mesh_if_it_fits(tmp_path, size):
     """A larger one is divided, and goes through the mesh."""
 
     async with neighbours(tmp_path) as (a, b):
-        asking, serving, seen = Calls(a, SITE), Calls(b, SITE), Listener(b)
+        asking, serving, seen = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE), Listener(b)
 
         async def later(request):
             await asyncio.sleep(0)
@@ -53,7 +53,7 @@ async def test_repeatable_call_passes_the_mesh_if_it_fits(tmp_path, size):
 
 async def test_call_is_repeated_through_the_mesh_if_the_link_breaks(tmp_path):
     async with neighbours(tmp_path) as (a, b):
-        asking, serving, served = Calls(a, SITE), Calls(b, SITE), []
+        asking, serving, served = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE), []
 
         async def stuck_once(request):
             served.append(request.direct)
@@ -75,7 +75,7 @@ async def test_call_is_repeated_through_the_mesh_if_the_link_breaks(tmp_path):
 @pytest.mark.slow
 async def test_call_fails_as_soon_as_the_link_breaks_if_another_device_can_be_asked(tmp_path):
     async with neighbours(tmp_path) as (a, b):
-        asking, serving, served = Calls(a, SITE), Calls(b, SITE), []
+        asking, serving, served = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE), []
 
         async def stuck(request):
             served.append(request)
@@ -103,23 +103,23 @@ async def test_program_may_have_calls_of_its_own_beside_those_of_its_device(tmp_
                 await asyncio.sleep(0)
                 return name.encode()
 
-            Calls(b, SITE).serve(name, answer, binary=True)
-            asking = Calls(a, SITE)
+            RpcEndpoint(b, SITE).serve(name, answer, binary=True)
+            asking = RpcEndpoint(a, SITE)
             calling.append(asking.call("b", name, b"", binary=True, repeatable=repeatable))
         assert await asyncio.gather(*calling) == [b"one", b"two"]
 
 
 async def test_caller_learns_why_a_service_failed(tmp_path):
     async with neighbours(tmp_path) as (a, b):
-        asking = Calls(a, SITE)
-        Calls(b, SITE)
+        asking = RpcEndpoint(a, SITE)
+        RpcEndpoint(b, SITE)
         with pytest.raises(CallFailed, match="no service missing"):
             await asking.call("b", "missing", b"", binary=True, repeatable=True)
 
 
 async def test_damaged_messages_are_counted(tmp_path):
     async with neighbours(tmp_path) as (a, b):
-        calls = Calls(b, SITE)
+        calls = RpcEndpoint(b, SITE)
         for message in (b"", b"\xff", encode_message("take", "1", bytes(5_000))[:-9]):
             assert a.links.send_direct("b", message)
         await until(lambda: calls.malformed == 3, "all of them")
@@ -139,8 +139,8 @@ def test_names_that_fit_no_topic_are_malformed(service, call):
 )
 async def test_caller_learns_that_a_name_or_deadline_is_invalid(tmp_path, service, deadline_ms):
     async with neighbours(tmp_path) as (a, b):
-        calls = Calls(a, SITE)
-        Calls(b, SITE)
+        calls = RpcEndpoint(a, SITE)
+        RpcEndpoint(b, SITE)
         with pytest.raises(ValueError, match=r"valid|deadline"):
             await calls.call(
                 "b", service, b"", deadline_ms=deadline_ms, binary=True, repeatable=True
@@ -152,7 +152,7 @@ async def test_large_body_arrives_although_it_would_fit_when_compressed(tmp_path
     body = b"".join(os.urandom(1_000) + bytes(9_000) for _ in range(40))
 
     async with neighbours(tmp_path) as (a, b):
-        asking, serving = Calls(a, SITE), Calls(b, SITE)
+        asking, serving = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE)
         serving.serve("echo", lambda request: request.payload, binary=True)
         serving.serve("give", lambda _: body, binary=True)
         for service, sent in (("echo", body), ("give", b"")):

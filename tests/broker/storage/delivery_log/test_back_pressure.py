@@ -8,7 +8,7 @@ import pytest
 
 from flockmq.testing import until
 from flockmq_broker.mqtt import packets
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.delivery_log.back_pressure import (
     POLL_S,
     STALLED_S,
@@ -28,7 +28,9 @@ COUNT, SIZE = 200, 100_000
 
 @contextlib.asynccontextmanager
 async def small_node(folder):
-    node = Node("a", Store(folder, log_bytes_max=LOG_BYTES), port=0, durability=Durability.PROCESS)
+    node = BrokerNode(
+        "a", Store(folder, log_bytes_max=LOG_BYTES), port=0, durability=Durability.PROCESS
+    )
     await node.start()
     try:
         async with client(SimpleNamespace(port=node.port, broker=node), "all") as subscriber:

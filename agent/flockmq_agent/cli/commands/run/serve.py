@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
     from pathlib import Path
 
-    from flockmq_broker.api.node import Neighbour, Node
+    from flockmq_broker.api.node import BrokerNode, Neighbour
 
 NO_IDENTITY: Final = (
     "%s has no identity ([tls]), so messages are not authenticated: anyone who reaches its ports, and any relay, can "
@@ -187,13 +187,13 @@ def run_broker(
         FlockmqError: The port or the state directory is in use.
     """
     exit_on_signals()
-    from flockmq_broker.api.node import Node, Store
+    from flockmq_broker.api.node import BrokerNode, Store
 
     set_up_logging()
     started = time.monotonic()
 
     async def publish_reports(server: Server) -> None:
-        assert isinstance(server, Node)
+        assert isinstance(server, BrokerNode)
         # The parent process may have stopped reading the output, or may log to a full disk.
         with suppress(OSError):
             print_line(f"{name} serves MQTT on {host}:{server.port}; press Ctrl-C to stop")
@@ -205,13 +205,13 @@ def run_broker(
         store = Store(chosen)
         runner.run(
             serve(
-                lambda: Node(name, store, host=host, port=port, neighbours=neighbours),
+                lambda: BrokerNode(name, store, host=host, port=port, neighbours=neighbours),
                 publish_reports,
             )
         )
 
 
-async def report_regularly(node: Node, started_s: float) -> None:
+async def report_regularly(node: BrokerNode, started_s: float) -> None:
     """Publish the report of a broker without an agent, until cancelled."""
     import orjson
 

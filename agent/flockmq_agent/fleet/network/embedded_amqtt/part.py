@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.brokers import Crossings
     from flockmq_agent.core.parts.base import PartTasks
-    from flockmq_broker.api.node import AmqttBroker, Node
+    from flockmq_broker.api.node import AmqttBroker, BrokerNode
     from flockmq_broker.api.security import UsersAt
 
 logger = get_logger(__name__)
@@ -57,7 +57,7 @@ class AmqttPart(Part):
         FlockmqError: amqtt's configuration or the password cannot be used.
     """
 
-    def __init__(self, config: Config, node: Node, users: UsersAt | None) -> None:
+    def __init__(self, config: Config, node: BrokerNode, users: UsersAt | None) -> None:
         assert config.amqtt is not None, "the device has checked it"
         self._table = table = config.amqtt
         self._device = config.device

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.parts.base import CurrentValues
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
 
 PUBLISH_S: Final = 5.0
@@ -39,7 +39,7 @@ class NodeAccess:
 
     def __init__(
         self,
-        node: Node,
+        node: BrokerNode,
         identity: Path | None,
         current: Callable[[str], CurrentValues] = lambda _: (),
     ) -> None:
@@ -79,7 +79,7 @@ class NodeAccess:
 class _NodeConnection:
     """One connection, which also iterates over its messages."""
 
-    def __init__(self, node: Node, current: Callable[[str], CurrentValues]) -> None:
+    def __init__(self, node: BrokerNode, current: Callable[[str], CurrentValues]) -> None:
         self._current = current
         self._node = node
         self._matchers: list[Callable[[str], object]] = []

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Delta, Manifest
     from flockmq_agent.inference.models.packages.library import ModelLibrary
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
-    from flockmq_broker.api.node import Calls, Request
+    from flockmq_broker.api.node import Request, RpcEndpoint
 
 logger = get_logger(__name__)
 
@@ -61,7 +61,7 @@ class UploadReceiver:
 
     def __init__(
         self,
-        calls: Calls,
+        calls: RpcEndpoint,
         device: str,
         library: ModelLibrary,
         check: Callable[[bytes], AcceptedManifest],

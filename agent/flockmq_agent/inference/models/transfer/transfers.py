@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.inference.models.transfer.partial_file import PartialFile
     from flockmq_agent.inference.models.transfer.pull import ChunkRequest, PullStatistics
-    from flockmq_broker.api.node import Calls, Node, Request
+    from flockmq_broker.api.node import BrokerNode, Request, RpcEndpoint
     from flockmq_broker.api.topics import Delivered
 
 logger = get_logger(__name__)
@@ -125,8 +125,8 @@ class Transfers:
 
     def __init__(
         self,
-        node: Node,
-        calls: Calls,
+        node: BrokerNode,
+        calls: RpcEndpoint,
         store: ContentStore,
         site: str,
         holders: Callable[[str], Iterable[str]] = lambda _: (),

@@ -25,7 +25,7 @@ from flockmq_agent.optional.cameras.images.limits import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable
 
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
 
 SERVICE: Final = "live-view"
 
@@ -77,7 +77,7 @@ class LiveFrames:
 
 
 async def fetch_frame(
-    calls: Calls, device: str, sensor: str, last: LiveFrame | None
+    calls: RpcEndpoint, device: str, sensor: str, last: LiveFrame | None
 ) -> LiveFrame | None:
     """Return the newest frame of another device's camera, which may be `last`.
 

@@ -21,14 +21,14 @@ from flockmq_broker.api.errors import CallError, Refused
 from flockmq_broker.api.topics import Id  # noqa: TC001 - msgspec reads the annotations
 
 if TYPE_CHECKING:
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
 
 
 class _Query(CalibrationRequest, frozen=True, kw_only=True):
     device: Id
 
 
-async def send_calibration(calls: Calls, request: web.Request) -> web.Response:
+async def send_calibration(calls: RpcEndpoint, request: web.Request) -> web.Response:
     """Answer with a `CalibrationProgress`."""
     check_reader(client_of(request))
     query = read_query(request, _Query)

@@ -21,7 +21,7 @@ from flockmq_agent.optional.hall.commands.lapses import Lapses
 from flockmq_agent.optional.hall.commands.requires import Requires
 from flockmq_agent.optional.hall.commands.settings import settings_of
 from flockmq_agent.optional.hall.decision.deadlines import OfGround, of_ground
-from flockmq_agent.optional.hall.decision.decide import Decision, Memory, Result, decide
+from flockmq_agent.optional.hall.decision.decide import CommandDecision, Memory, Result, decide
 from flockmq_agent.world.values.floor_basis import FloorBasis
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.optional_names.commands import ModelCommandConfig
     from flockmq_agent.core.parts.events import Origin
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 REPEAT_NS: Final = 1_000_000_000
 """Longest time between two messages, and so how long a device that has just joined knows no command."""
@@ -57,7 +57,7 @@ class Command:
     """
 
     def __init__(
-        self, config: ModelCommandConfig, floor: FloorConfig | None, world: World, node: Node
+        self, config: ModelCommandConfig, floor: FloorConfig | None, world: World, node: BrokerNode
     ) -> None:
         self.config, self._world, self._leased_topics = config, world, node.leased_topics
         self.settings = settings = settings_of(config, floor, world.device)
@@ -151,7 +151,7 @@ class Command:
         """End the hold that earlier results, or the start, have on the fallback."""
         self._update(self.decision.memory.released(self.settings, time.monotonic_ns()))
 
-    def _decided(self, memory: Memory, now_ns: int) -> Decision:
+    def _decided(self, memory: Memory, now_ns: int) -> CommandDecision:
         """Decide on the floor that the result has read, or on the present one."""
         world, basis = self._world, self.origin.basis if self.origin else None
         if basis is None or self._result.value is None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.optional_names.commands import ModelCommandConfig
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
 
 TICK_S: Final = 0.1
@@ -51,7 +51,7 @@ class Pauser:
         folder: The device's state folder.
     """
 
-    def __init__(self, command: ModelCommandConfig, node: Node, folder: Path) -> None:
+    def __init__(self, command: ModelCommandConfig, node: BrokerNode, folder: Path) -> None:
         assert command.pause is not None
         self._config, self._node = command.pause, node
         self.topic, state = command.pause.topic, command.pause.state

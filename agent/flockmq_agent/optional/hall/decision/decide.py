@@ -82,7 +82,7 @@ class Memory(NamedTuple):
         )
 
 
-class Decision(NamedTuple):
+class CommandDecision(NamedTuple):
     """What a command is."""
 
     value: float
@@ -108,7 +108,7 @@ def decide(
     result: Result,
     now_ns: int,
     ground: OfGround | None = None,
-) -> Decision:
+) -> CommandDecision:
     """Decide a command. Call this for each result, and again with the same result at the deadline.
 
     Args:
@@ -160,7 +160,7 @@ def decide(
         target = known
 
     value = _risen(settings, memory, target, now_ns)
-    return Decision(
+    return CommandDecision(
         value=value,
         fallback=settings.safer(memory.fallback, value),
         deadline=deadline,

@@ -110,7 +110,7 @@ class ReleasePart(Part):
         self._last_ignored = ignored
 
     async def _pass_on(self) -> None:
-        """Handle each request at once, so that an unreachable robot delays no other. `Calls` limits their number."""
+        """Handle requests at once, so that an unreachable robot delays no other. `RpcEndpoint` limits their number."""
         async with asyncio.TaskGroup() as requests:
             while True:
                 requests.create_task(self._answer(*await self._waiting.get()))

@@ -10,13 +10,13 @@ from flockmq_agent.optional.hall.stops.records import SERVICE, StopRecord, Stops
 from flockmq_broker.api.errors import CallError, CallFailed, Refused
 
 if TYPE_CHECKING:
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
 
 CALL_S: Final = 8.0
 """Time for the largest answer at 125 kbit/s."""
 
 
-async def fetch_stops(calls: Calls, request: bytes) -> StopsAnswer:
+async def fetch_stops(calls: RpcEndpoint, request: bytes) -> StopsAnswer:
     """Return the answer to a `StopsQuery` in JSON.
 
     Raises:

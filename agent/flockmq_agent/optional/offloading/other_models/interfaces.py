@@ -21,7 +21,7 @@ from flockmq_broker.api.runtime import start_task
 if TYPE_CHECKING:
     from flockmq_agent.inference.models.published_models import PublishedModels
     from flockmq_agent.optional.offloading.scheduling.worker_selection import RemoteWorker
-    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.node import RpcEndpoint
 
 KNOWN_MAX: Final = 256
 """Maximum number of remembered versions: four for each of the 64 experts that `[ask]` may name."""
@@ -35,7 +35,7 @@ _Key: TypeAlias = tuple[str, str, str]
 class HelperInterfaces:
     """The interfaces of the versions that helpers offer."""
 
-    def __init__(self, published: PublishedModels, calls: Calls) -> None:
+    def __init__(self, published: PublishedModels, calls: RpcEndpoint) -> None:
         self._published = published
         self._calls = calls
         self._known: dict[_Key, ModelInterface] = {}

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.content import Content
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import BrokerNode
 
 logger = get_logger(__name__)
 
@@ -56,7 +56,7 @@ class VersionImporter:
         listen: Subscribes to a filter at the backbone (True), or unsubscribes (False).
     """
 
-    def __init__(self, node: Node, listen: Callable[[str, bool], None]) -> None:
+    def __init__(self, node: BrokerNode, listen: Callable[[str, bool], None]) -> None:
         self._node = node
         self._listen = listen
         self._access: NodeAccess | None = None

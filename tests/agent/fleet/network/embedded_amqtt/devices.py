@@ -10,7 +10,7 @@ import yaml
 from flockmq import Device, load_config
 from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
 from flockmq_broker.mqtt import packets
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.server.clients.harness import RawClient, connect_packet
@@ -49,7 +49,7 @@ async def node_with(folder, text=None, amqtt=None):
     """Run a node and amqtt without an agent, which starts sooner than a device and publishes nothing itself."""
     (file := folder / "a.yaml").write_text(configured() if text is None else text)
     config = load_config({"device": "a", "amqtt": {"config_file": file, **(amqtt or {})}})
-    node = Node("a", Store(folder / "a"), port=0, durability=Durability.PROCESS)
+    node = BrokerNode("a", Store(folder / "a"), port=0, durability=Durability.PROCESS)
     part = AmqttPart(config, node, None)
     await part.open()
     await node.start()

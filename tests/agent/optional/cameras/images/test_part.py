@@ -10,7 +10,7 @@ from flockmq_agent.optional.cameras.images import live
 from flockmq_agent.optional.cameras.images import part as device_pictures
 from flockmq_broker.base.errors import CallFailed
 from flockmq_broker.security.acl.permissions import right_for
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.topics.topic_names import call_topic
 from tests.support.waiting import until
 
@@ -130,7 +130,7 @@ async def test_device_without_a_live_view_is_explained(tmp_path, monkeypatch, an
     monkeypatch.setattr(device_pictures, "SERVICE", "other")
     async with fleet(tmp_path, "fleet") as (shop, desk, heard):
         if answer is not None:
-            Calls(shop.node, "town").serve(live.SERVICE, lambda _: answer, binary=True)
+            RpcEndpoint(shop.node, "town").serve(live.SERVICE, lambda _: answer, binary=True)
         await until(lambda: heard, "a picture on the mesh")
         status, text = await watch(desk)
         assert (status, why in text) == (502, True), text
@@ -143,7 +143,7 @@ async def test_live_view_stays_on_the_device_unless_pictures_may_leave_it(tmp_pa
         assert (await watch(shop, {"X-Forwarded-For": "192.0.2.7"}))[0] == 403
         assert (await watch(desk))[0] == 404
         with pytest.raises(CallFailed, match='not a camera with pictures = "fleet"'):
-            await live.fetch_frame(Calls(desk.node, "town"), "shop", "door", None)
+            await live.fetch_frame(RpcEndpoint(desk.node, "town"), "shop", "door", None)
         assert not heard
 
 

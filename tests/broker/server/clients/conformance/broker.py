@@ -15,7 +15,7 @@ from amqtt.broker import Broker
 
 from flockmq import load_config
 from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.agent.fleet.network.embedded_amqtt.devices import configured
@@ -25,7 +25,7 @@ from tests.broker.bridge.brokers import foreign, free_port
 @asynccontextmanager
 async def _flockmq(state: Path) -> AsyncIterator[tuple[int, int]]:
     store = Store(state)
-    node = Node("self", store, port=0, websocket_port=0, durability=Durability.PROCESS)
+    node = BrokerNode("self", store, port=0, websocket_port=0, durability=Durability.PROCESS)
     await node.start()
     try:
         yield node.port, node.websocket_port
@@ -68,7 +68,7 @@ async def _amqtt(state: Path) -> AsyncIterator[tuple[int, int]]:
 async def _amqtt_port(state: Path) -> AsyncIterator[tuple[int, int]]:
     """A node with amqtt, but without an agent, whose messages would reach the subscribers of `#`."""
     (file := state / "amqtt.yaml").write_text(configured(ws={"type": "ws", "bind": "127.0.0.1:0"}))
-    node = Node("self", Store(state), port=0, durability=Durability.PROCESS)
+    node = BrokerNode("self", Store(state), port=0, durability=Durability.PROCESS)
     part = AmqttPart(load_config({"device": "self", "amqtt": {"config_file": file}}), node, None)
     await part.open()
     await node.start()
