@@ -48,9 +48,10 @@ LARGE_MARK: Final = (1 << LOGICAL_BITS) - 1
 WILL_MARK: Final = 1 << (LOGICAL_BITS - 1)
 """The bit in the logical part that marks the stamp of a will. No device issues 32,768 stamps in a millisecond."""
 TRANSIENT_MARK: Final = 1 << (LOGICAL_BITS - 2) | 1
-"""The two bits that mark the stamp of a transient value. The high one stays set for the rest of the millisecond, so the
-low one tells transient values from others. Earlier releases set both by chance only while their clock is behind their
-last stamp: after 16,384 more stamps, or if that stamp was marked. A deletion with such a stamp counts as an expiry."""
+"""The two bits that mark the stamp of a transient value: a retained value that expires, and replaces nothing
+longer-lived. The high one stays set for the rest of the millisecond, so the low one tells transient values from others.
+Earlier releases set both by chance only while their clock is behind their last stamp: after 16,384 more stamps, or if
+that stamp was marked. A deletion with such a stamp counts as an expiry."""
 
 
 def wall_ms_of(clock: int) -> int:
@@ -75,7 +76,7 @@ def is_will(stamp: int) -> bool:
 
 
 def is_transient(stamp: int) -> bool:
-    """Return whether the stamp of a retained value or tombstone marks it as transient."""
+    """Return whether a stamp marks its retained value as one that expires and replaces nothing longer-lived."""
     return stamp & (WILL_MARK | TRANSIENT_MARK) == TRANSIENT_MARK
 
 
@@ -126,7 +127,7 @@ class HybridClock:
         self._offset_ms = self._wall_offset_ms = 0
         """Offsets of the current time and of the wall clock from monotonic time."""
         self._offset_min_ms: int | None = None
-        """A lower limit for the offset while the wall clock may lag."""
+        """The lowest offset of the current time from monotonic time, while the wall clock may lag."""
         self._next_ms_ns = 0
         """The end of the last stamp's millisecond. Until then only the logical part increases."""
         self._present = 0
@@ -138,7 +139,7 @@ class HybridClock:
         """Whether the wall clock is synchronised, and shows no time that is known to have passed."""
         self.may_lag = False
         self.lagged_before = False
-        """Whether stamps from before the last reboot may be too early, too."""
+        """Whether the clock may already have lagged before the last reboot, so that older stamps may be too early."""
         self.since = 0
         """The first stamp issued while the clock may lag. This stamp and later ones may be too early."""
 
@@ -264,7 +265,7 @@ class HybridClock:
         return self._reissue(stamp, stamp | LARGE_MARK)
 
     def mark_transient(self, stamp: int) -> int:
-        """Add `TRANSIENT_MARK` to a stamp that was just issued, unless its logical part is already beyond that."""
+        """Add `TRANSIENT_MARK` to a stamp that was just issued, unless the stamp has the higher bit `WILL_MARK`."""
         return stamp if stamp & WILL_MARK else self._reissue(stamp, stamp | TRANSIENT_MARK)
 
     def mark_lasting(self, stamp: int) -> int:
@@ -311,7 +312,7 @@ class HybridClock:
         return self._stored_offset
 
     def synchronised_offset_to_store(self) -> int | None:
-        """Return the stored offset in ms if it has newly turned out to be that of a synchronised clock, or None."""
+        """Return the stored clock offset in ms, once, when the clock is found to be synchronised; otherwise None."""
         stored = self._stored_offset
         if not self.is_synchronised or stored is None or stored is self._stored_synchronised:
             return None

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> None:
-    """Apply a step that the clock has just made. Own bundles with stamps below `first` keep their stamps."""
+    """Shift stored expiry times by a jump of the clock; if it is forward, also restamp own bundles from `first` on."""
     step = step_ms << LOGICAL_BITS
     state.changes.postpone_expiries(step)
     _follow_in_newest_events(state, step, first, now_ns)
@@ -48,7 +48,7 @@ def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> 
 
 
 def _follow_in_newest_events(state: MeshState, step: int, first: int, now_ns: int) -> None:
-    """Apply a step to the own bundles in the table of newest events, which the log may no longer hold."""
+    """Apply a jump of the clock to this device's bundles of newest obstacle events, which the log may have dropped."""
     table, last = state.newest_events, state.clock.read(now_ns) - step
     for bundle in table.bundles(state.device):
         if step > 0 and first <= bundle.header.clock <= last:
@@ -59,7 +59,7 @@ def _follow_in_newest_events(state: MeshState, step: int, first: int, now_ns: in
 
 
 def _store_own_expiries(state: MeshState, now_ns: int) -> None:
-    """Store when the own bundles expire or have expired that are alive by their stamps."""
+    """Store the true expiry times of this device's bundles whose stamps make them look unexpired."""
     for stored in _own_bundles(state):
         header, expires_ns = stored.header, stored.expires_ns
         left_ms = header.lifetime_ms + state.clock.ahead_ms(header.clock, now_ns)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
 PROGRAM_PREFIX: Final = "program-"
-"""With eight hexadecimal digits after it, this is the name of a program that has given none."""
+"""The name of a program that has not chosen one is this prefix, followed by eight hexadecimal digits."""
 _HEXADECIMAL: Final = frozenset("0123456789abcdef")
 _STEP: Final = ORIGIN_STAMP_STEP_MS << LOGICAL_BITS
 _HASH_SHIFTS: Final = (0, 21, 42)
@@ -44,13 +44,13 @@ class Departures:
 
     def __init__(self, restored: RestoredState) -> None:
         self.activity = dict(restored.activity)
-        """By origin: a bound of its stamps, and this device's clock when the bound was last raised."""
+        """By origin: an upper bound of its timestamps, and this device's clock when the bound was last raised."""
         self._unstored: dict[str, tuple[int, int]] = {}
         self._undated: set[str] = set()
-        """Origins whose streams were passed without their stamps: on joining, or by an earlier release. Their bound is
-        taken from this device's clock, at the next `choose`, when that clock has been set."""
+        """Origins whose stream positions are known, but not their stamps, as after joining or an upgrade. The next call
+        of `choose`, when this device's clock has been set, takes the current time as their last activity."""
         self._horizon = 0
-        """The tombstone horizon at the last `choose`. It changes on the full hour."""
+        """The tombstone horizon when origins to forget were last chosen. It changes on the full hour."""
         self._forgotten = restored.forgotten or Forgotten(0, b"")
 
     def on_stream_started(self, origin: str) -> None:
@@ -64,11 +64,11 @@ class Departures:
         return header.origin not in self._undated if known is None else header.clock > known[0]
 
     def note(self, origin: str, stamp: int, clock: int) -> None:
-        """Record that an origin has used a stamp. The bound is ahead of it, so that it seldom has to be stored."""
+        """Record an origin's activity as an upper bound of its stamps, with a margin so that it is seldom rewritten."""
         self.activity[origin] = self._unstored[origin] = (stamp + _STEP, clock)
 
     def store(self, changes: MeshChanges) -> None:
-        """Add the raised bounds to changes that are committed anyway, such as the positions of their bundles."""
+        """Add the origins' new activity times to changes that are committed anyway, such as stream positions."""
         if self._unstored:
             changes.activity, self._unstored = self._unstored, {}
 
@@ -82,7 +82,7 @@ class Departures:
         return header.clock <= self._forgotten.upto and self.may_have_forgotten(header.origin)
 
     def is_due(self, total: int, clock: int) -> bool:
-        """Return whether to call `choose` for this number of streams. That takes 20 ms if the table is full."""
+        """Return whether to look for origins to forget, given `total` streams. That takes 20 ms with a full table."""
         return _excess(total) > 0 or horizon_of(clock) != self._horizon
 
     def choose(self, streams: dict[str, int], total: int, clock: int) -> list[str]:
@@ -124,7 +124,7 @@ class Departures:
 
 
 def _excess(total: int) -> int:
-    """Return how many streams to evict: from nine tenths of STREAMS_MAX on, all beyond eight tenths."""
+    """Return how many streams to evict: none below 90 % of STREAMS_MAX, and otherwise enough to get down to 80 %."""
     return total - STREAMS_MAX * 8 // 10 if total >= STREAMS_MAX * 9 // 10 else 0
 
 

@@ -31,10 +31,10 @@ class DeliveryEvent(NamedTuple):
     incarnation: int
     messages: list[Message]
     rebuild: bool
-    """Whether the messages are history, which feeds the world. Subscribers get only the retained values among them that
-    are new to this device."""
+    """Whether the messages are history, which is replayed to rebuild the agent's world state. Subscribers get only the
+    retained values among them that are new to this device."""
     made_ns: int = 0
-    """The earliest possible time of publishing, on this device's monotonic clock; 0 if they do not expire."""
+    """The earliest possible time of publishing, on this device's monotonic clock; 0 if the messages do not expire."""
     late: bool = False
     """Whether a neighbour resent the messages on request, so they may be older than earlier deliveries."""
     header: Header | None = None
@@ -44,19 +44,20 @@ class DeliveryEvent(NamedTuple):
     is_will: bool = False
     """Whether the only message is a will that another device has published."""
     is_untimed: bool = False
-    """Whether `made_ns` lacks the time on a link of release 0.5.0 or earlier. Known for best-effort messages only."""
+    """Whether `made_ns` may be too late, because the messages crossed a link of release 0.5.0 or earlier, which does
+    not measure transit time. This is known for best-effort messages only."""
     waited: dict[int, int] | None = None
-    """By clock: since when own messages had waited before they were published. The driver fills this in."""
+    """By message stamp: when a message of this device began to wait for its publication. The driver fills this in."""
 
 
 class PreviewEvent(NamedTuple):
-    """The newest events of some obstacles, ahead of their stream and for the world only (`repair/previews.py`)."""
+    """The newest events of some obstacles, which the world gets ahead of a backlog. Subscribers do not get them."""
 
     delivery: DeliveryEvent
 
 
 class ValueReplaced(NamedTuple):
-    """Another device replaced the retained value of a guarded topic, or its will replaced a value of this device.
+    """Another device has replaced a retained value that the driver watches, or has put a will over an own value.
 
     Not reported if the replaced value was a large value that had not arrived, since nobody could restore it.
     """
@@ -114,8 +115,8 @@ class UndeliveredMessage(NamedTuple):
     topic: str
     clock: int
     reason: str
-    """`unreachable`: there was no route. `unanswered`: a neighbour accepted it, but no acknowledgement came. `expired`:
-    it arrived too late. In the first two cases a copy may have been delivered."""
+    """Why the delivery failed. `unreachable`: there was no route. `unanswered`: a neighbour accepted it, but no
+    acknowledgement came. `expired`: it arrived too late. In the first two cases a copy may have been delivered."""
 
 
 class NameSearchResult(NamedTuple):
@@ -137,7 +138,7 @@ class DuplicateName(NamedTuple):
 
 
 class RecordsEnded(NamedTuple):
-    """Records of tables have expired or were evicted, which no message announces."""
+    """Records of shared tables have expired or were evicted. This event reports it, since no deletion is published."""
 
     topics: list[str]
 
@@ -180,14 +181,14 @@ class RelayedBundle(NamedTuple):
 
 
 class StoredEvents(NamedTuple):
-    """An own bundle that stays on disk because it has newest events; see `spread/newest_events.py`."""
+    """A bundle of this device that stays on disk because it has the newest event of at least one obstacle."""
 
     head: bytes
     body: bytes
     expires: int
     """The hybrid clock at which the bundle expires."""
     topics: list[str]
-    """The topics that have no later event."""
+    """The obstacle topics whose newest event is in this bundle."""
 
 
 class StoredTally(NamedTuple):
@@ -213,16 +214,17 @@ class StreamForks(NamedTuple):
     """What a device knows of the recent incarnations of a stream; see `repair/forks.py`."""
 
     ends: dict[int, Position]
-    """By incarnation: the end of the branch that it has abandoned."""
+    """By incarnation: the last position of the bundles that the origin had sent and lost from its disk before it
+    began."""
     entered_from: dict[int, Position]
-    """By incarnation: up to where earlier bundles were delivered or are in a hole."""
+    """By incarnation: the position up to which the bundles before it were delivered or are recorded as missing."""
 
 
 class Forgotten(NamedTuple):
     """A compact summary of all forgotten origins; see `departures.py`."""
 
     upto: int
-    """No forgotten origin had used a newer stamp."""
+    """An upper bound of the timestamps of all forgotten origins."""
     names: bytes
     """A Bloom filter of the forgotten origins' names."""
 
@@ -236,7 +238,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     incarnation: int | None = None
     clock_bound: int | None = None
     known_since: int | None = None
-    """See `MeshState.known_since`."""
+    """The stamp since which this device has never been off for as long as tombstones are kept."""
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = {}
     """By device: its incarnation and the newest stamp received from it; see `origin_clocks.py`."""
@@ -247,13 +249,16 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """Whether `own` replaces all stored own bundles, because the incarnation was raised."""
     passed: dict[Stream, Position] = {}
     holes: dict[Stream, list[Span]] = {}
-    """By stream: all its holes; see `repair/holes.py`. Releases up to 0.4.0 ignore this field."""
+    """By stream: all ranges that it has moved past without their bundles; see `repair/holes.py`. Releases up to 0.4.0
+    ignore this field."""
     tallies: dict[Stream, StoredTally] = {}
-    """By stream: its tally, which is valid only at the position in `passed`. Releases up to 0.4.0 ignore this field."""
+    """By stream: its running total of messages, which is valid only at the position in `passed`. Releases up to 0.4.0
+    ignore this field."""
     shortfalls: dict[Stream, list[Shortfall]] = {}
-    """By stream: all its shortfalls. Releases up to 0.4.0 ignore this field."""
+    """By stream: all its counts of missing messages, each with its range. Releases up to 0.4.0 ignore this field."""
     retained: dict[str, RetainedEntry | None] = {}
-    """By topic; None deletes the entry, including its tombstone. Large values have placeholders here."""
+    """The changed retained entries by topic. None deletes the entry, including its tombstone. Large values have
+    placeholders here."""
     large: dict[str, RetainedEntry] = {}
     """Large values by topic. A new value deletes the old one. Earlier releases, which cannot send large values, ignore
     this field."""
@@ -273,27 +278,30 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     postponed: int = 0
     """The step to add to the stored expiry stamps of retained values and bundles; negative for a step back."""
     skips: list[Skip] | None = None
-    """All skips of the stored streams. They replace the earlier ones, and the bundles that they cover. Releases up to
-    0.6.0 ignore this field."""
+    """All skips of the stored streams, each of which stands for a run of obsolete bundles. They replace the skips
+    stored earlier, and the bundles that they cover. Releases up to 0.6.0 ignore this field."""
     graves: list[CompactedTombstone] = []
-    """New compacted tombstones, under the name that journals store. Releases up to 0.7.0 ignore this and the next
-    fields."""
+    """The new compacted tombstones; journals store them under this field name. Releases up to 0.7.0 ignore this field
+    and all later ones."""
     is_linked: bool = False
-    """Whether this start has got its first link; see `incarnations.py`. The store syncs such a commit at once."""
+    """Whether the device has just got its first link since it started. The store then syncs the commit at once."""
     forks: dict[Stream, StreamForks] = {}
     returned: dict[str, tuple[int, int]] = {}
-    """All returned values, if one was added; see `retained/returned_values.py`. Releases up to 0.8.0 ignore this."""
+    """By topic: the stamp and arrival time of every retained value that may have reappeared after a forgotten deletion.
+    It is empty unless a value was added. Releases up to 0.8.0 ignore this field."""
     certificates: dict[int, bytes | None] = {}
     """By signer: its certificate as DER; None deletes it. Earlier releases ignore this field."""
     write_times: dict[str, tuple[int, int] | None] = {}
-    """See `retained/write_times.py`; None deletes one. Earlier releases ignore this field."""
+    """By topic: the stamp of a retained value that is ahead of this device's lagging clock, and when the value was
+    written. None deletes the entry. Earlier releases ignore this field."""
     own_expiries: dict[OwnBundleKey, int] = {}
-    """When the own bundles expire whose stamps no longer show that; see `clock_steps.py`. Releases up to 0.9.0 ignore
-    this field."""
+    """The expiry times of this device's bundles that cannot be derived from their stamps, as after the clock was set
+    back (`clock_steps.py`). Releases up to 0.9.0 ignore this field."""
     synchronised_offset_ms: int | None = None
     """The clock's offset when it was last synchronised; see `retained/power_cut.py`. Releases up to 0.9.0 ignore it."""
     newest_events: dict[Position, StoredEvents | None] = {}
-    """By position on the urgent lane; None deletes one. Releases up to 0.10.0 ignore this field."""
+    """By position: this device's bundles with the newest events of its obstacles. None deletes a bundle. Releases up to
+    0.10.0 ignore this field."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -422,9 +430,9 @@ class RestoredState:
     keeps_relayed: bool = False
     """Whether the relay log is on disk."""
     proofs: dict[str, Proof] = field(default_factory=dict)
-    """By topic: the bundles that prove retained values."""
+    """By topic: the signed bundle that proves who published the retained value."""
     wills: list[int] = field(default_factory=list)
-    """The most recent numbers from `MeshChanges.wills`, in order."""
+    """The numbers of the most recently delivered non-retained wills, in order, for deduplication."""
     activity: dict[str, tuple[int, int]] = field(default_factory=dict)
     forgotten: Forgotten | None = None
     is_stored: bool = True

@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.control import Hello
 
 _CONTINUED_LANES: Final = tuple(range(CONTROL_LANES | KEPT, 2 * PRIORITIES, 2))
-"""The lanes that continue a lost start. The control lane has only retained values, and a replaced board has signed them
-with a key that may be revoked."""
+"""The lanes whose streams resume at a neighbour's position after this device's disk was restored or replaced. The
+control lane does not: it has only retained values, which a replaced board has signed with a key that may be revoked."""
 
 
 def known_start(state: MeshState, peer: Peer) -> int:
@@ -70,7 +70,10 @@ def check_incarnation(state: MeshState, hello: Hello) -> None:
 
 
 def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) -> None:
-    """Continue after a lost start, of which a neighbour knows the incarnation and the position in some lanes."""
+    """Resume this device's streams after an earlier run that its disk has no record of, but that a neighbour knows.
+
+    `known` is the incarnation of that run, and `positions` has its last position in some lanes.
+    """
     present, after = state.origin.incarnation, state.provisional_after
     provisional = {stream: _provisional(state, stream) for stream in _own_streams(state)}
     if not state.rebuilding:
@@ -110,7 +113,7 @@ def _above(known: int, present: int) -> int:
 
 
 def _provisional(state: MeshState, stream: Stream) -> list[EncodedBundle]:
-    """Return the bundles that may still be renumbered. A fetched branch is not among them: it is of a lost start."""
+    """Return this device's bundles that may still be renumbered, except lost ones that it has fetched back."""
     after, upto = (state.provisional_after + 1, 0), (state.origin.incarnation + 1, 0)
     bundles = state.log.between(stream, after, upto)
     return [each for each in bundles if state.kept[stream].branch_at(each.position) is None]
@@ -131,7 +134,7 @@ def _own_streams(state: MeshState) -> list[Stream]:
 
 
 def _held_by_neighbours(state: MeshState, stream: Stream) -> Position:
-    """Return the highest position that a neighbour has in an own stream, ignoring those of lost starts."""
+    """Return the furthest position of any neighbour in an own stream, ignoring those beyond this device's position."""
     mine = state.kept[stream].position
     positions = (
         peer.progress.entries[stream][0]

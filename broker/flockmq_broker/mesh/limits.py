@@ -14,29 +14,31 @@ MESSAGE_BYTES_MAX: Final = 256 * 1024
 LARGE_MESSAGE_BYTES_MAX: Final = 1024 * 1024
 """Maximum payload of a large message, which is sent in pieces: zigbee2mqtt's list of 200 devices, or an image."""
 PIECE_BYTES: Final = 60 * 1024
-"""Payload of one piece. Its bundle fits into a frame, so urgent messages can overtake after each piece."""
+"""Payload of one piece of a large message. It fits into a frame, so urgent messages can overtake after each piece."""
 PIECES_TURN_MAX: Final = 2
-"""Pieces that a device finishes in one turn, over all its large messages. A piece takes 0.15 ms to encode, store and
+"""The most pieces of large messages that a device publishes in one turn. A piece takes 0.15 ms to encode, store and
 send (measured), about as long as a whole turn without pieces."""
 PIECES_PAUSE_MS: Final = 2
-"""Minimum time between two turns that finish pieces, so that neighbours can process the previous pieces. With 1 ms,
-concurrent urgent messages took up to a sixth longer (p99, three devices on two cores, measured). The pause limits a
-device to 60 MB/s."""
+"""Minimum time between two turns that publish pieces of large messages, so that neighbours can process the previous
+pieces. With 1 ms, concurrent urgent messages took up to a sixth longer (p99, three devices on two cores, measured). The
+pause limits a device to 60 MB/s."""
 PIECES_BYTES_MAX: Final = 180 * 1024
-"""Bytes of pieces in flight to one neighbour: three pieces. Together with a preceding frame, they are no longer than
-one message of MESSAGE_BYTES_MAX."""
+"""Bytes of large messages in flight to one neighbour: three pieces. Together with a preceding frame, they are no longer
+than one message of MESSAGE_BYTES_MAX."""
 PIECES_NEAR_BYTES_MAX: Final = 60 * 1024
-"""Bytes of pieces in flight to a near neighbour: one piece, since the next need not wait long."""
+"""Bytes of large messages in flight to a neighbour with a short round trip: one piece, since the next follows soon."""
 PIECES_NEAR_MS: Final = 10
-"""A neighbour that answers within this round trip is near. One piece per round trip then gives 6 MB/s. An estimate, not
-measured."""
+"""The round trip below which a neighbour gets large messages one piece at a time. One piece per round trip then gives 6
+MB/s. An estimate, not measured."""
 PIECES_NEAR_WAIT_MS: Final = 100
-"""How long the next piece for a near neighbour waits for the answer to a ping. An estimate, not measured."""
+"""How long the next piece of a large message waits for the answer to a ping, on a link with a short round trip. An
+estimate, not measured."""
 PIECES_WAIT_MS: Final = 1_000
-"""How long further pieces for other neighbours wait for the answer to a ping, which a hub may lose. An estimate, not
-measured."""
+"""How long further pieces of a large message wait for the answer to a ping, which a hub may lose, on a link whose round
+trip exceeds PIECES_NEAR_MS. An estimate, not measured."""
 PIECE_AGE_MS: Final = 1_000
-"""How far the bundle of a piece is backdated. More than a clock may be set back by. An estimate, not measured."""
+"""How far a piece of a large message is backdated, so that it counts as expired and is not delivered on its own. This
+is more than a clock may be set back by. An estimate, not measured."""
 PIECES_FRESH_MS: Final = 10_000
 """Lifetime of the pieces of a QoS 0 message, whose subscribers expect recent data. An estimate, not measured."""
 TOPIC_CHARACTERS_MAX: Final = 1024
@@ -52,7 +54,7 @@ FRAME_BYTES_MAX: Final = 64 * 1024
 """Maximum size of a frame, one MQTT publish between neighbours: about 0.5 ms on 1 Gbit/s, 50 ms on a 10 Mbit/s radio.
 """
 ORIGIN_BYTES_MAX: Final = 32
-"""Device ids are `[a-z0-9-]{1,32}` by the topic contract."""
+"""Maximum length of a device id. The topic contract allows `[a-z0-9-]{1,32}`."""
 BUNDLE_MESSAGES_MAX: Final = 4096
 """Messages in one bundle, to bound the work that a header can announce. 64 KiB hold about 4,000 of the smallest."""
 BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX + FRAME_BYTES_MAX
@@ -65,11 +67,11 @@ COMPRESS_BYTES_MIN: Final = 256
 """Smallest body that is compressed: two short JSON messages, which shrink to half in 5 us (measured). A single message
 does not shrink."""
 PACKED_BODY_BYTES_MAX: Final = 2048
-"""Largest body with flockmq's own topics that is packed for each link, which halves a single message. Longer bodies
-shrink nearly as much when their origin compresses them."""
+"""Largest body with flockmq's own topics that is compressed for a link as a PACKED record, which halves a single
+message. Longer bodies shrink nearly as much when their origin compresses them."""
 COMPRESSION_RATIO_MAX: Final = 64
 """Limits how much a received byte can expand. Repetitive JSON reaches 5 to 15. LZ4 allows 255, which would let a few
-bytes cause more work than the same bytes in small bundles."""
+bytes cause more work than as many bytes in small bundles."""
 TAG_BYTES_MAX: Final = 256
 """Maximum size of an integrity tag. A key, a SHA-256 digest and a signature take 112 bytes; the rest is reserve."""
 CERTIFICATE_BYTES_MAX: Final = 4_096
@@ -100,30 +102,31 @@ STREAMS_MAX: Final = 20_000
 """Streams, which are (origin, lane) pairs: 2,000 devices that use every lane. About 300 bytes each. Before the
 table is full, the origins that have been silent longest are forgotten (`departures.py`)."""
 FORGOTTEN_BYTES: Final = 32 * 1024
-"""Size of the Bloom filter of forgotten origins. After 20,000 names it mistakes one other name in a hundred for one."""
+"""Size of the Bloom filter of forgotten origins. With 20,000 names, its false-positive rate is 1 %."""
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 """Reliable bundles held for repair: 30 s of 5,000 messages a second at 200 bytes. A Pi Zero 2 has 512 MB."""
 LOG_STREAM_BYTES_MAX: Final = 8 * 1024 * 1024
 """Log quota for one stream of another device while no device is absent or behind: half of the 16 MB that one device may
 cost another. At 1.6 MB a second it covers the five seconds that a power cut may lose."""
 LOG_BUNDLES_MAX: Final = 50_000
-"""Bundles in the log, and again skips. Each costs about 270 bytes of objects, which LOG_BYTES_MAX does not include."""
+"""The most bundles in the log. The skips that replace obsolete bundles have a separate limit of the same size. Each
+entry costs about 270 bytes of objects, which LOG_BYTES_MAX does not include."""
 OBSOLETE_BUNDLES_MAX: Final = 4_096
 """Expired and superseded bundles that the log holds before it replaces them by skips: half a minute in a hall of 100
 observers. After a short outage a device thus gets each retained value in turn, and after a long one at most 1 MB that
 it has no use for."""
 OBSOLETE_BYTES_MAX: Final = LOG_BYTES_MAX // 8
-"""The limit of OBSOLETE_BUNDLES_MAX in bytes on disk."""
+"""Bytes on disk of the expired and superseded bundles that the log holds before it replaces them by skip records."""
 STORED_BYTES_MAX: Final = 3 * LOG_BYTES_MAX
-"""Bytes of own bundles on disk, and again of relayed ones: a full log, the obsolete bundles that it keeps for earlier
-releases, and those not yet deleted."""
+"""The limit on bytes on disk, which applies separately to own and to relayed bundles. It allows for a full log, the
+obsolete bundles that it keeps for earlier releases, and those not yet deleted."""
 STORED_BUNDLES_MAX: Final = 3 * LOG_BUNDLES_MAX
-"""The limit of STORED_BYTES_MAX as a number of bundles."""
+"""The most bundles on disk. The limit applies separately to own and to relayed bundles."""
 OWN_STORED_BYTES: Final = 1024 * 1024
 """Bytes of own bundles per lane that stay on disk although neighbours have them, in case the neighbours restart. About
 6,000 obstacle updates, which a boot has to decode. An estimate, not measured."""
 OWN_STORED_BUNDLES: Final = 1_024
-"""The limit of OWN_STORED_BYTES as a number of bundles."""
+"""The number of own bundles per lane that stay on disk although neighbours have them, in case those restart."""
 NEWEST_ORIGIN_BYTES_MAX: Final = 4 * 1024 * 1024
 """Memory for the newest events of one device's obstacles, including removed ones: about 2,500 small events, where a
 world holds 560 of each device."""
@@ -136,9 +139,9 @@ HOLES_MAX: Final = 1_024
 """Ranges of streams that stay open for bundles that may still come, at about 300 bytes each. Beyond this limit the
 oldest is given up. A search for all of them fits into one frame."""
 SEARCHES_MAX: Final = 1_024
-"""Ranges that a device requests for others at a time: as many as HOLES_MAX."""
+"""The most ranges of missing bundles that a device searches for on behalf of other devices. Equals HOLES_MAX."""
 SEARCH_HOPS_MAX: Final = 16
-"""Links over which a search is forwarded. Equals NAME_QUERY_HOPS_MAX."""
+"""The hop limit of a search for missing bundles. Equals NAME_QUERY_HOPS_MAX."""
 WAITING_BYTES_MAX: Final = 8 * 1024 * 1024
 """Bytes in the reorder buffers of all streams: a quarter of the log. An estimate, not measured."""
 DUPLICATE_WINDOW: Final = 1_024
@@ -160,11 +163,12 @@ TOMBSTONE_MS: Final = 10 * 24 * 3600 * 1000
 TOMBSTONE_BUCKETS: Final = 1_024
 """Buckets of compacted tombstones, part of the stored format. A search or change touches one: 10 kB at most."""
 TOMBSTONES_PER_BUCKET: Final = 432
-"""Tombstones in a bucket. A year of 1,000 deletions a day leaves 347 in each, with a standard deviation of 19."""
+"""The most compacted tombstones in one hash bucket. A year of 1,000 deletions a day leaves 347 in each, with a standard
+deviation of 19."""
 COMPACTED_TOMBSTONES_MAX: Final = TOMBSTONE_BUCKETS * TOMBSTONES_PER_BUCKET
 """Deleted topics that are remembered: fourteen months at 1,000 a day, in 10.6 MB."""
 TOMBSTONE_DAYS: Final = 512
-"""Days whose compacted tombstones are compared separately. Earlier days share their sums."""
+"""The number of daily checksums by which neighbours compare compacted tombstones. Days this far apart share one."""
 
 # Retained values. The first six limits are checked where a message is published, and hold for the whole fleet.
 RETAINED_TOPICS_MAX: Final = 20_000
@@ -172,10 +176,10 @@ RETAINED_TOPICS_MAX: Final = 20_000
 RETAINED_BYTES_MAX: Final = 28 * 1024 * 1024
 """Payload and topic bytes of the retained values of user programs: a hundred images of 250 KB."""
 RETAINED_RECORDS_MAX: Final = 16_000
-"""A harbour of 1.6 km² in cells of 10 m. A device that has no tables yet counts them as values of programs, and still
-has room for 4,000 of those."""
+"""The most records in all shared tables: enough for a harbour of 1.6 km² in cells of 10 m. A device whose release has
+no tables counts records as retained values of programs, and still has room for 4,000 other values."""
 RETAINED_RECORDS_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Payload and topic bytes of all records, at 500 bytes each."""
+"""Payload and topic bytes of all records of shared tables, at 500 bytes each."""
 RETAINED_OWN_TOPICS_MAX: Final = 16_000
 """Retained topics of flockmq itself: 1,000 devices with twelve links, a count, a model and two tasks each."""
 RETAINED_OWN_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -189,7 +193,7 @@ RETAINED_WRITER_OWN_TOPICS_MAX: Final = 2_500
 certificates, and as many alerts or statuses. It keeps one device's programs from using up the capacity that others
 need, for example for a revocation."""
 RETAINED_WRITER_OWN_BYTES_MAX: Final = 3 * 1024 * 1024
-"""The quota of RETAINED_WRITER_OWN_TOPICS_MAX in bytes."""
+"""Quota in bytes for one device's retained values on flockmq's own topics, and separately on control topics."""
 RETAINED_GROWTH_SHARE: Final = 8
 """An existing value that grows may exceed a byte limit by the limit divided by this number. A new image seldom has the
 same size as the previous one."""
@@ -204,10 +208,10 @@ RETAINED_MERGED_BYTES_MAX: Final = (
     * (RETAINED_GROWTH_SHARE + 1)
     // RETAINED_GROWTH_SHARE
 )
-"""Bytes in one map after a merge: 81 MiB."""
+"""Bytes in the retained map after two partitions of a fleet have merged: 81 MiB. Beyond this, entries are evicted."""
 RETAINED_ENTRIES_MAX: Final = 40_000
-"""Values and tombstones together. Beyond this the oldest tombstone is dropped. Earlier releases use the same number,
-and maps must agree."""
+"""The most values and tombstones in the retained map. Beyond this the oldest tombstone is dropped. Earlier releases use
+the same number, and maps must agree."""
 TOMBSTONES_MIN: Final = 10_000
 """Tombstones that are kept regardless of the number of values: a thousand a day."""
 PROOFS_BYTES_MAX: Final = (
@@ -239,22 +243,23 @@ BEHIND_MS: Final = 1_000
 """How long a burst may wait for the send window before its neighbour counts as behind. The window opens fully within
 this time on a fast link with a round trip of 150 ms."""
 TIMELY_LIFETIME_MS_MAX: Final = 10_000
-"""The longest lifetime of a timely message: that of a slow sensor's track report."""
+"""The longest lifetime of a message that may overtake queued traffic. A slow sensor's track report lives this long."""
 TIMELY_MESSAGE_BYTES_MAX: Final = 16 * 1024
-"""The largest timely message, after compression: more than a report of 256 tracks, and less than most pictures."""
+"""The largest compressed size of a short-lived message that may overtake queued traffic. It is more than a report of
+256 tracks, and less than most pictures."""
 OVERDRAFT_BYTES_MAX: Final = 32 * 1024
-"""Bytes of urgent and timely bundles that may be sent out of turn: a second of a fleet of twelve. Other traffic repays
-them, so a flood of such bundles is paced too."""
+"""Bytes by which urgent and short-lived bundles may overdraw the send window or overtake a long record: a second of
+traffic in a fleet of twelve. Only regularly scheduled traffic restores the allowance, so a flood is paced too."""
 CONGESTED_BYTES: Final = 2 * 1024 * 1024
 """Congestion threshold for the queue of a neighbour that still reads: half of OUTBOX_BYTES_MAX. Beyond it publishers
 wait, and no credit is granted."""
 CONGESTED_BUNDLES: Final = 4_096
-"""The congestion threshold as a number of bundles."""
+"""The number of bundles queued for one neighbour at which its link counts as congested, and publishers wait."""
 LAG_BYTES_MAX: Final = LOG_BYTES_MAX // 8
 """How far a neighbour on a slow link may lag before its queue counts as congestion. If the link breaks, the log must
 hold the lag and all that is published during the outage, so the lag gets only a small part of it."""
 LAG_BUNDLES_MAX: Final = LOG_BUNDLES_MAX // 8
-"""The limit of LAG_BYTES_MAX as a number of bundles."""
+"""By how many bundles a neighbour on a slow link may lag before its queue counts as congestion."""
 CLIENTS_BLOCKED_BYTES: Final = 2560 * 1024
 """Backlog beyond which MQTT clients are refused, to reserve capacity for this device's own messages. Lies between
 CONGESTED_BYTES and PUBLISH_REFUSED_BYTES."""
@@ -265,7 +270,7 @@ CREDIT_BYTES: Final = 1024 * 1024
 """Flow-control window: bytes that a neighbour may send before it needs more credit. 100 Mbit/s at an 80 ms round trip.
 """
 CREDIT_STEP_BYTES: Final = 128 * 1024
-"""The smallest amount of credit that is worth a record: two frames."""
+"""The smallest grant of flow-control credit that is worth sending: the size of two frames."""
 STALL_MS: Final = 2_000
 """A neighbour that accepts nothing for this long gets no more bundles until it reads again. Equals LINK_TIMEOUT_MS."""
 CONTROL_RECORDS_MAX: Final = 1_024
@@ -280,7 +285,7 @@ measured."""
 BAD_FRAMES_FORGET_MS: Final = 60_000
 """The time window in which bad frames are counted. An estimate, not measured."""
 TALLY_ENTRIES_MAX: Final = 512
-"""Streams in one request for totals. The answer has at most 70 bytes for each, and so fits into one frame."""
+"""Streams in one request for message counts. The answer has at most 70 bytes for each, and so fits into one frame."""
 DIGEST_ENTRIES_MAX: Final = 1_024
 """Entries in one digest record, of about 40 bytes each. Further ones go into the next record."""
 FORMER_PEERS_MAX: Final = 16
@@ -294,10 +299,10 @@ ENTRY_HASHES_MAX: Final = 4_096
 REQUEST_RANGES_MAX: Final = 512
 """Ranges in one bundle request."""
 RANGE_LIST_MAX: Final = 16
-"""A range with up to this many entries is listed, not divided further: 16 versions take about 500 bytes, 16
-fingerprints 128."""
+"""When retained maps are compared, a range with up to this many entries is listed, not divided further: 16 versions
+take about 500 bytes, 16 fingerprints 128."""
 RANGES_MAX: Final = 512
-"""Ranges, or requested topics, in one record."""
+"""The most hash ranges, or requested topics, in one record of the reconciliation of retained maps."""
 RECONCILE_RECORD_BYTES: Final = 32 * 1024
 """Records of a reconciliation are closed at about this size: half a frame."""
 RECONCILE_DUE_MAX: Final = RETAINED_MERGED_TOPICS_MAX + TOMBSTONES_MIN
@@ -313,7 +318,8 @@ measured."""
 IHAVE_ENTRIES_MAX: Final = 1_024
 """Announcements in one IHAVE record, of about 20 bytes each."""
 MUTES_MAX: Final = 4_096
-"""Topics that a device mutes: five for each of 800 robots. Their list fits into a frame. Others arrive in full."""
+"""The most topics that a device may mute, so that it gets only samples of them: five for each of 800 robots. Their list
+fits into a frame. Further topics arrive in full."""
 
 GRAFT_PRUNE_ORIGINS_MAX: Final = 1_024
 """Origins in one GRAFT_PRUNE record."""
@@ -321,22 +327,24 @@ WORK_MAX: Final = 4_000_000
 """Steps of work that one neighbour may cause within WORK_MS, at 0.1 to 1 us each: twenty requests for a log of
 LOG_BUNDLES_MAX, or a hundred digests of STREAMS_MAX streams. An estimate, not measured."""
 WORK_REQUEST: Final = 500
-"""Steps charged for a ping, a hello or another request: allows 800 a second, where two pings are usual."""
+"""Cost of a ping, hello or other request in a neighbour's work budget. It allows 800 a second; two pings are usual."""
 WORK_RESEND: Final = 4
-"""Steps charged for each bundle that is sent again on request."""
+"""Cost in a neighbour's work budget of each bundle that is resent at its request."""
 WORK_CERTIFICATE: Final = 1_000
-"""Steps charged for a certificate, which takes two signature checks, 0.3 ms in all (measured). Allows 4,000 in a
-window."""
+"""Cost in a neighbour's work budget of a certificate, which takes two signature checks, 0.3 ms in all (measured).
+Allows 4,000 in a window."""
 WORK_TOMBSTONE_BUCKET: Final = 16
-"""Steps for searching a bucket of compacted tombstones. That allows three times the expected rate of full requests."""
+"""Cost in a neighbour's work budget of searching one bucket of compacted tombstones. It allows three times the expected
+rate of requests for all buckets."""
 WORK_TOMBSTONES_PER_STEP: Final = 8
-"""Received compacted tombstones per step, so that all of them and the largest map fit into one time window."""
+"""How many received compacted tombstones cost one step of a neighbour's work budget. A full set of tombstones and the
+largest retained map then fit into the budget of one time window."""
 WORK_PROOF: Final = 3
 """Charged to RECONCILE_WORK_MAX for a retained value with its proof: allows the largest map in one window. Checking a
 signature takes 70 us; a neighbour can cause as many checks with bundles."""
 WORK_GRAFT: Final = 20
-"""Steps charged for a graft or prune. A lost link may graft STREAMS_MAX origins at once, and duplicates prune as
-many."""
+"""Cost in a neighbour's work budget of a graft or prune in a broadcast tree. A lost link may graft STREAMS_MAX origins
+at once, and duplicates prune as many."""
 RECALL_MESSAGES_MAX: Final = 1_000
 """Messages of the stored log that are delivered in one turn after a boot: about 5 ms of decoding and of the agent's
 work. An estimate, not measured."""
@@ -352,7 +360,7 @@ devices in 6 hops."""
 UNICAST_LIFETIME_MAX_MS: Final = 600_000
 """Longest unicast lifetime. Messages that may take longer than ten minutes should be published on a reliable lane."""
 UNICAST_FLIGHTS_MAX: Final = 256
-"""Bundles in flight to one device: more simultaneous calls than one device can serve. An estimate, not measured."""
+"""Unacknowledged unicast bundles to one device: more calls than it can serve at once. An estimate, not measured."""
 UNICAST_BYTES_MAX: Final = 2 * 1024 * 1024
 """Bytes in flight to one device: one large value, and as much again for calls, which is 20 MB/s at a 50 ms round trip.
 """
@@ -372,9 +380,9 @@ UNICAST_RETRIES_MAX: Final = 16
 
 # Searches for a device name
 NAME_QUERIES_MAX: Final = 1_024
-"""Open queries, at 500 bytes each. Beyond this the oldest is dropped, and its search times out."""
+"""Open queries for duplicate device names, at 500 bytes each. Beyond this the oldest is dropped, and times out."""
 NAME_QUERY_HOPS_MAX: Final = 16
-"""Links over which a query is flooded. In a graph of degree 4, 6 links reach a thousand devices."""
+"""The hop limit of a query for a duplicate device name. In a graph of degree 4, 6 hops reach a thousand devices."""
 NAME_QUERY_MS: Final = 500
 """After this time an unanswered query is forwarded again if it is repeated. Equals ANSWER_S in
 `links/name_check.py`."""
@@ -391,9 +399,9 @@ UNICAST_RESEND_MAX_MS: Final = 2_000
 """Longest retransmission time-out, so that a new route is found soon. Equals LINK_TIMEOUT_MS. An estimate, not
 measured."""
 TICK_MS: Final = 100
-"""Work that nobody waits for is done together, at the multiples of this time on the monotonic clock."""
+"""The interval at which work that is not urgent runs in a batch, aligned to the monotonic clock."""
 HOUSEKEEPING_MS: Final = 1_000
-"""Interval of housekeeping: drops expired bodies from the log, and ends joining and rebuilding."""
+"""Interval of housekeeping, which drops expired bodies from the log and ends the start-up phases that fetch history."""
 PING_INTERVAL_MS: Final = 500
 """Interval between pings while they are unanswered. Answered pings are sent half as often, and none while the neighbour
 sends frames. Two pings may be lost before LINK_TIMEOUT_MS."""
@@ -401,12 +409,12 @@ BACKLOG_MS: Final = 1_000
 """A link is backlogged if frames still arrive when a ping is overdue by this much. Pings and announcements
 would only lengthen its queue, so they are then sent at this interval, which is half of LINK_TIMEOUT_MS."""
 DOUBTFUL_TRANSIT_MS: Final = 150
-"""A bundle that seems to have been on a link for longer is answered with a ping, whose stamp may show that it was not.
-Telemetry waits for up to 100 ms on purpose."""
+"""The apparent transit time of a bundle above which its receiver sends a ping, so that the sender can correct its
+estimate of the receiver's clock. Telemetry waits for up to 100 ms on purpose."""
 
 BUNDLE_OPEN_MS: Final = 10
-"""The best-effort messages of a bundle count as old as its first one. In a turn that takes longer than this, which is
-ten times the usual, another bundle begins."""
+"""The longest time for which a bundle collects best-effort messages, since all of them count as being as old as the
+first. It is ten times the length of a usual turn."""
 
 RTT_INTERVAL_MS: Final = 5_000
 """Interval at which the round trip to an active neighbour is measured; paths seldom change faster. An estimate, not
@@ -417,7 +425,8 @@ LINK_TIMEOUT_MAX_MS: Final = 5_000
 """The time-out of a link whose round trips are long or not measured yet. It covers the second of silence before a ping,
 and the 2.8 s that a Pi Zero W may take to answer while its Wi-Fi saves power (raspberrypi/linux, report 7533)."""
 LINK_TIMEOUT_RTTS: Final = 4
-"""A ping may take this many times the slowest recent round trip. Up to 250 ms, LINK_TIMEOUT_MS allows that."""
+"""A link's time-out allows a ping this many times the slowest recent round trip. For round trips of up to 250 ms,
+LINK_TIMEOUT_MS is already long enough."""
 SLOWEST_RTT_MS: Final = 120_000
 """How long a slow round trip lengthens the time-out: 24 measurements or more. An estimate, not measured."""
 DIGEST_INTERVAL_MS: Final = 1_000
@@ -442,8 +451,8 @@ RECONCILE_LATE_MS: Final = 1_000
 """After this time maps are reconciled even if a log could still supply the difference, which is always the case under
 steady load."""
 RECALL_WAIT_MS: Final = 2_000
-"""How long a new link waits for the answer to a recall, since a neighbour says nothing of a topic that it lacks. An
-estimate: several round trips of a slow link."""
+"""How long this device waits for a new neighbour's copies of its own retained values. A time-out is needed because a
+neighbour does not answer for a topic that it lacks. An estimate: several round trips of a slow link."""
 RECONCILE_PAUSE_MS: Final = 500
 """Shortest time between two reconciliations with a neighbour. Doubles while they achieve no lasting change."""
 RECONCILE_PAUSE_MAX_MS: Final = 16_000
@@ -457,9 +466,9 @@ DIFFERENCE_LASTING_MS: Final = 30_000
 DIFFERENCES_MAX: Final = 1_024
 """Values that are tracked as lacking at one neighbour. A status names only a few of them."""
 RECONCILE_WORK_MS: Final = 10_000
-"""The time window of RECONCILE_WORK_MAX."""
+"""The time window in which one neighbour may cause RECONCILE_WORK_MAX steps of comparing retained values."""
 WORK_MS: Final = 10_000
-"""The time window of WORK_MAX."""
+"""The time window in which the requests of one neighbour may cause WORK_MAX steps of work."""
 VALUE_ANSWER_MS: Final = 2_000
 """Time-out for a device to start sending a requested large value. Devices of earlier releases never answer. An
 estimate, not measured."""
@@ -472,10 +481,11 @@ VALUE_PAUSE_MS: Final = 60_000
 """Initial back-off after VALUE_REQUESTS_MAX devices were asked without success; it doubles each time. An estimate, not
 measured."""
 VALUE_PAUSE_MAX_MS: Final = 3_600_000
-"""Maximum back-off. The device that has the value may be off for days."""
+"""Maximum back-off between requests for a missing large retained value. The device that has it may be off for days."""
 FLOODED_DEVICES_MAX: Final = 8
-"""Up to this many devices, all events of obstacles take every link, and every link announces. A tree needs about 200 ms
-to get around a link that has fallen silent. Floods grow with devices times links, so only small fleets flood."""
+"""Up to this many devices, obstacle events are flooded over every link, and no link omits announcements. A broadcast
+tree needs about 200 ms to get around a link that has fallen silent. Floods grow with devices times links, so only small
+fleets flood."""
 IHAVE_DELAY_MS: Final = 80
 """Announcements (IHAVE) are collected for this long. That saves frames, and often the neighbour announces the bundle
 first. iroh: 5 ms. An estimate, not measured."""
@@ -488,19 +498,21 @@ GRAFT_TIMEOUT_MS: Final = 80
 """If an announced bundle does not arrive within this time, or three round trips, its tree is broken. iroh's first
 Plumtree timer."""
 GRAFT_RETRY_MS: Final = 40
-"""The next announcer is grafted after this time, or one round trip. iroh's second Plumtree timer."""
+"""How long to wait, but at least a round trip, before asking the next neighbour that has announced a missing bundle to
+push (GRAFT). The value is that of iroh's second Plumtree timer."""
 TREE_ALIVE_MS: Final = 250
-"""A tree works if it has brought a timely bundle within this time: more than two scans at 10 Hz. A bundle that is lost
-after that one is overdue no sooner."""
+"""A broadcast tree counts as working if it has delivered a short-lived bundle within this time: more than two scans at
+10 Hz. If the next bundle is lost, it is not overdue before this time has passed anyway."""
 TREE_ALIVE_RTTS: Final = 8
-"""Replaces TREE_ALIVE_MS if this many round trips take longer, unless the tree carries track reports or commands.
-Otherwise overloaded devices graft all the time, and the duplicates add to their load (`sim/overload.py`)."""
+"""A broadcast tree counts as working for this many round trips after a short-lived bundle, if that exceeds
+TREE_ALIVE_MS, unless it carries track reports or commands. Otherwise overloaded devices graft all the time, and the
+duplicates add to their load (`sim/overload.py`)."""
 TREE_TRIAL_MS: Final = 10_000
 """Interval at which a working tree with overdue bundles tries another path, which doubles its traffic for a moment. An
 estimate, not measured."""
 OPTIMISE_HOPS: Final = 3
-"""A lazy path that is shorter by this many links is tried again. The Plumtree paper uses 7 among 10,000 nodes.
-An estimate, not measured."""
+"""A path outside the broadcast tree that is shorter by this many links is tried again. The Plumtree paper uses 7 among
+10,000 nodes. An estimate, not measured."""
 GAP_TIMEOUT_MS: Final = 5_000
 """A stream moves past a gap if its origin is a neighbour and has not been able to fill it for this long. An estimate,
 not measured."""
@@ -508,14 +520,14 @@ GAP_TIMEOUT_AWAY_MS: Final = 15_000
 """Gap time-out if the origin is not a neighbour, since it may return after a network split. Later bundles of the stream
 wait meanwhile. An estimate, not measured."""
 HOLE_MS: Final = TOMBSTONE_MS
-"""How long a hole stays open. It is as long as a device may be away without other consequences."""
+"""How long missing bundles are still awaited: as long as a device may be away without other consequences."""
 SEARCH_PAUSE_MS: Final = 2_000
-"""First pause between two searches for the bundles of holes. An estimate, not measured."""
+"""First pause between two searches for bundles that a stream has moved past. An estimate, not measured."""
 SEARCH_PAUSE_MAX_MS: Final = 30_000
-"""Longest pause between two searches. A device that returns beyond the neighbours is found within this time."""
+"""Longest pause between two searches for missing bundles. A distant device that returns is found within this time."""
 TALLY_PAUSE_MAX_MS: Final = 600_000
-"""Longest pause between two requests for totals, which neighbours of release 0.4.0 never answer. An estimate, not
-measured."""
+"""Longest pause between two requests for the message counts of streams, which neighbours of release 0.4.0 never answer.
+An estimate, not measured."""
 SEARCH_MS: Final = 10_000
 """How long a forwarded search waits for an answer, and is not forwarded again. Equals WORK_MS, so that forwarding never
 exceeds the work that a neighbour allows."""
@@ -526,14 +538,15 @@ ORIGIN_SILENT_MIN_MS: Final = 600_000
 """No origin is forgotten that was active within this time, since copies of its messages may still be on their way. It
 is the longest lifetime of unicast."""
 ORIGIN_STAMP_STEP_MS: Final = 60_000
-"""How far the stored bound of an origin's stamps is ahead of them, and so how often it is stored."""
+"""The margin by which the stored upper bound of an origin's stamps exceeds them, and so how often it is rewritten."""
 REBUILD_RETRY_MS: Final = 2_000
 """An unanswered request for history is repeated after this time."""
 REBUILD_REQUESTS_MAX: Final = 15
 """Requests for the history of one stream. Without a limit, bundles that logs drop meanwhile would be requested for
 ever. A bundle in three parts takes nine requests through a hub that loses every third frame and reorders the others."""
 MISSED_EVENT_MS: Final = 1_000
-"""The age from which an obstacle's event counts as part of a backlog: twice what a tree takes around a silent link."""
+"""The age from which a requested obstacle event counts as part of a backlog. It is twice the time that a broadcast tree
+needs to route around a silent link."""
 PREVIEW_REVIEW_MS: Final = 3_000
 """The time in which a new neighbour requests obstacle events by itself, before it is sent those that it still lacks. It
 covers one repetition of a request for history."""
@@ -559,8 +572,8 @@ CLOCK_STEP_MS: Final = 500
 """Clocks that differ by less count as equal. Busy turns, slow links and NTP cause such differences. An estimate, not
 measured."""
 BOUND_SLACK_MS: Final = CLOCK_STEP_MS // 2
-"""Stamps skipped after a boot with a wrong wall clock. A crash before the commit forgets the stamps of one turn, a
-power cut those not yet synced."""
+"""How far the clock skips ahead after a boot with a wrong wall clock, so that no stamp is issued twice. A crash before
+the commit forgets the stamps of one turn, and a power cut those not yet synced."""
 CLOCK_MAX: Final = 1 << 60
 """Stamps from other devices must be below this, which is the year 2527."""
 CLOCK_ADOPTED_MAX: Final = 1 << 59
@@ -573,13 +586,14 @@ each stored incarnation is higher than all earlier ones. Allows 30 million boots
 INCARNATION_JITTER: Final = 32
 """Range of the random part of an incarnation. Two starts with one name, or from one backup, should differ."""
 FORK_INCARNATIONS_MAX: Final = 8
-"""Latest incarnations of a stream whose fork a device can still repair. An estimate, not measured."""
+"""For how many of a stream's latest incarnations a device can still fetch bundles that the origin had sent and then
+lost from its disk. An estimate, not measured."""
 FORK_ENTRIES_MAX: Final = 256
-"""Forks in one record: 25 kB with the longest names."""
+"""The most forks of streams that one FORKS record announces. With the longest device names they take 25 kB."""
 KEY_CHANGE_MS: Final = 30_000
 """How long devices may have different fleet keys before refusals are reported. A new key arrives within seconds."""
 KEY_CHANGE_QUIET_MS: Final = 3_600_000
-"""Time without such refusals after which the next one belongs to another change of the key."""
+"""After this long without a bundle refused for its fleet key, the next refusal counts as part of a new key change."""
 CLOCK_BOUND_MS: Final = 10_000
 """Minimum interval between commits that contain only the clock bound, since each costs an SD card a 4 KB block."""
 

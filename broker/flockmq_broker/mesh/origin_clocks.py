@@ -35,7 +35,7 @@ class _NewestStamp(NamedTuple):
     since: int
     """The first stamp after the origin's clock stepped forward; 0 if it never did."""
     before: _NewestStamp | None
-    """The newest stamp from before that step."""
+    """The newest stamp from before the origin's clock last stepped forward; None if no step is remembered."""
 
     def age_ms(self, clock: int, now_ns: int) -> int:
         """Return how long before `now_ns` a bundle with this stamp was published."""

@@ -185,7 +185,7 @@ class MeshTimers:
             self._run_housekeeping(now_ns)
 
     def _grant(self, peer: Peer) -> None:
-        """Grant a neighbour more credit, unless another neighbour that reads has a long queue."""
+        """Grant a neighbour more flow-control credit, unless a neighbour that accepts data has a long send queue."""
         free_bytes = CONGESTED_BYTES - self._state.backlog_bytes
         if peer.credit.should_grant(free_bytes):
             peer.credit.grant(free_bytes)
@@ -203,7 +203,7 @@ class MeshTimers:
             state.peers[name].digest_due = True
 
     def _search_holes(self, now_ns: int) -> None:
-        """Give up old holes, fill others from the log, and search for the rest."""
+        """Handle the ranges of missing bundles: give up old ones, fill what the log can, and search for the rest."""
         state = self._state
         state.give_up_holes(now_ns)
         for stream in list(state.holes.by_stream):
@@ -214,7 +214,7 @@ class MeshTimers:
         state.hole_search.search(now_ns)
 
     def _count_steady(self) -> None:
-        """Count the records too long for a steady link, and the seconds in which its backlog exceeds one second."""
+        """Count the records too long for a constant-rate link, and the seconds in which one is over a second behind."""
         counters, late = self._state.counters, False
         for peer in self._state.peers.values():
             if peer.steady_bytes:

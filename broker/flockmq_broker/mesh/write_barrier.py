@@ -27,11 +27,11 @@ HELD_BYTES_MAX: Final = 16 * 1024 * 1024
 """Limit on the messages that pile up behind one stalled write: 40,000 small ones. The delivery log has this much memory
 beyond the limit of the journals, so it refuses none of them."""
 MESSAGE_BYTES: Final = 300
-"""What a message counts beside its content. The value is an estimate."""
+"""The estimated memory overhead of one held message, in addition to its content."""
 
 
 class WriteBarrier:
-    """The turns of one device that are not written yet, and what depends on them."""
+    """Tracks which turns of a device are not on disk yet, and which output must wait for them."""
 
     def __init__(self) -> None:
         self.turn = 0
@@ -43,7 +43,8 @@ class WriteBarrier:
         self.rule_topics: dict[str, int] = {}
         """By topic: the last unwritten turn with a rule's message, which may be a stop."""
         self.commands: Container[str] = ()
-        """The topics of commands. A message that waited there would hold up the fallback behind it."""
+        """The topics of commands. They never wait for the disk, since that would also delay a later fallback
+        command."""
         self.bundles: dict[tuple[int, Stream], Position] = {}
         """By turn and own stream: the first bundle that must be stored before it is sent."""
         self.incarnation_turn = 0
@@ -62,7 +63,7 @@ class WriteBarrier:
         return True
 
     def is_urgent(self, topic: str) -> bool:
-        """Return whether even a persistent session gets a message at QoS 1 before its packet id is stored."""
+        """Return whether persistent sessions get a topic's QoS 1 messages without waiting for a stalled disk write."""
         return topic in self.commands or topic in self.rule_topics
 
     def count(self, size_bytes: int) -> None:
@@ -87,12 +88,12 @@ class WriteBarrier:
 
 
 class HeldMessages(Generic[T]):
-    """The messages that wait at the barrier for one receiver. Those of one topic stay in order."""
+    """The messages for one receiver that wait for a stalled disk write. The messages of each topic stay in order."""
 
     def __init__(self, barrier: WriteBarrier) -> None:
         self.barrier = barrier
         self.messages: list[tuple[int, T]] = []
-        """Each message with the turn that it waits for."""
+        """The held messages, each with the number of the turn that must be on disk before it is released."""
         self._turns: dict[str, int] = {}
         """By topic: the turn that its last message waits for."""
         self._written = barrier.written

@@ -231,7 +231,7 @@ class ControlHandler:
         )
 
     def correct_timing(self, peer: Peer, sent_ns: int, now_ns: int) -> None:
-        """Send a stamp to a neighbour whose bundle is dated in the future, or so early that its bound may be loose."""
+        """Send this device's time to a neighbour whose bundle is dated in the future, or implausibly early."""
         if now_ns >= peer.next_stamp_ns:
             peer.next_stamp_ns = now_ns + PING_INTERVAL_MS * MS
             if sent_ns > now_ns:

@@ -52,7 +52,7 @@ BOOT_RANDOM_BITS: Final = 28
 """Random bits in a boot number. Two devices with cloned SD cards may start in the same second; one such pair in 200
 million then has equal numbers."""
 _LIFETIME_MS: Final = 1
-"""The shortest lifetime of a unicast bundle."""
+"""The lifetime of a name query, which is the shortest that a unicast bundle can have."""
 
 
 def new_boot(wall_ms: int, random: int) -> int:
@@ -164,7 +164,7 @@ class NameSearch:
         self._queries.pop((self._state.device, self._state.origin.incarnation, device, boot), None)
 
     def search_own_name(self, now_ns: int) -> None:
-        """Search for another device with this device's name, after receiving a bundle from such a device."""
+        """Search for another device with this device's name, after a foreign bundle has arrived under that name."""
         self._state.suspects_duplicate_name = False
         if self.boot and now_ns >= self._next_own_search_ns:
             self._next_own_search_ns = now_ns + OWN_NAME_SEARCH_MS * MS
@@ -208,7 +208,7 @@ class NameSearch:
     # Answers.
 
     def on_answer(self, name: str, key: UnicastId, *, name_taken: bool) -> None:
-        """Handle a neighbour's answer."""
+        """Handle a neighbour's answer to a name query. The query ends if the name is taken, or all have answered."""
         query = self._queries.get(key)
         if query is None:
             return

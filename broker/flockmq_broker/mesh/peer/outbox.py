@@ -104,9 +104,10 @@ class Outbox:
     def __init__(self) -> None:
         self._queues: list[deque[Slot]] = [deque() for _ in range(CLASSES)]
         self._fresh: dict[tuple[Stream, bool], Slot] = {}
-        """The newest best-effort bundle of each stream, apart for timely ones."""
+        """The queue slot of each stream's newest best-effort bundle, separately for short-lived bundles and the
+        others."""
         self.lone: EncodedBundle | None = None
-        """The only bundle, while it is in no queue."""
+        """The outbox's only bundle, while it bypasses the queues on an idle link; otherwise None."""
         self._reliable: set[BundleId] = set()
         """The reliable bundles that are queued."""
         self.size_bytes = 0
@@ -116,11 +117,11 @@ class Outbox:
         self._droppable_bytes = self._droppable_count = 0
         self._is_behind = False
         self._last_class = NORMAL
-        """The class of the newest bundle, which is usually the only one in use."""
+        """The traffic class of the newest bundle, which is usually the only one in use."""
         self._lagging: set[Stream] = set()
         self._lagging_bytes = 0
         self.lag_bytes = self.lag_count = 0
-        """How much of the lagging streams is within their own limits, and so counts towards no other limit."""
+        """The queued bytes and bundles of lagging streams, up to the allowed lag. They count towards no other limit."""
         self.conflated = 0
         self.dropped = 0
 
@@ -144,7 +145,7 @@ class Outbox:
         return bundle in self._reliable
 
     def classes(self) -> list[int]:
-        """Return the classes that have bundles."""
+        """Return the traffic classes that have queued bundles."""
         self._queue_lone()
         if self.count and len(self._queues[self._last_class]) == self.count:
             return [self._last_class]
@@ -159,7 +160,7 @@ class Outbox:
             self.lone, self.count, self.size_bytes = stored, 1, stored.weight_bytes
 
     def remove_lone(self) -> None:
-        """Remove `lone`, which leaves the outbox empty."""
+        """Remove the single bundle that has bypassed the queues, which leaves the outbox empty."""
         self.lone, self.count, self.size_bytes = None, 0, 0
 
     def _queue_lone(self) -> None:
@@ -195,7 +196,7 @@ class Outbox:
         self._drop_excess()
 
     def pop(self, traffic_class: int, now_ns: int, *, pieces: bool = True) -> EncodedBundle | None:
-        """Return the next bundle of one of the `classes`, or None.
+        """Remove and return the next bundle of a traffic class, or None.
 
         Expired best-effort bundles are skipped; expired reliable bundles are returned, to be sent as headers. If
         `pieces` is False, a piece of a large message stays queued and blocks the rest of its class.
@@ -208,7 +209,7 @@ class Outbox:
         return None
 
     def set_behind(self, *, is_behind: bool) -> None:
-        """Set whether the neighbour is behind. When it falls behind, the best-effort bundles are set apart."""
+        """Set whether the neighbour is behind. When it falls behind, best-effort bundles move to a droppable queue."""
         if is_behind and not self._is_behind:
             self._queue_lone()
             for each in (NORMAL, TELEMETRY, BULK):
@@ -216,7 +217,7 @@ class Outbox:
         self._is_behind = is_behind
 
     def let_streams_lag(self) -> None:
-        """Set the reliable streams apart that have at least an average share of the queue, until they catch up."""
+        """Move the reliable streams with at least an average backlog to a separate queue, until they have caught up."""
         self._queue_lone()
         sizes: dict[Stream, int] = {}
         for each in (NORMAL, TELEMETRY, BULK):

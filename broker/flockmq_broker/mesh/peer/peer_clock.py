@@ -13,11 +13,11 @@ from __future__ import annotations
 from typing import Final
 
 DRIFT_DIVISOR: Final = 1_000
-"""A bound loosens by 1 ms each second: NTP may slew each of two clocks by half of that."""
+"""The clock drift to allow for, as a divisor: 1 ms a second, since NTP may slew each of two clocks by half of that."""
 
 
 class PeerClock:
-    """Bounds another device's clock from below, by the most informative of its stamps and that stamp's arrival."""
+    """Computes a lower bound of another device's monotonic clock from a received timestamp and its time of arrival."""
 
     __slots__ = ("_heard_ns", "_stamp_ns")
 
@@ -25,11 +25,11 @@ class PeerClock:
         self._stamp_ns, self._heard_ns = stamp_ns, now_ns
 
     def reset(self, stamp_ns: int, now_ns: int) -> None:
-        """Forget all stamps but this one."""
+        """Base the lower bound of the other device's clock on this timestamp alone."""
         self._stamp_ns, self._heard_ns = stamp_ns, now_ns
 
     def hear(self, stamp_ns: int, now_ns: int) -> None:
-        """Use a stamp if it tightens the bound."""
+        """Use a timestamp from the other device if it raises the lower bound of that device's clock."""
         if stamp_ns > self.at_least_ns(now_ns):
             self.reset(stamp_ns, now_ns)
 

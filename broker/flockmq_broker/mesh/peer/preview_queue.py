@@ -1,4 +1,4 @@
-"""The previews that wait for one neighbour, and those already sent to it (`repair/previews.py`)."""
+"""Tracks the previews for one neighbour: copies of the newest obstacle events, which are sent ahead of a backlog."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class PreviewQueue:
-    """The state of the previews on one link. It names only origins that have newest events."""
+    """The early copies of obstacle events that are queued or sent on one link, for origins that still have events."""
 
     __slots__ = ("last_request", "review_ns", "sent", "waiting")
 
@@ -23,17 +23,17 @@ class PreviewQueue:
         self.last_request: dict[str, Position] = {}
         """By origin: where the neighbour's last request for a backlog began."""
         self.review_ns: dict[str, int] = {}
-        """By origin: when to send the neighbour the bundles that it has passed without holding them."""
+        """By origin: when to send the neighbour the newest obstacle events that it lacks and will not request."""
 
     def drop_waiting(self) -> None:
-        """Drop the waiting previews, so that they are queued again once the neighbour reads."""
+        """Drop the waiting previews, so that they are queued again once the neighbour accepts data."""
         for stored, _ in self.waiting:
             self.sent.pop(stored.header.origin, None)
             self.review_ns[stored.header.origin] = 0
         self.waiting.clear()
 
     def keep_origins(self, origins: set[str]) -> None:
-        """Forget what was sent of all other origins."""
+        """Forget the sent previews and the last requests of all origins that are not in `origins`."""
         for origin in [each for each in self.sent if each not in origins]:
             del self.sent[origin]
         for origin in [each for each in self.last_request if each not in origins]:

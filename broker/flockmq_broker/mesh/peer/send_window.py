@@ -31,19 +31,20 @@ START_BYTES_MAX: Final = 32 * 1024
 WINDOW_BYTES_MAX: Final = 2 * CREDIT_BYTES
 """The largest window. On a fast link, credit is the tighter limit."""
 LIGHT_BYTES_PER_MS: Final = 32
-"""The rate of light traffic: what a robot receives in a fleet of twelve (measured)."""
+"""The rate up to which data is assumed to arrive without a ping: a robot's input in a fleet of twelve (measured)."""
 SLOW_BYTES_PER_MS: Final = 2_000
-"""Below this rate, 16 Mbit/s, a congested queue would make publishers wait for more than a second."""
+"""The rate below which a link is slow: at 16 Mbit/s, a congested queue makes publishers wait for over a second."""
 ESTIMATE_MS: Final = 250
-"""An estimate lasts for one to two times this, plus round trips. It bridges the pauses between a camera's pictures."""
+"""An estimate of a link's capacity stays valid for one to two times this long, plus a few round trips. That bridges the
+pauses between a camera's pictures."""
 PERIOD_MS: Final = 5_000
-"""Length of a period. BBR drains every 5 to 10 s."""
+"""The interval at which a busy link is drained to measure its minimum round trip. BBR drains every 5 to 10 s."""
 STARVED_PERIOD_MS: Final = 250
-"""Length of a period while the window is at its minimum. An estimate, not measured."""
+"""The interval for remeasuring the minimum round trip while the send window is smallest. An estimate, not measured."""
 PERIOD_RTTS: Final = 50
-"""Least length of a period, in round trips, so that draining costs 2 % of the throughput."""
+"""The fewest round trips between two drains of a busy link, so that draining costs at most 2 % of the throughput."""
 PERIODS: Final = 4
-"""Periods over which the least round trip is taken. One outage spoils two at most."""
+"""The number of measurement periods over which the minimum round trip is taken. One outage distorts two at most."""
 PINGS_MAX: Final = 256
 """Unanswered pings that are remembered: enough for a round trip of almost four seconds."""
 LOSSY_MS: Final = 10_000
@@ -66,9 +67,10 @@ class SendWindow:
 
     def __init__(self, now_ns: int, *, is_paced: bool) -> None:
         self.is_paced = is_paced
-        """False for links whose round trips say nothing about queues. Their window is always open."""
+        """Whether the link has congestion control. Without it, as when delays reveal no queues, the window stays
+        open."""
         self.is_limiting = is_paced
-        """Whether the window applies now."""
+        """Whether the send window limits the link now. It does not on an unpaced link, or shortly after a lost ping."""
         self.sent_bytes = 0
         """Bytes sent since the link came up, without control records. The sender adds to it."""
         self.delivered_bytes = 0
@@ -84,7 +86,7 @@ class SendWindow:
         self._least_rtts_ns: deque[int] = deque(maxlen=PERIODS)
         self.least_rtt_ns = 0
         self._period_ns = now_ns
-        """When the current period began."""
+        """When the current period for measuring the minimum round trip began."""
         self._drain_bytes = 0
         """The window stays closed until this much is delivered."""
         self._is_ping_due = False
@@ -126,7 +128,7 @@ class SendWindow:
         ) and self.is_limiting
 
     def before_parts(self) -> None:
-        """Request a ping on an unmeasured link while it is empty, since a long record's first part may take long."""
+        """Request a ping before a split record if the round trip is unmeasured, since the parts would delay it."""
         if not (self._least_rtts_ns or self._pings):
             self._is_ping_due = True
 
@@ -145,7 +147,7 @@ class SendWindow:
             self._resize()
 
     def on_ping(self, now_ns: int) -> None:
-        """Record a ping that follows all that was sent, and has the time as its stamp."""
+        """Record that a ping stamped `now_ns` is sent. Its answer will acknowledge all data that was sent before it."""
         self.advance(now_ns)
         if len(self._pings) >= PINGS_MAX:
             self._pings.pop()  # the answer to the new ping covers this one

@@ -17,18 +17,18 @@ if TYPE_CHECKING:
 CONTROL: Final = 0
 URGENT: Final = 1
 TIMELY: Final = 2
-"""Timely bundles of normal priority, such as track reports and commands."""
+"""The traffic class of short-lived bundles of normal priority, such as track reports and commands."""
 URGENT_REPAIR: Final = 3
-"""Requested urgent bundles that the neighbour has not passed. New obstacles cannot be delivered before them."""
+"""The traffic class of requested urgent bundles that the neighbour needs before it can deliver new obstacle events."""
 REPAIR: Final = 4
-"""Other bundles that the neighbour has requested."""
+"""The traffic class of the bundles that a neighbour has requested, except those that new obstacle events wait for."""
 RECONCILIATION: Final = 5
 """Records that reconcile retained values."""
 NORMAL: Final = 6
 TIMELY_TELEMETRY: Final = 7
-"""Timely bundles of a lower priority, such as readings and heartbeats."""
+"""The traffic class of short-lived bundles below normal priority, such as readings and heartbeats."""
 SURPLUS: Final = 8
-"""The other best-effort bundles, such as pictures, while the neighbour is behind."""
+"""The traffic class of best-effort bundles that may not overtake, such as pictures, while the neighbour is behind."""
 LAGGING: Final = 9
 """The reliable streams that a slow link cannot keep up with."""
 TELEMETRY: Final = 10
@@ -48,7 +48,7 @@ _SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 16, 4, 2, 2, 
 
 
 def is_timely_lifetime(lane: int, lifetime_ms: int) -> bool:
-    """Return whether a lifetime on a best-effort lane is that of a latest value, and not of a user's message.
+    """Return whether a best-effort lifetime marks flockmq's own short-lived data, such as a pose, and not a user's.
 
     A header has no spare field to tell them apart. But in every release, users' messages have normal priority and an
     MQTT expiry, which is in whole seconds, or 1 ms for an expiry of 0.
@@ -59,12 +59,12 @@ def is_timely_lifetime(lane: int, lifetime_ms: int) -> bool:
 
 
 def timely_lifetime_ms(lifetime_ms: int) -> int:
-    """Return the lifetime for a latest value of normal priority: 1 ms less if it would look like an MQTT expiry."""
+    """Return the lifetime for short-lived data of normal priority: 1 ms less if it would look like an MQTT expiry."""
     return lifetime_ms - 1 if lifetime_ms and lifetime_ms % 1_000 == 0 else lifetime_ms
 
 
 def is_timely(header: Header) -> bool:
-    """Return whether a bundle holds flockmq's own short latest values, which are useful only while they are new."""
+    """Return whether a bundle has flockmq's own small, short-lived messages, which are useful only while new."""
     return (
         is_timely_lifetime(header.lane, header.lifetime_ms)
         and not header.lane & KEPT
@@ -104,5 +104,5 @@ class Scheduler:
         self._left_bytes[traffic_class] -= size_bytes
 
     def reset(self) -> None:
-        """Give each class its whole share, because nothing waits."""
+        """Restore the full byte allowance of each traffic class, because nothing is queued."""
         self._left_bytes = _SHARES_BYTES.copy()

@@ -56,14 +56,14 @@ def on_new_incarnation(
 
 
 def leave_branch(state: MeshState, stream: Stream, end: Position, incarnation: int) -> None:
-    """Announce a position that a stream has left for a later incarnation, which is not known to continue it."""
+    """Announce a possible fork: a stream has moved from `end` to an incarnation that may not continue from there."""
     may_be_branch = stream[1] >= CONTROL_LANES and START < end < (incarnation, 0)
     if may_be_branch and state.forks.learn(stream, incarnation, end):
         _announce(state, list(state.peers.values()), [stream])
 
 
 def fill_hole(state: MeshState, first: Header, last: Position, messages: int, now_ns: int) -> None:
-    """Close a hole from a bundle up to a position. The first bundle of an incarnation may pass over a branch."""
+    """Mark the bundles from `first` to `last` as no longer missing; if they begin an incarnation, check for a fork."""
     spans = state.holes.spans(first.stream)
     state.holes.fill(first, last)
     state.tallies.on_filled(first.stream, last, messages)
@@ -74,12 +74,12 @@ def fill_hole(state: MeshState, first: Header, last: Position, messages: int, no
 
 
 def on_new_neighbour(state: MeshState, peer: Peer) -> None:
-    """Send all known forks over a new link."""
+    """Tell a new neighbour of all known forks: bundles that their origin has sent and then lost from its disk."""
     _announce(state, [peer], list(state.forks.ends))
 
 
 def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
-    """Apply and forward the forks that are new.
+    """Record the new stream forks that a neighbour announces, mark their bundles as missing, and tell other neighbours.
 
     Raises:
         InvalidFrameError: A fork is invalid, or the neighbour sends too many.

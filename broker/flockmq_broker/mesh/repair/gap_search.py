@@ -50,19 +50,20 @@ class OpenGap:
         self.requested_ns = 0
         self.requested_upto = START
         self.fetched_after: Position | None = None
-        """The asked neighbour's former position, if it has announced resent bundles since the last request."""
+        """The position after which the asked neighbour has itself fetched bundles since the last request, or None."""
         self.position = START
         """The stream's position at the last request. When it changes, `failed_requests` is reset."""
         self.resent_upto = START
         """The highest position of a resent bundle. Earlier bundles that are still missing were lost in transit."""
         self.unanswered_upto = START
-        """Everything up to here was requested together with an earlier gap that has been given up."""
+        """The position up to which bundles were already requested in vain, with an earlier gap that was given up."""
         self.failed_requests: Counter[str] = Counter()
         """By neighbour asked at this position: its unanswered requests (possibly 0) for bundles it claimed to hold."""
         self.refused: dict[str, Position] = {}
         """By neighbour: the stream's position when the next bundle from there was refused for its tag."""
         self.revoked_upto = START
-        """The highest position that was refused since its origin is revoked. Unlike a missing key, that is final."""
+        """The highest position refused because its origin is revoked. Unlike a refusal for a missing key, it is
+        final."""
         self.unfillable_since_ns: int | None = None
         """Since when no neighbour has claimed to hold the missing bundles."""
 

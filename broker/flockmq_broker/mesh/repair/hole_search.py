@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class _Forwarded:
-    """A range that this device has requested for others."""
+    """A range of missing bundles that this device has requested on behalf of its neighbours."""
 
     __slots__ = ("after", "answered", "askers", "until_ns", "upto")
 
@@ -42,11 +42,12 @@ class _Forwarded:
         self.upto = upto
         self.askers = {asker: None}
         self.answered = after
-        """The last bundle that was passed back. Answers come in order, so earlier bundles are copies."""
+        """The position of the last bundle relayed to the askers. Answers come in order, so earlier ones are
+        duplicates."""
         self.until_ns = now_ns + SEARCH_MS * MS
 
     def awaits(self, stored: EncodedBundle) -> bool:
-        """Return whether a bundle, or a part of a skip, is in the rest of the range."""
+        """Return whether a bundle or skip record overlaps the part of the requested range that is still unanswered."""
         incarnation, sequence = stored.position
         first = sequence if stored.skip is None else sequence - stored.skip.bundles + 1
         is_open = self.answered < self.upto
@@ -54,7 +55,7 @@ class _Forwarded:
 
 
 class HoleSearch:
-    """Sends the searches of one device, and forwards those of others."""
+    """Searches the mesh for this device's missing bundles, and forwards the searches of other devices."""
 
     __slots__ = (
         "_due_ns",
@@ -85,26 +86,26 @@ class HoleSearch:
     # This device's holes.
 
     def on_new_neighbour(self, peer: Peer) -> None:
-        """Search for the holes at a new neighbour. Its answer may be lost, so the back-off is reset."""
+        """Ask a new neighbour to search for all missing bundles. Its answer may be lost, so the back-off is reset."""
         self._request([peer], self._missing_ranges(), SEARCH_HOPS_MAX)
         self._pause_ms, self._due_ns = SEARCH_PAUSE_MS, 0
 
     def on_progress(self, now_ns: int) -> None:
-        """Note that a hole has opened or shrunk. The next search follows soon, but not while answers arrive."""
+        """Reset the back-off after the missing ranges have changed: search again soon, but not while answers arrive."""
         self._pause_ms, self._due_ns = SEARCH_PAUSE_MS, now_ns + SEARCH_PAUSE_MS * MS
 
     def is_due(self, now_ns: int) -> bool:
-        """Return whether it is time for `search`."""
+        """Return whether bundles are missing, and it is time to search for them again."""
         return now_ns >= self._due_ns and len(self._holes) > 0
 
     def search(self, now_ns: int) -> None:
-        """Ask all neighbours for the bundles of all holes."""
+        """Ask all neighbours to search for the missing bundles that streams have moved past, then back off."""
         self._request(list(self._peers.values()), self._missing_ranges(), SEARCH_HOPS_MAX)
         self._due_ns = now_ns + self._pause_ms * MS
         self._pause_ms = min(2 * self._pause_ms, SEARCH_PAUSE_MAX_MS)
 
     def _missing_ranges(self) -> list[BundleRange]:
-        """Return the holes without what the log has, such as some pieces of a large message."""
+        """Return the ranges of undelivered bundles, except logged ones such as pieces of a large message."""
         return [
             (*stream, *after, *upto)
             for stream in self._holes.by_stream
@@ -121,7 +122,7 @@ class HoleSearch:
     # The searches of others.
 
     def forward(self, asker: Peer, request: BundleRequest, now_ns: int) -> None:
-        """Ask the other neighbours for the ranges of a search that this device has passed but does not hold."""
+        """Forward a search to the other neighbours, for the ranges that this device has moved past but lacks."""
         room = SEARCHES_MAX - sum(map(len, self.forwarded.values()))
         rows: list[BundleRange] = []
         for origin, lane, *numbers in request.ranges:
@@ -138,7 +139,7 @@ class HoleSearch:
         self._request(others, rows, min(request.hops, SEARCH_HOPS_MAX) - 1)
 
     def _join(self, stream: Stream, gap: Span, asker: Peer, now_ns: int) -> list[Span]:
-        """Add a neighbour to the askers of the forwarded ranges in a gap. Return the rest of the gap."""
+        """Add a neighbour to the pending searches that overlap a gap. Return the parts of the gap that none covers."""
         known = self.forwarded.get(stream, [])
         asker.work_budget.charge(1 + len(known), "searches", now_ns)
         after, upto = gap
@@ -153,7 +154,7 @@ class HoleSearch:
         return any(each.awaits(stored) for each in ranges)
 
     def pass_back(self, sender: Peer, stored: EncodedBundle, now_ns: int) -> None:
-        """Send a checked answer to the neighbours that have asked for it."""
+        """Relay a verified bundle that answers a forwarded search to the neighbours that have asked for it."""
         for each in self.forwarded[stored.stream]:
             if each.awaits(stored):
                 each.answered, each.until_ns = stored.position, now_ns + SEARCH_MS * MS

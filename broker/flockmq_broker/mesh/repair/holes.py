@@ -31,7 +31,7 @@ class _Hole(NamedTuple):
 
 
 class Holes:
-    """The open holes of all streams."""
+    """The holes of all streams: ranges of missing bundles that a stream has moved past, and still accepts."""
 
     __slots__ = ("_count", "by_stream", "unstored")
 
@@ -53,7 +53,7 @@ class Holes:
         return self._count
 
     def spans(self, stream: Stream) -> list[Span]:
-        """Return the holes of a stream, in order."""
+        """Return the ranges of missing bundles that a stream has moved past, in order."""
         return [(hole.after, hole.upto) for hole in self.by_stream.get(stream, ())]
 
     def overlaps(self, stream: Stream, after: Position, upto: Position) -> bool:
@@ -79,7 +79,10 @@ class Holes:
         return 2 * self._count < HOLES_MAX
 
     def skip(self, stream: Stream, after: Position, upto: Position) -> list[Span]:
-        """Close a range whose bundles are obsolete, and return the parts that were open. See `admits` for a limit."""
+        """Stop waiting for a range of obsolete bundles, and return the parts of it that were missing.
+
+        Nothing changes if that would split a hole while half of HOLES_MAX are open.
+        """
         holes = [hole for hole in self.spans(stream) if hole[0] < upto and after < hole[1]]
         if not holes or (holes[0][0] < after and upto < holes[0][1] and not self._may_split):
             return []
@@ -87,7 +90,7 @@ class Holes:
         return [(max(after, hole[0]), min(upto, hole[1])) for hole in holes]
 
     def open(self, stream: Stream, after: Position, upto: Position, now_ns: int) -> None:
-        """Add a hole, and merge it with those that it touches."""
+        """Record a range of missing bundles, and merge it with adjacent or overlapping ranges."""
         others = []
         new = _Hole(after, upto, now_ns)
         for hole in self.by_stream.get(stream, ()):
@@ -100,7 +103,7 @@ class Holes:
         self._replace(stream, sorted([*others, new]))
 
     def fill(self, first: Header, last: Position) -> None:
-        """Close the range from a bundle up to a position. Earlier holes stay, whatever the bundle claims to follow."""
+        """Mark the bundles from `first` to `last` as received. Earlier holes stay, whatever its header claims."""
         for after, upto in self.spans(first.stream):
             if after < last and first.position <= upto:
                 self._close(first.stream, max(after, first.previous), last)

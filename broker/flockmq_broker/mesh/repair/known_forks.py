@@ -42,11 +42,14 @@ class KnownForks:
         self._raise(self._entered_from, stream, incarnation, before)
 
     def entered_from(self, stream: Stream, incarnation: int) -> Position:
-        """Return the highest position that `enter` has recorded for an incarnation, or START."""
+        """Return the position up to which the bundles before an incarnation are accounted for; START if unknown."""
         return self._entered_from.get(stream, {}).get(incarnation, START)
 
     def learn(self, stream: Stream, incarnation: int, end: Position) -> bool:
-        """Record a fork. Returns whether it is among the latest, and new or longer than was known."""
+        """Record a fork: bundles up to `end` that their origin had lost from its disk when an incarnation began.
+
+        Returns whether the fork is among the latest, and is new or longer than was known.
+        """
         has_room = stream in self.ends or len(self.ends) * FORK_INCARNATIONS_MAX < STREAMS_MAX
         return has_room and self._raise(self.ends, stream, incarnation, end)
 
@@ -60,7 +63,7 @@ class KnownForks:
         return [span for span in [*spans, (after, upto)] if span[0] < span[1]]
 
     def take_passed_over(self, stream: Stream, end: Position) -> Span | None:
-        """Return the part of a branch that this device has skipped, and has not yet opened a hole for."""
+        """Return the range up to `end` that this device has skipped at a fork, or None. Each range is returned once."""
         for incarnation, after in self._entered_from.get(stream, {}).items():
             if after < end < (incarnation, 0):
                 self.enter(stream, incarnation, end)

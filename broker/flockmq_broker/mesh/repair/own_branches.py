@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
-    """Return the requests that were not yet sent on the link to this neighbour."""
+    """Return the requests, not yet sent to this neighbour, for own bundles that this device's disk may have lost."""
     asked = peer.asked_branches
     possible: list[BundleRange] = []
     announced: list[BundleRange] = []
@@ -49,7 +49,7 @@ def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
 
 
 def on_received(state: MeshState, header: Header) -> bool:
-    """Return whether a bundle or skip is of a branch that this start has asked for, and store that progress."""
+    """Return whether a bundle or skip record is a lost own one that was requested; if so, store that it has arrived."""
     span = state.kept[header.stream].branch_at(header.position)
     if span is not None:
         state.forks.enter(header.stream, span[1][0], header.position)
@@ -57,7 +57,7 @@ def on_received(state: MeshState, header: Header) -> bool:
 
 
 def on_revoked(state: MeshState, header: Header) -> None:
-    """Give up a branch up to a bundle with a revoked key, or each new link would bring it again."""
+    """Stop fetching lost own bundles up to one signed with a revoked key, or each new link would resend it."""
     if header.stream in state.kept and on_received(state, header):
         mine, at = state.kept[header.stream], header.position
         mine.branches = tuple(
@@ -78,7 +78,7 @@ def _incarnations(state: MeshState, stream: Stream) -> list[int]:
 
 
 def _admit(state: MeshState, first: Header) -> Position:
-    """Let a stream accept the branch before an incarnation, except what was fetched earlier. Return its start."""
+    """Let a stream accept the lost, unfetched bundles before the incarnation of `first`. Return where they begin."""
     mine, start = state.kept[first.stream], (first.incarnation, 0)
     if (span := mine.branch_at(start)) is None:
         fetched = state.forks.entered_from(first.stream, first.incarnation)

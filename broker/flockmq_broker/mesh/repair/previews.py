@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 
 def on_request(state: MeshState, peer: Peer, origin: str, first: Position, now_ns: int) -> None:
-    """Queue previews if a neighbour has requested a backlog. `first` is the earliest entry of the log that it gets."""
+    """Queue the newest obstacle events ahead of a backlog that a neighbour has requested from position `first` on."""
     stream, queue = (origin, EVENTS_LANE), peer.frame_builder.previews
     oldest = state.log.get(stream, first)
     if oldest is None or not _takes_previews(peer):
@@ -97,7 +97,7 @@ def run_housekeeping(state: MeshState, now_ns: int) -> None:
 
 
 def _review(state: MeshState, peer: Peer, origin: str) -> None:
-    """Queue previews of the bundles that a neighbour has passed but lacks, or cannot request from this log."""
+    """Queue the newest obstacle events that a neighbour has moved past but lacks, or cannot request from this log."""
     stream = (origin, EVENTS_LANE)
     passed, low_water = peer.progress.entries.get(stream, (START, START))
     own_low_water = state.log.low_water_marks.get(stream, START)

@@ -87,7 +87,7 @@ def _rewind_streams(
 
 
 class _Mover:
-    """Appends bundles to this device's streams, in an incarnation of their own."""
+    """Republishes the unsent bundles of a device's former name under its new name, in an incarnation of their own."""
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class _Mover:
         self.incarnation = max(restored.incarnation, max(known, default=0) + 1)
 
     def move(self, old: Header, old_body: bytes) -> None:
-        """Append what this device may publish of a bundle."""
+        """Republish a bundle of the former name, with only those messages that the new name may publish."""
         messages = self._movable(old, decode_body(old, old_body))
         if not messages:
             return

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 
 class RepairActions(NamedTuple):
-    """The actions that are due."""
+    """The requests and other steps that are due to repair the gaps in reliable streams."""
 
     ranges: dict[str, list[BundleRange]]
     """By neighbour: the ranges to request."""

@@ -132,7 +132,7 @@ def _note_earlier_stamps(state: MeshState, restored: RestoredState) -> None:
 
 
 def _restore_skip(state: MeshState, skip: Skip, own_names: set[str]) -> Stream | None:
-    """Return a skip to the log. Returns its stream, or None if the skip is of no use."""
+    """Put a stored skip record, which replaces obsolete bundles, into the log. Return its stream; None if unusable."""
     try:
         header = check_skip(skip)
     except InvalidBundleError:
@@ -182,7 +182,7 @@ def _add_to_log(
 def _restore_relayed(
     state: MeshState, guard: BundleGuard, relayed: RelayedBundle, step_ms: int, now_ns: int
 ) -> Stream | None:
-    """Return a relayed bundle to the log. Returns its stream, or None if the bundle is of no use."""
+    """Put a stored bundle of another device back into the log. Return its stream, or None if it is unusable."""
     try:
         header = decode_header(relayed.head)
         messages = decode_body(header, relayed.body) if relayed.body else []
@@ -212,7 +212,7 @@ def _restore_own(
     step_ms: int,
     now_ns: int,
 ) -> Stream | None:
-    """Return an own bundle to the log. Returns its stream, or None if the bundle is of no use."""
+    """Put a stored bundle of this device back into the log. Return its stream, or None if it is unusable."""
     if (decoded := _decode_own(state, guard, own.head, own.body, expires, step_ms, now_ns)) is None:
         return None
     stored, messages = decoded
@@ -226,7 +226,7 @@ def _restore_own(
 def _restore_events(
     state: MeshState, guard: BundleGuard, events: StoredEvents, step_ms: int, now_ns: int
 ) -> None:
-    """Return an own bundle to the table of newest events, but not to the log."""
+    """Put a stored bundle of this device back into the table of newest obstacle events, but not into the log."""
     decoded = _decode_own(state, guard, events.head, events.body, events.expires, step_ms, now_ns)
     if decoded is not None:
         (stored, messages), topics = decoded, set(events.topics)
@@ -272,7 +272,7 @@ def _decode_own(
 
 
 def _without_forbidden(guard: BundleGuard, header: Header, body: bytes) -> tuple[Header, bytes]:
-    """Reduce a bundle from before the device's first identity to what it may sign. If that is nothing, it expires."""
+    """Remove what this device may not sign from a bundle that predates its identity. An emptied bundle expires."""
     messages = guard.permitted(header, decode_body(header, body))
     if len(messages) == header.messages:
         return header, body

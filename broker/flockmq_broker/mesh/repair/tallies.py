@@ -1,4 +1,4 @@
-"""Counts the messages in holes.
+"""Counts how many messages are missing in the ranges that streams have moved past (holes).
 
 Positions number bundles, and a bundle holds any number of messages. So each device also keeps a *tally* per stream: the
 running total of its messages. After a gap this device's total is too low, and the difference from a neighbour's total
@@ -54,7 +54,7 @@ class Total(NamedTuple):
 
 
 class _Tally:
-    """The running total of one stream."""
+    """The running count of the messages in one stream."""
 
     __slots__ = ("gap", "messages", "position", "since")
 
@@ -62,7 +62,7 @@ class _Tally:
         self, since: Position, position: Position, messages: int, gap: Span | None = None
     ) -> None:
         self.since = since
-        """As in `Total`; START if the stream's first bundle is in the gap."""
+        """The position after which the count begins; START if the stream's first bundle is missing."""
         self.position = position
         self.messages = messages
         self.gap = gap
@@ -70,7 +70,7 @@ class _Tally:
 
 
 class Tallies:
-    """The tallies and shortfalls of all reliable streams."""
+    """Counts the messages of each reliable stream, and derives from neighbours' counts how many are missing."""
 
     __slots__ = (
         "_holes",
@@ -98,12 +98,13 @@ class Tallies:
             if stored.position == restored.passed.get(stream)
         }
         self._shortfalls = dict(restored.shortfalls)
-        """By stream: its shortfalls, in order. They do not touch each other."""
+        """By stream: its ranges with a known number of missing messages, in order. The ranges do not touch each
+        other."""
         self.unstored: dict[Stream, None] = {}
-        """The streams whose tallies or shortfalls have changed since the last commit."""
+        """The streams whose counts of total or missing messages have changed since the last commit."""
         self._unstored_shortfalls: dict[Stream, None] = {}
         self.needs_totals = True
-        """Whether `incomplete` may have new streams. Whoever asks the neighbours resets it."""
+        """Whether further streams may need a neighbour's message count. `TallyExchange` resets it before it asks."""
         for stream in restored.shortfalls:
             self._drop_closed(stream)
 
@@ -134,7 +135,7 @@ class Tallies:
             self.needs_totals = True
 
     def _total_at(self, stream: Stream, position: Position, tally: _Tally) -> int:
-        """Return the total at an earlier position; -1 if the log lacks a bundle since then."""
+        """Return a stream's message count at an earlier position; -1 if the log lacks a bundle since then."""
         later = self._log.count_messages(stream, position, tally.position)
         return -1 if later is None else tally.messages - later
 
@@ -148,7 +149,7 @@ class Tallies:
         self.needs_totals = True
 
     def on_obsolete(self, stream: Stream, upto: Position, messages: int) -> None:
-        """Count the messages of a skip that a stream has passed. If UNCOUNTED, a neighbour's total is needed."""
+        """Add the messages of skipped obsolete bundles to a stream's count. If UNCOUNTED, a neighbour must be asked."""
         if messages == UNCOUNTED:
             self.forget(stream)
             self.needs_totals = True
@@ -157,37 +158,37 @@ class Tallies:
             self.unstored[stream] = None
 
     def forget(self, stream: Stream) -> None:
-        """Discard the tally of a stream that is forgotten, or whose bundles have new positions."""
+        """Discard the message count of a stream that is forgotten, or whose bundles have new positions."""
         self._tallies.pop(stream, None)
         self.unstored.pop(stream, None)
 
     # Comparisons with neighbours.
 
     def total(self, stream: Stream) -> Total | None:
-        """Return the total of a stream; None if it is unknown."""
+        """Return the total number of messages in a stream; None if it is unknown."""
         tally = self._tallies.get(stream)
         if tally is None or tally.gap is not None:
             return None
         return Total(tally.since, tally.position, tally.messages)
 
     def incomplete(self) -> list[Stream]:
-        """Return the streams for which this device needs a neighbour's total."""
+        """Return the streams for which this device needs a neighbour's message count."""
         return [stream for stream in self._kept if self.is_incomplete(stream)]
 
     def is_incomplete(self, stream: Stream) -> bool:
-        """Return whether a stream has begun here, and its total is unknown."""
+        """Return whether a stream has begun here, and its total number of messages is unknown."""
         kept = self._kept.get(stream)
         return kept is not None and kept.position > START and self.total(stream) is None
 
     def is_comparable(self, stream: Stream, total: Total) -> bool:
-        """Return whether a neighbour's total counts from the same position as this device's tally, if there is one."""
+        """Return whether a neighbour's message count starts at the same position as this device's, if this has one."""
         tally = self._tallies.get(stream)
         if tally is None or tally.since == total.since:
             return True
         return tally.since == START and not total.since[1]
 
     def adopt(self, stream: Stream, total: Total) -> None:
-        """Continue from a neighbour's total, and count the stream's gap with it.
+        """Adopt a neighbour's message count for a stream, and derive from it how many messages are missing here.
 
         Nothing changes unless the log has all bundles from the total's position to the stream's.
         """
@@ -208,7 +209,7 @@ class Tallies:
     # Shortfalls.
 
     def add_shortfall(self, stream: Stream, new: Shortfall) -> None:
-        """Record the number of messages in a range with holes, and merge it with the shortfalls that it touches."""
+        """Record how many messages are missing in a range, and merge that with adjacent or overlapping records."""
         others = []
         for each in self._shortfalls.get(stream, ()):
             if each.upto < new.after or new.upto < each.after:
@@ -235,7 +236,7 @@ class Tallies:
             self.unstored[stream] = None
 
     def on_filled_uncounted(self, stream: Stream, after: Position, upto: Position) -> None:
-        """Discard the counts that cover a range of holes, which an unknown number of obsolete messages has filled."""
+        """Discard the message counts for a missing range that held an unknown number of obsolete messages."""
         shortfalls = self._shortfalls.get(stream, [])
         others = [each for each in shortfalls if each.upto <= after or upto <= each.after]
         if len(others) < len(shortfalls):
@@ -245,7 +246,7 @@ class Tallies:
             self.forget(stream)
 
     def give_up(self, stream: Stream, after: Position, upto: Position) -> Loss:
-        """Return the loss for a hole that was just removed. A shortfall counts with the last of its holes."""
+        """Return the `Loss` for a range that was given up. A count for several ranges is reported with the last."""
         count = self._uncounted(stream, [(after, upto)]).plus(self._drop_closed(stream))
         tally = self._tallies.get(stream)
         if tally is not None and tally.gap is not None and tally.gap[0] < upto:
@@ -263,7 +264,7 @@ class Tallies:
         return {origin: count for origin, count in counts.items() if count.messages}
 
     def _uncounted(self, stream: Stream, holes: list[Span]) -> MessageCount:
-        """Return a lower bound for the parts of some holes that are in no shortfall."""
+        """Return a lower bound of the missing messages, one per bundle, in the parts of `holes` that have no count."""
         counted = [(each.after, each.upto) for each in self._shortfalls.get(stream, ())]
         bundles = 0
         for after, upto in holes:
@@ -293,7 +294,7 @@ class Tallies:
     # Storage.
 
     def store(self, changes: MeshChanges) -> None:
-        """Add what has changed to the changes of this turn."""
+        """Add the message counts that have changed to this turn's commit."""
         streams, self.unstored = self.unstored, {}
         for stream in streams:
             if (tally := self._tallies.get(stream)) is None:

@@ -1,4 +1,4 @@
-"""Asks neighbours for the totals of streams whose tallies are incomplete (`tallies.py`), and answers their requests.
+"""Asks neighbours for the message counts of streams that this device cannot count (`tallies.py`), and answers them.
 
 Nothing is sent while all tallies are complete. A device asks after a gap and when a link comes up, and then with pauses
 that double up to TALLY_PAUSE_MAX_MS. Releases up to 0.4.0 ignore the request.
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class TallyExchange:
-    """Sends and answers the requests for totals of one device."""
+    """Sends and answers requests for the message counts of streams."""
 
     __slots__ = ("_due_ns", "_kept", "_log", "_pause_ms", "_peers", "_tallies", "asks", "deferred")
 
@@ -43,14 +43,14 @@ class TallyExchange:
     ) -> None:
         self._tallies, self._kept, self._log, self._peers = tallies, kept, log, peers
         self.asks = True
-        """Whether to ask at all. A node that joins the mesh only briefly does not."""
+        """Whether this device asks neighbours for message counts. A node that joins the mesh only briefly does not."""
         self.deferred: dict[Stream, Total] = {}
-        """The totals that wait until their stream has caught up, or for a comparable one from another neighbour."""
+        """Received message counts that wait until their stream has caught up, or until a comparable count arrives."""
         self._pause_ms = SEARCH_PAUSE_MS
         self._due_ns = 0
 
     def on_timer(self, now_ns: int) -> None:
-        """Apply the deferred totals, and ask all neighbours for those that are still needed if that is due."""
+        """Apply the deferred message counts and, when it is time, ask all neighbours for the counts still needed."""
         tallies = self._tallies
         for stream, total in list(self.deferred.items()):
             if not tallies.is_incomplete(stream):
@@ -71,7 +71,7 @@ class TallyExchange:
                     peer.send(request)
 
     def on_request(self, peer: Peer, request: TallyRequest, now_ns: int) -> None:
-        """Send a neighbour the requested totals that are known here."""
+        """Send a neighbour the requested message counts that are known here."""
         peer.work_budget.charge(WORK_REQUEST + len(request.streams), "tally requests", now_ns)
         rows = [
             (*stream, *total.since, *total.upto, total.messages)
@@ -82,7 +82,7 @@ class TallyExchange:
             peer.send(Totals(rows))
 
     def on_totals(self, peer: Peer, totals: Totals, now_ns: int) -> None:
-        """Apply the totals that this device needs."""
+        """Adopt a neighbour's message counts for the streams that lack one, or defer those that cannot be used yet."""
         tallies = self._tallies
         peer.work_budget.charge(WORK_REQUEST + len(totals.entries), "totals", now_ns)
         for origin, lane, *numbers in totals.entries:

@@ -37,7 +37,7 @@ class VersionVector:
         self.changed = log.changed
         """The streams whose position or low-water mark has changed since the last digest."""
         self._stamps: dict[Stream, int] = {}
-        """By stream: the stamp of its last change, the most recent last."""
+        """By stream: the vector's change counter at the stream's last change, the most recent last."""
         self._hashes: dict[Stream, int] = {}
         self.hash = 0
         self.stamp = 1
@@ -69,7 +69,7 @@ class VersionVector:
         return self.hash
 
     def _without_skips(self, rows: list[DigestEntry]) -> tuple[int, list[DigestEntry]]:
-        """Return the hash of all entries, and some of them, with low-water marks that are above all skips."""
+        """Return the vector's hash and `rows` for an earlier release, offering only bundles after all skip records."""
         vector_hash, low_water_marks = self.hash, {}
         for stream, last in self._log.last_skipped.items():
             position, low_water = self.entry(stream)

@@ -35,18 +35,19 @@ from flockmq_broker.mesh.wire.bundle import INTEGER_MAX
 from flockmq_broker.mesh.wire.hashes import HASH_MASK
 
 CompactedTombstone = tuple[int, int, int]
-"""(clock, topic hash, rank)."""
+"""A remembered deletion of a retained value, as (clock, topic hash, rank)."""
 
 TRANSIENT_RESERVE: Final = 16
-"""Transient tombstones that a full bucket evicts only by age, like any other. Without them, a bucket full of old
-deletions would forget each expiry at once. Deletions keep 416 places, over three standard deviations above a year's."""
+"""How many tombstones of expired values a full bucket evicts only by age, rather than first. Without them, a bucket
+full of old deletions would forget each expiry at once. Deletions keep 416 places, over three standard deviations above
+a year's."""
 
 _ROW: Final = struct.Struct(">QQQ")
 TOMBSTONE_BYTES: Final = 24
 _LOGICAL_AT: Final = 6
 _KEY_AT: Final = 8
 _MAY_BE_TRANSIENT: Final = bytes([is_transient(high << 8 | 1) for high in range(256)])
-"""By the high byte of a stamp's logical part: 1 if the lowest bit then makes the stamp transient."""
+"""A lookup table by the high byte of a stamp's logical part: 1 if `is_transient` holds when the lowest bit is set."""
 _DAY: Final = (24 * 3600 * 1000) << LOGICAL_BITS
 _SUM_MASK: Final = (1 << 32) - 1
 
@@ -81,7 +82,7 @@ def _insert(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
 
 
 def _evict(bucket: bytes) -> tuple[bytes, bytes]:
-    """Return a bucket without the tombstone that exceeds its size, and that tombstone's bytes, if there is one."""
+    """Evict one tombstone if a bucket is overfull. Return the bucket, and the evicted bytes, which may be empty."""
     if len(bucket) <= TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES:
         return bucket, b""
     at = _first_to_evict(bucket, TRANSIENT_RESERVE + 1)
@@ -89,7 +90,7 @@ def _evict(bucket: bytes) -> tuple[bytes, bytes]:
 
 
 def _first_to_evict(bucket: bytes, transient_min: int) -> int:
-    """Return the offset of the oldest transient tombstone if there are so many of these, or else of the oldest."""
+    """Return the offset of the oldest tombstone. Expired values go first if there are at least `transient_min`."""
     # This applies `is_transient` to whole columns of bytes, since a loop over the rows would slow each eviction.
     high = bucket[_LOGICAL_AT::TOMBSTONE_BYTES].translate(_MAY_BE_TRANSIENT)
     low = bucket[_LOGICAL_AT + 1 :: TOMBSTONE_BYTES]
@@ -140,7 +141,7 @@ class CompactedTombstones:
         return _ROW.unpack_from(bucket, at) if at >= 0 else None
 
     def reaches(self, clock: int) -> bool:
-        """Return whether any tombstone has this stamp or a later one. If not, none can cover an entry with it."""
+        """Return whether any tombstone has this stamp or a later one, and so could delete an entry with this stamp."""
         return clock <= self._newest
 
     def covers(self, key: int, rank: int, clock: int) -> bool:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
 _FORGET_NS: Final = 3 * RECONCILE_PAUSE_MAX_MS * MS
-"""A difference that the reconciliations of this time have not found again is gone."""
+"""The time after which a difference from a neighbour's retained map is forgotten, unless it is found again."""
 
 
 class _Finding(NamedTuple):

@@ -54,13 +54,15 @@ _Key = TypeVar("_Key")
 _EVERYTHING: Final[Range] = (0, 0)
 _ROW_BYTES: Final = 32
 _OFFERS_MAX: Final = 4
-"""How often an earlier release gets an old value on one link. The first offers may cross its own comparisons."""
+"""How often a value older than ten days is sent over one link to a neighbour of release 0.7.0 or earlier. Once is not
+enough, since the neighbour's concurrent comparisons may make it drop the value again."""
 _STEADY_NS: Final = RECONCILE_SOON_MS * MS * 3 // 4
-"""Slightly less than the interval at which the neighbour repeats its digest."""
+"""How long the difference between two retained maps must be constant before they are reconciled. It is slightly less
+than the interval at which the neighbour repeats its digest."""
 
 
 class MapExchange:
-    """Queues for one neighbour, and the timers for the next reconciliation."""
+    """Holds the send queues and timers for reconciling the retained map with one neighbour."""
 
     __slots__ = (
         "_differs_since_ns",
@@ -95,11 +97,11 @@ class MapExchange:
         self.horizon: int | None = None
         """The tombstone horizon in the neighbour's digest; None before the first one. Releases after 0.7.0 send 0."""
         self._offered: dict[tuple[str, int], int] = {}
-        """By topic and stamp: how often the neighbour has got a value below its horizon."""
+        """By topic and stamp: how often the neighbour has got a value older than its tombstone horizon."""
         self._lacking: dict[tuple[str, int], int] = {}
-        """By topic and stamp: when the neighbour was first found to lack a value below its horizon."""
+        """By topic and stamp: when the neighbour was first found to lack a value older than its tombstone horizon."""
         self.is_direct = True
-        """False for a link through a hub, on which the neighbour has shown no certificate."""
+        """Whether the link is direct, rather than through a hub, where the neighbour has shown no certificate."""
         self.compacted = TombstoneExchange(now_ns)
         self.differences = Differences()
         self.recall_wait = RecallWait(now_ns)
@@ -114,13 +116,13 @@ class MapExchange:
         """When to compare again, by sending a digest."""
         self._recheck_after_ms = RECONCILE_SOON_MS
         self._started_difference = 0
-        """The difference when reconciliation last started."""
+        """The difference between the hashes of the two retained maps when reconciliation last started."""
         self._start_after_ns = self._quiet_until_ns = now_ns
         self._pause_ms = RECONCILE_PAUSE_MS
         self.ranges_due: dict[Range, None] = {}
         self.entries_due: dict[str, None] = {}
         self.tombstones_due: dict[str, None] = {}
-        """Deleted topics of which the neighbour has nothing. They wait for all values, which subscribers need."""
+        """The topics of tombstones that the neighbour lacks. They are sent after all values, which subscribers need."""
         self.unknown: dict[int, None] = {}
         """Topic hashes to request because this device has no such topic."""
         self.newer: dict[int, None] = {}
@@ -192,11 +194,11 @@ class MapExchange:
     # Queues.
 
     def may_drop(self, clock: int) -> bool:
-        """Return whether the neighbour runs an earlier release that drops so old a value if another lacks it."""
+        """Return whether the neighbour's release (up to 0.7.0) deletes a value this old if another device lacks it."""
         return clock < (self.horizon or 0)
 
     def lacks_since_ns(self, topic: str, clock: int, now_ns: int) -> int:
-        """Note that the neighbour lacks a value below its horizon, and return when that was first noted."""
+        """Note that the neighbour lacks a value older than its tombstone horizon, and return since when."""
         if len(self._lacking) < RECONCILE_DUE_MAX:
             self._lacking.setdefault((topic, clock), now_ns)
         return self._lacking.get((topic, clock), 0)

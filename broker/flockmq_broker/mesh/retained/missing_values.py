@@ -63,7 +63,7 @@ class _Request(msgspec.Struct, array_like=True, frozen=True):
 
     device: str
     topics: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
-    """Topic hashes."""
+    """The hashes of the topics whose large retained values are requested."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -107,7 +107,7 @@ class MissingValues:
     # Requests.
 
     def on_link_up(self) -> None:
-        """Ask again, because a new neighbour may have what the others lack."""
+        """Request the missing large values again, because a new neighbour may have what the others lack."""
         self._due_ns = self._tries = 0
 
     def on_timer(self, now_ns: int) -> None:
@@ -145,7 +145,7 @@ class MissingValues:
         state.origin.add_hidden(lane, REQUESTS_TOPIC, request, PIECES_FRESH_MS, clock)
 
     def receive(self, sender: str, message: Message, now_ns: int) -> None:
-        """Process a piece that was sent to this device by unicast."""
+        """Process a piece of a requested large value that was sent to this device by unicast."""
         if sender != self._asked_device:
             self._state.counters["pieces_unrequested"] += 1
             return

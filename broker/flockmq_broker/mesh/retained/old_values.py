@@ -49,11 +49,14 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.trust.guard import BundleGuard
 
 _WAIT_NS: Final = TOMBSTONES_PAUSE_MS * MS
-"""How long to wait for a value's tombstone, both after the inquiry and after the last answer for any waiting value."""
+"""How long to wait for evidence that an old value was deleted, after asking the fleet and after the latest answer."""
 
 
 class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
-    """Asks for compacted tombstones, and answers. Earlier releases see a request for large values to no device."""
+    """A flooded message that requests or supplies compacted tombstones.
+
+    Earlier releases read it as a request for large values that is addressed to no device.
+    """
 
     device: Literal[""]
     topics: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
@@ -98,7 +101,7 @@ class OldValues:
     def on_lacking(
         self, exchange: MapExchange, topic: str, entry: RetainedEntry, now_ns: int
     ) -> None:
-        """Handle an entry below the horizon that a neighbour lacks: inquire about it, and offer or republish it."""
+        """Ask the fleet whether an old value that a neighbour lacks was deleted, and offer or republish the value."""
         if topic not in self._due:
             enqueue(self._questions, [topic])
         if not exchange.may_drop(entry.clock):
@@ -168,7 +171,7 @@ class OldValues:
         self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
 
     def _earlier_origin(self, topic: str, entry: RetainedEntry) -> Peer | None:
-        """Return the origin, if it is a neighbour of an earlier release, which republishes the value on request."""
+        """Return a value's origin if it is a neighbour of release 0.7.0 or earlier, which republishes on request."""
         peer = self._state.peers.get(entry.origin)
         if peer is None or not entry.payload or self._guard.has_revoked_proof(topic):
             return None

@@ -29,9 +29,9 @@ from flockmq_broker.mesh.wire.bundle import is_device_id
 PROGRAMS: Final = 0
 OWN: Final = 1
 CONTROL: Final = 2
-"""The shares, in the order of eviction."""
+"""The quota groups (shares) of the retained map, in the order of eviction: programs, flockmq's own topics, control."""
 TABLES: Final = 3
-"""The share of the records on `table/{name}/{key}`. Releases up to 0.9.0 count them as values of programs."""
+"""The quota group of the records on `table/{name}/{key}`. Releases up to 0.9.0 count them as values of programs."""
 _SHARES_BY_CLASS: Final = {
     "status": (CONTROL, 5),
     "model": (CONTROL, 5),
@@ -53,7 +53,7 @@ _SHARES_BY_CLASS: Final = {
     "commands": (OWN, 5),
     "wanted": (OWN, 5),
 }
-"""By the fourth level of a topic: its share, and its number of levels. Lessons and landmarks count as program
+"""By the fourth level of a topic: its quota group, and its number of levels. Lessons and landmarks count as program
 values, since people and programs decide how many there are, and these must not crowd out a setting."""
 _RECORD: Final = re.compile(r"flock/v1/[a-z0-9-]{1,32}/table/[^/]{1,64}/[^/]{1,64}")
 _LOCAL_PREFIXES: Final = ("local/flockmq/", "$")
@@ -71,7 +71,7 @@ def is_record_topic(topic: str) -> bool:
 
 
 def share_of(topic: str) -> int:
-    """Return the share of a valid topic."""
+    """Return the quota group of the retained map that a valid topic belongs to: PROGRAMS, OWN, CONTROL or TABLES."""
     if topic.startswith("flock/v1/"):
         known = _shares.get(topic)
         if known is not None:
@@ -96,12 +96,12 @@ def _share_of(topic: str) -> int:
 
 
 def is_of_users(share: int) -> bool:
-    """Return whether users decide what a share holds, rather than flockmq."""
+    """Return whether a quota group of the retained map holds users' values, rather than flockmq's own."""
     return share in {PROGRAMS, TABLES}
 
 
 class ShareUsage(NamedTuple):
-    """Usage and limits of a share."""
+    """Usage and limits of one quota group of the retained map."""
 
     topics: int
     topics_max: int
@@ -110,7 +110,7 @@ class ShareUsage(NamedTuple):
 
 
 def _limits(share: int) -> tuple[int, int]:
-    """Return the limits of a share in topics and bytes."""
+    """Return the limits of a quota group of the retained map, in topics and bytes."""
     if share == CONTROL:
         return RETAINED_CONTROL_TOPICS_MAX, RETAINED_CONTROL_BYTES_MAX
     if share == TABLES:
@@ -121,7 +121,7 @@ def _limits(share: int) -> tuple[int, int]:
 
 
 class RetainedQuotas:
-    """Tracks the usage of one retained map by share, and within each share by the publishing device."""
+    """Tracks the usage of one retained map by quota group (share), and within each group by the publishing device."""
 
     __slots__ = ("_bytes", "_topics", "_writers")
 
@@ -129,7 +129,7 @@ class RetainedQuotas:
         self._topics = [0, 0, 0, 0]
         self._bytes = [0, 0, 0, 0]
         self._writers: dict[tuple[int, str], tuple[int, int]] = {}
-        """By share and device: topics and bytes."""
+        """By quota group and publishing device: the number of retained topics, and their bytes."""
 
     def count(self, topic: str, origin: str, size: int, sign: int) -> None:
         """Count a value that was added (1) or removed (-1); `size` is the signed length of value and topic."""
@@ -169,6 +169,6 @@ class RetainedQuotas:
         return (is_of_users(share) or within_quota) and self._bytes[share] + growth <= bytes_max
 
     def usage(self, share: int) -> ShareUsage:
-        """Return the usage of a share."""
+        """Return the usage and limits of one quota group of the retained map."""
         topics_max, bytes_max = _limits(share)
         return ShareUsage(self._topics[share], topics_max, self._bytes[share], bytes_max)

@@ -31,26 +31,28 @@ if TYPE_CHECKING:
 
 
 class Recall:
-    """The topics that one device reads back, and the older values that its neighbours have answered with."""
+    """Reads a device's own retained values back from new neighbours, and keeps older ones for the agent to merge."""
 
     __slots__ = ("_older", "listeners", "merged_prefixes", "prefixes")
 
     def __init__(self) -> None:
         self.prefixes: tuple[str, ...] = ()
-        """The prefixes of the topics to read back. Parts of the agent add theirs."""
+        """The prefixes of the own retained topics to read back from each new neighbour. Parts of the agent add
+        theirs."""
         self.merged_prefixes: tuple[str, ...] = ()
         """The prefixes of the topics, of any device, whose older values the agent merges if they arrive late."""
         self.listeners: list[Callable[[], object]] = []
-        """Called in order when there is something to `take`. That happens within a turn, so they only schedule work."""
+        """Callbacks that run, in order, when older values become available. They run mid-turn, so only schedule
+        work."""
         self._older: dict[tuple[str | int, str], RetainedEntry] = {}
         """By neighbour or incarnation, and topic: the older value that the agent has not taken yet."""
 
     def covers(self, topic: str) -> bool:
-        """Return whether a topic is read back."""
+        """Return whether this device requests each new neighbour's version of a retained topic."""
         return topic.startswith(self.prefixes)
 
     def topics(self, retained: RetainedMap) -> list[str]:
-        """Return the topics in the map that are read back."""
+        """Return the topics in the retained map whose versions this device requests from each new neighbour."""
         return [topic for each in self.prefixes for topic, _ in retained.beginning_with(each)]
 
     def requests(self, topics: list[str]) -> list[EntryRequest]:
@@ -67,7 +69,7 @@ class Recall:
             self._keep((neighbour, topic), entry)
 
     def on_late_bundle(self, header: Header, late: list[Message], retained: RetainedMap) -> None:
-        """Keep the last value of each start that a newer one in the map has superseded before it arrived."""
+        """Keep late values that are already superseded, for the agent to merge: the last per incarnation and topic."""
         for each in late:
             held, key = retained.get(each.topic), (header.incarnation, each.topic)
             is_superseded = each.retained and held is not None and held.clock > each.clock
@@ -88,7 +90,7 @@ class Recall:
 
 
 class RecallWait:
-    """The wait for one neighbour's answers to a recall."""
+    """Tracks the wait for a new neighbour's copies of this device's retained values, before newer ones replace them."""
 
     __slots__ = ("_added", "_asked", "_deadline_ns", "_unanswered", "until_ns")
 
@@ -124,7 +126,10 @@ class RecallWait:
         return True
 
     def on_value(self, topic: str, now_ns: int) -> None:
-        """Note a value from the neighbour. It answers in order, so another topic's value ends the first answer."""
+        """Record that the neighbour has sent a topic's value, and end the wait if no answer is outstanding.
+
+        The neighbour answers in order, so a value outside the first request shows that its answer is complete.
+        """
         if topic in self._unanswered:
             self._unanswered.remove(topic)
         else:

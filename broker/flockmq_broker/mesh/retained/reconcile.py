@@ -277,7 +277,7 @@ class Reconciler:
             )
 
     def _receive_proof(self, peer: Peer, topic: str, head: bytes, body: bytes, now_ns: int) -> None:
-        """Process a value that comes with its proof.
+        """Process a retained value that comes with its proof: the signed bundle that published it.
 
         The bundle's other messages are ignored: their topics may have been deleted since.
         """
@@ -425,7 +425,7 @@ class Reconciler:
         self._add_compacted(record.graves)
 
     def on_inquiry(self, payload: bytes, now_ns: int) -> None:
-        """Process a hidden request of any device, if it is an inquiry about deletions (`old_values.py`)."""
+        """Process a mesh-internal request if it asks about, or reports, deletions of old values (`old_values.py`)."""
         self._add_compacted(self._old_values.on_inquiry(payload, now_ns))
 
     def _add_compacted(self, compacted: list[CompactedTombstone]) -> None:

@@ -46,7 +46,7 @@ def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
 def restamp_above(
     state: MeshState, topic: str, entry: RetainedEntry, stamp: int, now_ns: int
 ) -> None:
-    """Move one of this device's values to the millisecond after a stamp."""
+    """Restamp one of this device's retained values to the millisecond after `stamp`, so that it is the newer one."""
     clock = _moved_to(entry.clock, wall_ms_of(stamp) + 1)
     if entry.clock < clock < CLOCK_ADOPTED_MAX:
         _correct_value(state, topic, entry._replace(clock=clock), now_ns)

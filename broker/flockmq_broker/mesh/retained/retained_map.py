@@ -70,7 +70,7 @@ _LAST: Final = "\U0010ffff"
 """Sorts after every character that a topic may continue with."""
 
 Version = tuple[int, int, str]
-"""(rank, clock, origin)."""
+"""The version of a retained value, as (rank, clock, origin). The greatest version of a topic wins."""
 Row = tuple[int, int, int, str]
 """(topic hash, rank, clock, origin): an entry without its value."""
 
@@ -142,14 +142,14 @@ def _is_deletion(entry: RetainedEntry) -> bool:
 
 
 def _eviction_row(topic: str, entry: RetainedEntry) -> tuple[int, Version, str]:
-    """Return an entry's sort key for eviction: tombstones come first, then values by share and version."""
+    """Return an entry's sort key for eviction: tombstones come first, then values by quota group and version."""
     share = share_of(topic)
     order = PROGRAMS if is_of_users(share) else share  # as in releases that have no tables
     return (1 + order if entry.payload else 0, entry.version, topic)
 
 
 class _Proofs:
-    """Proofs by topic, the oldest first."""
+    """The signed bundles that prove who published retained values, by topic, the oldest first."""
 
     __slots__ = ("bundles", "size_bytes")
 
@@ -206,7 +206,7 @@ class RetainedMap:
         self._entries: dict[str, RetainedEntry] = {}
         self._ranges = RangeTree()
         self._quotas = RetainedQuotas()
-        """Usage of the values by share. Tombstones only count in `_bytes`."""
+        """The usage of each quota group. Tombstones use no quota, and only count towards the map's total size."""
         self._bytes = 0
         self._proofs = (_Proofs(), _Proofs())
         """The proofs of control topics, and the proofs of all other topics."""
@@ -214,7 +214,7 @@ class RetainedMap:
         """By topic: when its value expires, on the monotonic clock."""
         self._ahead: set[str] = set()
         self._ahead_of = CLOCK_MAX
-        """`_ahead` has at least the topics whose stamps are later than this."""
+        """The stamp of the last `stamped_after` query. The cache `_ahead` includes every topic with a later stamp."""
         self._evicted: list[str] = []
         self._oldest: list[tuple[int, Version, str]] | None = None
         """Heap of the next entries to evict. Only exists while the map is nearly full; rows may be out of date."""
@@ -267,7 +267,7 @@ class RetainedMap:
         return self._sorted
 
     def stamped_after(self, clock: int) -> dict[str, bool]:
-        """Return the topics of programs with a later stamp, and for each whether it is deleted.
+        """Return the users' topics that are stamped later than `clock`, and for each whether it is deleted.
 
         Repeated calls search the whole map only if `clock` has decreased.
         """
@@ -307,7 +307,7 @@ class RetainedMap:
         return present is not None and bool(present.payload) and is_of_users(share_of(topic))
 
     def shares(self) -> tuple[ShareUsage, ...]:
-        """Return the usage of each share: programs, flockmq's own topics, control, tables."""
+        """Return the usage of each quota group: programs, flockmq's own topics, control, tables."""
         usage = self._quotas.usage
         return usage(PROGRAMS), usage(OWN), usage(CONTROL), usage(TABLES)
 
@@ -420,7 +420,7 @@ class RetainedMap:
         self._oldest = None
 
     def purge(self, horizon: int, spared: Container[str] = ()) -> list[str]:
-        """Move the horizon, and compact the tombstones below it that are not `spared`. Returns their topics."""
+        """Compact the tombstones older than the stamp `horizon`, except on `spared` topics, and return their topics."""
         has_risen, self.horizon = horizon > self.horizon, horizon
         if not has_risen:
             return []
@@ -440,7 +440,7 @@ class RetainedMap:
     # Compacted tombstones.
 
     def is_covered(self, topic: str, entry: RetainedEntry) -> bool:
-        """Return whether a compacted tombstone covers an entry. It covers no tombstone above the horizon."""
+        """Return whether a compacted tombstone deletes an entry. It spares tombstones newer than the horizon."""
         return (
             self.compacted.reaches(entry.clock)
             and (bool(entry.payload) or entry.clock < self.horizon)
@@ -469,7 +469,7 @@ class RetainedMap:
     # Proofs.
 
     def prove(self, topic: str, version: Version, proof: Proof) -> bool:
-        """Store the proof of a value. Returns False if the map has another version by now."""
+        """Store the signed bundle that published a value. Return False if the map has another version by now."""
         entry = self._entries.get(topic)
         if entry is None or entry.version != version:
             return False
@@ -479,7 +479,7 @@ class RetainedMap:
         return True
 
     def proof(self, topic: str) -> Proof | None:
-        """Return the proof of a topic's value, or None."""
+        """Return the signed bundle that proves who published a topic's value, or None."""
         return self._proofs_for(topic).bundles.get(topic)
 
     def _proofs_for(self, topic: str) -> _Proofs:

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
 RETURNED_MAX: Final = 1_000
-"""Values that are remembered. Nobody checks more by hand, and their list is stored whole. An estimate."""
+"""The most retained values that are remembered as possibly having reappeared after a deletion. Nobody checks more by
+hand, and the list is stored whole. An estimate."""
 
 
 class ReturnedValues:
@@ -55,6 +56,6 @@ class ReturnedValues:
         )
 
     def take_unstored(self) -> dict[str, tuple[int, int]]:
-        """Return all stamps, to be stored."""
+        """Return the stamp and arrival time of each value that may have reappeared after a deletion, for storing."""
         self.is_unstored = False
         return dict(self._stamps)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     )
 
 _BUCKETS_AT_ONCE: Final = 32
-"""Buckets that are searched for one record: about 3 ms if they are full."""
+"""How many buckets of compacted tombstones are searched to fill one record. That takes about 3 ms if they are full."""
 
 
 class TombstoneExchange:
@@ -56,16 +56,17 @@ class TombstoneExchange:
         self._fingerprint: int | None = None
         """The checksum of the neighbour's tombstones; None before its first digest, and for releases up to 0.7.0."""
         self._is_steady = False
-        """Whether `_fingerprint` is the first, or equals that of the previous digest. If not, it is still changing."""
+        """Whether the neighbour's tombstone checksum is stable: it is the first one, or unchanged since the last
+        digest."""
         self._fetch_after_ns = now_ns
         self._pause_ms = TOMBSTONES_PAUSE_MS
         self._answers: dict[int, None] = {}
         """The topic hashes of deleted values that the neighbour has offered."""
         self._answered: set[int] = set()
-        """The topic hashes that were answered since the neighbour's last digest. An earlier release that keeps a value
-        takes each answer for a request."""
+        """The hashes of the deleted topics reported to the neighbour since its last digest. Each is reported only once,
+        since an earlier release that keeps the value would take every report for a request."""
         self._buckets: list[int] = []
-        """The buckets from which the tombstones of `_days` remain to be sent."""
+        """The buckets that remain to be searched for the tombstones of the days whose checksums differ."""
         self._days: set[int] = set()
         self.queues: list[Sized] = [self._answers, self._buckets]
 

@@ -18,7 +18,7 @@ BEFORE_BOOT: Final = 0
 
 
 class WriteTimes:
-    """By topic: a value's stamp, and this device's clock when it wrote the value."""
+    """Records when this device really wrote the retained values whose stamps are ahead of its lagging clock."""
 
     __slots__ = ("_retained", "_times")
 

@@ -1,4 +1,4 @@
-"""Tells which copies of a renumbered bundle (`repeats.py`) were delivered, since only those make another a repeat.
+"""Finds out whether a bundle that its origin has renumbered (`repeats.py`) was delivered under its other position.
 
 The log may also hold bundles that no subscriber has got: those in a hole, and a branch that the stream has passed over
 and fetched as history after a boot.
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def delivered_spans(state: MeshState, stream: Stream, upto: Position) -> list[Span]:
-    """Return the ranges of a stream up to a position that were neither passed over nor left as holes."""
+    """Return the delivered ranges of a stream up to a position: all but missing bundles and those skipped at a fork."""
     holes = state.holes.spans(stream)
     return [
         span
@@ -30,7 +30,7 @@ def delivered_spans(state: MeshState, stream: Stream, upto: Position) -> list[Sp
 
 
 def has_delivered_copy(state: MeshState, stored: EncodedBundle) -> bool:
-    """Return whether a bundle from a hole was delivered already, renumbered into a later incarnation.
+    """Return whether a late bundle was already delivered as a copy that its origin renumbered in a later incarnation.
 
     A renumbered bundle keeps its stamp, so a binary search finds it. If the search misses, the bundle is repeated.
     """

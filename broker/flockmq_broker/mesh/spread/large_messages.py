@@ -39,7 +39,7 @@ def check_size(topic: str, payload: bytes, *, may_be_large: bool) -> None:
 
 
 def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int) -> Message | None:
-    """Return the message that a piece completes when its stream reaches it, or None."""
+    """Handle a piece of a large message that arrives in order. Return the whole message if it is complete, or None."""
     stream, span = state.kept[header.stream], _span_of(state, header, payload)
     if span is None:
         return None
@@ -66,7 +66,7 @@ def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int)
 
 
 def join_late(state: MeshState, header: Header, payload: bytes, now_ns: int) -> Message | None:
-    """Return the message that a piece from a hole completes, or None.
+    """Handle a late piece of a large message, which fills a hole. Return the whole message if it is complete, or None.
 
     Until then the hole covers all pieces, since a restart empties the log.
     """
@@ -84,7 +84,7 @@ def join_late(state: MeshState, header: Header, payload: bytes, now_ns: int) -> 
 
 
 def join_history(state: MeshState, header: Header, payload: bytes) -> Message | None:
-    """Return the message that a piece of history completes, or None. Such pieces come in any order."""
+    """Handle a piece of a large message that is fetched as history, in any order. Return the whole message, or None."""
     span = _span_of(state, header, payload)
     return None if span is None else _join(state, header.stream, span)
 
@@ -122,7 +122,7 @@ def _close_hole(state: MeshState, stream: Stream, span: Span, now_ns: int) -> No
 
 
 def drop_unfinished(state: MeshState, first: Header) -> None:
-    """Drop the pieces of a message left unfinished by the incarnation before the one that begins with `first`."""
+    """Drop the pieces of a large message that its origin left unfinished; `first` begins its next incarnation."""
     stream = state.kept[first.stream]
     before, last = stream.large
     if first.previous < last < first.position and not first.closes_lost:

@@ -23,7 +23,7 @@ class Arrival(NamedTuple):
     qos: int = 0
     retained: bool = False
     payload: bytes = b""
-    """Empty at QoS 0, since the mesh does not keep such messages."""
+    """The message's payload; empty at QoS 0, since the mesh does not keep best-effort messages."""
 
 
 def last_arrivals(state: MeshState, topic: str) -> Iterator[Arrival | None]:

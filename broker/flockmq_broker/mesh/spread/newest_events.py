@@ -29,7 +29,7 @@ _EVENT_OVERHEAD_BYTES: Final = 300
 
 
 class EventBundle:
-    """A bundle in the table."""
+    """A bundle that has the newest event of at least one obstacle."""
 
     __slots__ = ("body", "events", "expires_ns", "head", "header", "position")
 
@@ -40,7 +40,7 @@ class EventBundle:
         self.body = stored.body
         self.expires_ns = expires_ns
         self.events: dict[str, Message] = {}
-        """By topic: those of its events that are still the newest."""
+        """By obstacle topic: the events in this bundle that no later event has replaced."""
 
     @property
     def made_ns(self) -> int:
@@ -49,12 +49,12 @@ class EventBundle:
 
 
 def has_only_removals(bundle: EventBundle) -> bool:
-    """Return whether all newest events of a bundle seem to be removals. That decides only which bundles go first."""
+    """Return whether a bundle's newest events all seem to remove obstacles. This only orders sending and eviction."""
     return all(b'"gone"' in each.payload for each in bundle.events.values())
 
 
 class _OriginEvents:
-    """The part of the table for one origin."""
+    """The newest obstacle events of one origin, indexed by topic and by the position of their bundle."""
 
     __slots__ = ("by_position", "by_topic", "size_bytes")
 
@@ -93,7 +93,7 @@ class NewestEvents:
         self._origins: dict[str, _OriginEvents] = {}
         self.size_bytes = 0
         self.on_disk: dict[Position, int] = {}
-        """By the position of a stored bundle: the number of its newest events then; 0 if it must be stored again."""
+        """By position of an own bundle on disk: how many newest events it was stored with; 0 to store it again."""
 
     def add(self, stored: EncodedBundle, events: list[Message]) -> list[Message]:
         """Add permitted events of a bundle on EVENTS_LANE. Return those that are newer than the table's."""

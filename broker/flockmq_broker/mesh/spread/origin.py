@@ -77,7 +77,7 @@ class FinishedBundle(NamedTuple):
 
 
 class _OpenBundle:
-    """The open bundle of a lane."""
+    """A bundle that is still collecting the messages that this device publishes on one lane."""
 
     __slots__ = (
         "age_ms",
@@ -106,16 +106,16 @@ class _OpenBundle:
         self.delivered = self.messages
         """The messages to deliver to local subscribers."""
         self.is_counted = True
-        """Whether the bundle's messages count as published ones; see `wire/counting.py`."""
+        """Whether the bundle's messages are included in the counts of missing messages; see `wire/counting.py`."""
         self.mark = WIDE
-        """See `wire/narrow.py`."""
+        """The forwarding mode: WIDE, or NARROW or UPDATE for a bundle that takes fewer links (`wire/narrow.py`)."""
         self.may_sync_later = False
         self.turn = 0
         """The turn in which the bundle was published, if it waits behind a large message."""
 
 
 class _LargeMessage:
-    """A large message, of which some pieces may be finished."""
+    """A large message that is being published in pieces, over several turns."""
 
     __slots__ = ("clock", "digest", "lifetime_ms", "message", "place", "size", "turn")
 
@@ -135,7 +135,7 @@ class _LargeMessage:
 
 
 def _may_join(bundle: _OpenBundle, lane: int, lifetime_ms: int, made_ns: int) -> bool:
-    """Return whether an expiring message can share a bundle's age and its class of traffic."""
+    """Return whether an expiring message may join an open bundle: it must be of its traffic class and about as old."""
     return (
         is_timely_lifetime(lane, lifetime_ms) is is_timely_lifetime(lane, bundle.lifetime_ms)
         and 0 <= made_ns - bundle.opened_ns <= BUNDLE_OPEN_MS * MS
@@ -185,7 +185,7 @@ class BundleBuilder:
 
     @property
     def unfinished_turn(self) -> int:
-        """The first turn with a message that is not complete yet; 0: there is none."""
+        """The first turn with a message that is not completely bundled yet; 0 if there is none."""
         return self.full[0][1].turn if self.full else 0
 
     @property
@@ -255,7 +255,7 @@ class BundleBuilder:
             self.full.append((lane, self.open.pop(lane)))
 
     def repeat_samples(self, now_ns: int) -> None:
-        """Add the samples that are due, each in a bundle that is as old as its message."""
+        """Resend the last message of each downsampled topic that is due, in a bundle that keeps its age."""
         for each in self.sampler.take_due(now_ns):
             if (before := self.open.pop(each.lane, None)) is not None:
                 self.full.append((each.lane, before))
@@ -277,7 +277,7 @@ class BundleBuilder:
         self.full.append((lane, bundle))
 
     def _add_large(self, lane: int, message: Message) -> None:
-        """Add a large message in pieces. If it is retained, its placeholder follows."""
+        """Queue a large message to be sent in pieces. If it is retained, a placeholder without payload follows them."""
         lifetime_ms = message.lifetime_ms
         if not lifetime_ms:
             is_fresh = not message.qos and not message.retained

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class RepeatFilter:
-    """Checks the first bundles of one incarnation of a stream against the ranges that it has `delivered` before."""
+    """Recognises the first bundles of a new incarnation as duplicates if their bodies are in the `delivered` ranges."""
 
     __slots__ = ("_delivered", "_hashes")
 
@@ -29,7 +29,7 @@ class RepeatFilter:
         """Digests of the earlier bodies. They are computed only after a repetition, which is rare."""
 
     def is_repeat(self, stored: EncodedBundle, log: BundleLog) -> bool:
-        """Return whether an unexpired bundle was delivered before. If not, none that follows was either."""
+        """Return whether an unexpired bundle was delivered before. If not, no later bundle is a duplicate either."""
         if self._hashes is None:
             bodies = [
                 body

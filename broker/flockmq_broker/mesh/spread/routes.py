@@ -50,7 +50,7 @@ class Routes:
             self.hops[device] = (hops[0], next_hop)
 
     def next_hops(self, device: str, exclude: str = "") -> list[str]:
-        """Return the next hops for a device, best first, without `exclude` and neighbours that do not read."""
+        """Return the next hops for a device, best first, without `exclude` and stalled neighbours."""
         known = (device, *self.hops.get(device, ()))
         return [
             name

@@ -23,11 +23,11 @@ class Content(Enum):
     """What a logged bundle still contains: current messages, only retained values, or nothing of use."""
 
     MESSAGES = auto()
-    """Messages that are still due, and that the retained map cannot supply."""
+    """The bundle has unexpired messages that the retained map cannot supply."""
     VALUES = auto()
-    """Only retained values, of which some are current."""
+    """The bundle has only retained values, at least one of which is still current."""
     OBSOLETE = auto()
-    """Nothing: the bundle has expired, or has only retained values that are superseded."""
+    """The bundle has expired, or has only retained values that are superseded."""
 
 
 class LogEntry:
@@ -54,7 +54,7 @@ class LogEntry:
         """The encoded body; empty once the bundle has expired."""
         self.expires_ns: int | None = 0
         self.skip: Skip | None = None
-        """Set if the entry is a skip, which ends at `position`."""
+        """The skip record, if this entry stands for a run of obsolete bundles that ends at `position`."""
         self.content = Content.MESSAGES
 
     @property
@@ -69,7 +69,7 @@ class LogEntry:
 
     @property
     def is_irreplaceable(self) -> bool:
-        """Whether the entry has messages that are still due, and that the retained map cannot supply."""
+        """Whether the entry has unexpired messages that the retained map cannot supply."""
         return self.skip is None and self.content is Content.MESSAGES
 
     @property
@@ -83,7 +83,7 @@ class LogEntry:
         return len(self.head) + (len(self.body) or read_body_bytes(self.head))
 
     def absorb(self, other: LogEntry) -> None:
-        """Extend this skip by another one, which touches or overlaps it."""
+        """Extend this entry's run of obsolete bundles by the adjacent or overlapping run of another entry."""
         mine, others = self.skip, other.skip
         assert mine is not None
         assert others is not None
@@ -127,9 +127,10 @@ class StreamLog:
         self.weight_bytes = 0
         """The total size of the stream's bundles, including expired bodies."""
         self.irreplaceable = 0
-        """The number of entries for which `is_irreplaceable` holds."""
+        """The number of entries with unexpired messages that the retained map cannot supply."""
         self.tail = (START, START)
-        """The result of the last long search for the stream's tail, and the position until which it is reused."""
+        """The cached start of the stream's newest bundles (`BundleLog.tail_start`), and the position where it
+        expires."""
 
     def oldest(self) -> LogEntry | None:
         """Return the first entry; None if there is none."""
@@ -143,7 +144,7 @@ class StreamLog:
         return True
 
     def get(self, position: Position) -> LogEntry | None:
-        """Return the bundle at a position or the skip over it, or None."""
+        """Return the bundle at a position, or the skip record that has replaced it, or None."""
         entries, first = self.entries, self._first
         if not entries:
             return None

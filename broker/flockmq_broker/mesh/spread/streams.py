@@ -62,9 +62,10 @@ class ReliableStream:
         """For the large message in progress: the position before its first piece, and the position of its last."""
         self.rebuild_upto = position if rebuild else START
         self.branches: tuple[Span, ...] = ()
-        """In an own stream: the ranges between incarnations that are history too (`repair/own_branches.py`)."""
+        """In an own stream: the ranges in which the disk may have lost sent bundles, which are accepted as history."""
         self.repeats: RepeatFilter | None = None
-        """Set from the start of an incarnation until its first bundle that is not a duplicate."""
+        """The filter for renumbered duplicates. It exists from the start of an incarnation until the first new
+        bundle."""
         self._rebuilt: set[Position] = set()
 
     @property
@@ -81,7 +82,7 @@ class ReliableStream:
         return not is_history or position in self._rebuilt
 
     def branch_at(self, position: Position) -> Span | None:
-        """Return the range of `branches` that contains a position, if any."""
+        """Return the range of possibly lost own bundles (`branches`) that contains a position, or None."""
         for span in self.branches:
             if span[0] < position <= span[1]:
                 return span
@@ -109,7 +110,7 @@ class ReliableStream:
         return AcceptResult.NEW, self.advance()
 
     def advance(self) -> list[EncodedBundle]:
-        """Pass the waiting bundles that are next, and return them in order. Needed only after a jump or skip."""
+        """Remove and return the buffered bundles that are next in order. Needed only after the position has jumped."""
         passed: list[EncodedBundle] = []
         while self.waiting:
             incarnation, sequence = self.position
@@ -142,7 +143,7 @@ class ReliableStream:
         return gaps_between(chain, self.position, upto)[:at_most]
 
     def jump(self, to: Position) -> Position:
-        """Move past the missing bundles up to `to`, but no waiting ones. Returns the new position."""
+        """Move past missing bundles up to `to`, stopping before the first buffered bundle. Return the new position."""
         first = self.first_waiting()
         if first is not None:
             to = min(to, first.header.previous)
@@ -150,12 +151,12 @@ class ReliableStream:
         return self.position
 
     def pass_obsolete(self, upto: Position) -> None:
-        """Pass all bundles up to a position, including those that wait and a large message in progress."""
+        """Move the stream past obsolete bundles up to `upto`, dropping buffered ones and a partial large message."""
         self.position, self.large = upto, (START, START)
         self._drop_passed()
 
     def end_rebuild(self) -> None:
-        """Treat older bundles as duplicates again, except those of `branches`."""
+        """Stop accepting older bundles as history, except this device's own that its disk has lost (`branches`)."""
         self.rebuild_upto = START
         self._rebuilt = set(filter(self.branch_at, self._rebuilt)) if self.branches else set()
 
@@ -170,7 +171,7 @@ class ReliableStream:
         return stored
 
     def _next_incarnation(self) -> Position | None:
-        """Return the waiting first bundle of the next incarnation, if it closes this one at or before the position."""
+        """Return the position of the next incarnation's first bundle, if it is buffered and no gap precedes it."""
         firsts = [p for p in self.waiting if p[1] == 1 and p[0] > self.position[0]]
         if not firsts:
             return None
@@ -221,7 +222,7 @@ class BestEffortStream:
     def __init__(self) -> None:
         self.incarnation = 0
         self.periodic_run = 0
-        """How many of the latest bundles in a row have had only heartbeats and resources."""
+        """How many of the latest bundles in a row have had only heartbeats and resource reports."""
         self._window = SequenceWindow()
 
     @property

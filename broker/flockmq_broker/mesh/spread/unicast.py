@@ -353,7 +353,7 @@ class Unicast:
         self._dispatch(flight, now_ns)
 
     def _own_flight(self, key: UnicastId) -> Flight | None:
-        """Return the flight that an answer refers to, or None."""
+        """Return this device's unacknowledged unicast bundle that an ACK or NO_ROUTE refers to, or None."""
         flight = self._state.flights.get(key[2], key[3])
         if flight is None or flight.stored is None or flight.stored.header.unicast_id != key:
             return None

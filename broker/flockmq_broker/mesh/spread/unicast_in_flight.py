@@ -132,7 +132,7 @@ class Flight:
 
 
 class _Destination:
-    """The flights to one device, and the round trip to it."""
+    """The unacknowledged unicast bundles to one device, and the round-trip time to it."""
 
     __slots__ = ("backoff", "deviation_ns", "flights", "next_number", "rtt_ns", "size_bytes")
 
@@ -161,7 +161,7 @@ class _Destination:
 
 
 class Flights:
-    """All flights of this device."""
+    """All unicast bundles of this device that are not acknowledged yet."""
 
     __slots__ = (
         "_count",
@@ -179,9 +179,9 @@ class Flights:
         self._highest_evicted = 0
         """The highest number used for any evicted destination, so that no number is used twice."""
         self._open: dict[tuple[str, int, int], Flight] = {}
-        """By destination, priority and lifetime: the flight to which this turn's next message is added."""
+        """By destination, priority and lifetime: the unicast bundle to which this turn's next message is added."""
         self.opened: list[Flight] = []
-        """All flights of this turn."""
+        """The unicast bundles that were created in this turn."""
         self._heap: list[tuple[int, int, Flight]] = []
         """Heap of retransmission timers. An entry is obsolete if its flight's `due_ns` has changed since."""
         self._serial = 0
@@ -216,33 +216,33 @@ class Flights:
         self.size_bytes += size_bytes
 
     def finish(self) -> list[Flight]:
-        """End the turn, and return its new flights."""
+        """End the turn, and return the unicast bundles that were created in it."""
         opened, self.opened = self.opened, []
         self._open.clear()
         return opened
 
     def get(self, to: str, number: int) -> Flight | None:
-        """Return a flight, or None if it has ended."""
+        """Return a unicast bundle by destination and number; None if it was acknowledged or given up."""
         destination = self._destinations.get(to)
         return destination.flights.get(number) if destination is not None else None
 
     def unrouted(self, to: str) -> list[Flight]:
-        """Return the flights to a device that wait for a neighbour with a route."""
+        """Return the unicast bundles to a device that wait for a neighbour with a route."""
         destination = self._destinations.get(to)
         flights = destination.flights.values() if destination is not None else ()
         return [flight for flight in flights if not flight.next_hop]
 
     def sent_via(self, name: str) -> list[Flight]:
-        """Return the flights that were last sent to this neighbour."""
+        """Return the unacknowledged unicast bundles that were last sent to this neighbour."""
         return [flight for flight in self.in_flight() if flight.next_hop == name]
 
     def in_flight(self) -> Iterator[Flight]:
-        """Iterate over all flights."""
+        """Iterate over all unacknowledged unicast bundles."""
         for destination in self._destinations.values():
             yield from destination.flights.values()
 
     def acknowledge(self, flight: Flight, now_ns: int) -> None:
-        """End an acknowledged flight, and update the round trip."""
+        """Stop tracking a unicast bundle that was acknowledged, and update the round-trip time to its destination."""
         destination = self._destinations[flight.to]
         if flight.sends == 1:
             destination.measure(now_ns - flight.sent_ns)
@@ -252,7 +252,7 @@ class Flights:
         self.remove(flight)
 
     def remove(self, flight: Flight) -> None:
-        """End a flight."""
+        """Stop tracking a unicast bundle, and cancel its retransmission timer."""
         destination = self._destinations[flight.to]
         del destination.flights[flight.number]
         destination.size_bytes -= flight.size_bytes
@@ -261,7 +261,7 @@ class Flights:
         flight.due_ns = None
 
     def schedule_resend(self, flight: Flight, now_ns: int) -> None:
-        """Start a flight's retransmission timer, which expires at its deadline at the latest."""
+        """Start a unicast bundle's retransmission timer, which expires at its deadline at the latest."""
         destination = self._destinations[flight.to]
         timeout_ns = destination.resend_ns() << min(max(flight.timeouts, destination.backoff), 16)
         flight.due_ns = min(now_ns + min(timeout_ns, UNICAST_RESEND_MAX_MS * MS), flight.expires_ns)
@@ -276,7 +276,7 @@ class Flights:
         return heap[0][0] if heap else None
 
     def due(self, now_ns: int) -> list[Flight]:
-        """Return the flights whose timers have expired, and clear these timers."""
+        """Return the unicast bundles whose retransmission timers have expired, and clear these timers."""
         flights = []
         while (at_ns := self.next_ns()) is not None and at_ns <= now_ns:
             flight = heapq.heappop(self._heap)[2]
@@ -311,7 +311,7 @@ class Flights:
         return destination
 
     def _evict_idle_destination(self) -> None:
-        """Remove the oldest destination without flights."""
+        """Remove the oldest destination without unacknowledged bundles."""
         name = next(name for name, known in self._destinations.items() if not known.flights)
         self._highest_evicted = max(
             self._highest_evicted, self._destinations.pop(name).next_number - 1

@@ -74,7 +74,7 @@ class PublishedWills:
         return will.retained or self._record_delivery(will.rank)
 
     def replaced(self, message: Message) -> ValueReplaced | None:
-        """Return the event for a remote value that replaces a guarded value, or a will that replaces an own value."""
+        """Return the event to report if a remote message replaces a watched value, or is a will over an own value."""
         state, topic = self._state, message.topic
         former = state.retained.get(topic)
         by_will = is_will(message.clock)
