@@ -147,7 +147,10 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return len(self.objects) + len(self.unplaced())
 
     def age_ns(self, now_ns: int) -> int | None:
-        """Return the time since the last applied message, even this device's own; `age_of_others_ns` omits those."""
+        """Return the time since the world last applied a message; None if it has applied none.
+
+        This device's own messages keep the age small even without a link. `age_of_others_ns` leaves them out.
+        """
         return None if self.newest_ns is None else now_ns - self.newest_ns
 
     def age_of_others_ns(self, now_ns: int, device: str = "") -> int | None:
