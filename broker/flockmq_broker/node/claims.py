@@ -75,8 +75,7 @@ class Claims:
         """The topic of this device's claim; empty while the node does not run."""
         self._own: dict[str, str] = {}
         self._pending: set[str] = set()
-        """Reserved topics whose safest payload is still unknown. While there are any, the previous run's claim
-        stays."""
+        """Reserved topics whose safest payload is unknown. While there are any, the previous run's claim stays."""
         self._known: dict[str, dict[str, str]] = {}
         """The contents of the retained claims, by their topics. The quotas of the retained map bound them."""
         self._timer: asyncio.TimerHandle | None = None

@@ -1,4 +1,4 @@
-"""Hands the operations of agents to the device's agent, and reports those that it refuses.
+"""Passes the operations that clients publish, such as additions to a counter, to the device, and reports refusals.
 
 An operation that has changed nothing is never a success. Its publish raises `Rejected`, which an MQTT 5 client gets as
 a reason code with a reason string. Other clients cannot be told that way, so each refusal is also published on
@@ -27,14 +27,15 @@ if TYPE_CHECKING:
     from flockmq_broker.node.problems import NodeProblems
 
 ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], PendingOperation | None]"
-"""Takes topic, payload, and whether it is acknowledged. Returns None if the operation has ended."""
+"""A function that executes an operation, given its topic, its payload, and whether it will be acknowledged. It returns
+a `PendingOperation`, or None if the operation has already finished."""
 
 ECHOED_MAX: Final = 1_024
-"""Maximum length of the topic and of the payload in a refusal. Usual operations come back whole."""
+"""The maximum length of the topic and of the payload that a refusal quotes. Typical operations fit in full."""
 
 
 class Operations:
-    """The operations of one node.
+    """Executes the operations that clients publish on one node, has their effects synced, and reports refusals.
 
     `publish` sends a payload on a local topic. `request_sync` makes this turn's acknowledgements wait for a sync.
     """
@@ -50,12 +51,12 @@ class Operations:
         self.agent: ApplyOperation = self._refuse_without_agent
         """See `BrokerNode.serve_operations`."""
         self.unfinished: PendingOperation | None = None
-        """The last operation, if it ends in a later turn."""
+        """The most recent operation, if it did not finish during its publish; otherwise None."""
         self._request_sync = request_sync
         self._has_unsynced = False
 
     def note_unsynced(self) -> None:
-        """Note that an operation has had an effect in this turn."""
+        """Record that an operation has made a change that is not yet synced to the disk."""
         self._has_unsynced = True
 
     def secure(self) -> None:
@@ -65,7 +66,7 @@ class Operations:
             self._request_sync()
 
     def apply(self, topic: str, payload: bytes, *, is_awaited: bool) -> None:
-        """Apply an operation. One that `is_awaited` gets an acknowledgement.
+        """Execute an operation. `is_awaited` says that its publisher waits for an acknowledgement.
 
         Raises:
             Rejected: The operation has changed nothing. That has been reported.

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.statistics import BrokerStatistics
 
 _NAMED: Final = 5
-"""Subscribers that a description names. More do not fit on a line."""
+"""The maximum number of subscribers named in a description of missed messages. More do not fit on a line."""
 
 
 class NodeProgress(NamedTuple):
@@ -38,13 +38,13 @@ class RetainedStatistics(NamedTuple):
     shares: tuple[ShareUsage, ...]
     """Usage of the quotas: for programs, for flockmq itself, for control messages, and for tables."""
     not_retained: int
-    """Number of this device's values that did not fit."""
+    """Number of this device's values that did not fit into the retained map."""
     last_not_retained: str
-    """The topic of the last value that did not fit."""
+    """The topic of the last value that did not fit into the retained map."""
     gave_way: int
     """Number of values that were discarded when partitions of the fleet merged."""
     crowd: str
-    """The prefix that most topics of programs share, if their quota is nearly used up; otherwise empty."""
+    """The most common prefix of users' retained topics, if their quota is nearly used up; otherwise empty."""
 
 
 class MissedMessages(msgspec.Struct, frozen=True):
@@ -54,7 +54,7 @@ class MissedMessages(msgspec.Struct, frozen=True):
     is_exact: bool
     """False if `messages` is a lower bound."""
     subscribers: tuple[str, ...] = ()
-    """The clients and bridges that were subscribed to topics which the messages may have, such as `client panel`."""
+    """The clients and bridges whose subscriptions may have matched the missed messages, such as `client panel`."""
     has_more: bool = False
     """Whether there are further subscribers, too many to list."""
 
@@ -96,9 +96,9 @@ class NodeStatistics:
     gaps: int
     """How often a stream has moved past missing bundles."""
     missing: dict[str, MissedMessages]
-    """By origin: the messages in these gaps that have not turned up since."""
+    """By origin: the messages that a stream has moved past, and that have not arrived since."""
     lost: MissedMessages
-    """The missing messages that were given up."""
+    """The missing messages that are considered lost for good."""
     last_gap: str
     """Describes the last loss of missing messages."""
     retained: RetainedStatistics
@@ -107,7 +107,7 @@ class NodeStatistics:
     last_problem_ago_s: float | None
     """Seconds since the last problem; None if there was none."""
     defects: dict[str, str]
-    """By task or step of a turn that has failed because of a bug: its exception."""
+    """The exception of each task or flush step that has failed because of a bug, by the name of the task or step."""
     name_problem: str
     """A description of a duplicate node id, with the remedy; empty if there is none."""
     dial_failures: dict[str, str]

@@ -30,15 +30,15 @@ _Subscription: TypeAlias = tuple[Callable[[list[Delivered]], None], tuple[str, .
 
 
 class Subscribers:
-    """The callbacks of one node, and the messages that wait for their commit."""
+    """Delivers messages to a node's in-process callbacks, and holds those that must wait for their commit."""
 
     def __init__(self, device: str, barrier: WriteBarrier) -> None:
         self._device = device
         self._callbacks: list[_Subscription] = []
         self._held: HeldMessages[tuple[int, Delivered]] = HeldMessages(barrier)
-        """Each message with the number of its batch."""
+        """The messages that wait for a stalled disk write, each with the number of its batch."""
         self.preview_callbacks: list[Callable[[list[Delivered]], None]] = []
-        """The callbacks that also get previews."""
+        """The callbacks that also get each obstacle's newest event ahead of a backlog (a "preview")."""
         self._batches = 0
         self._uncommitted: list[list[Delivered]] = []
         """The batches that were delivered ahead of this turn's commit."""
@@ -64,7 +64,7 @@ class Subscribers:
         self._set_callbacks([each for each in self._callbacks if each[0] != callback])
 
     def _set_callbacks(self, callbacks: list[_Subscription]) -> None:
-        """Replace the list instead of changing it, since a callback may subscribe or unsubscribe."""
+        """Install a new list of subscriptions. The old list stays unchanged, since a delivery may be iterating it."""
         self._callbacks = callbacks
         self.prefixes = _shortest([prefix for each in callbacks for prefix in each[1] or ("",)])
 
@@ -80,7 +80,7 @@ class Subscribers:
         return self._call(batch, [])
 
     def deliver(self, event: DeliveryEvent, site: str) -> None:
-        """Pass on the messages of an event after `on_commit`."""
+        """Pass an event's messages to the callbacks after the turn's commit. Call `on_commit` first."""
         batch = self._batch_for(site, event)
         self._call(batch, self._pass_barrier(batch))
 
@@ -143,7 +143,7 @@ class Subscribers:
 
 
 def _shortest(prefixes: Iterable[str]) -> tuple[str, ...]:
-    """Return the prefixes without those that begin with another, since each costs every message a comparison."""
+    """Drop the prefixes that a shorter prefix already covers, since each costs one comparison per message."""
     kept: list[str] = []
     for prefix in sorted(prefixes):
         if not (kept and prefix.startswith(kept[-1])):
