@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     Accepts = Callable[[str, str], ManifestValidator]
 
 HOLDING: Final = RUNNING | {"waiting", "held"}
-"""States of a version whose files the device has."""
+"""The rollout states in which a device has the version's files."""
 
 
 def find_holders(
@@ -133,7 +133,7 @@ class DeviceModels:
         self.clients: list[FailoverClient] = []
         """The clients that run the followed models."""
         self._protected: dict[str, tuple[str, ...]] = {}
-        """By name on `model-status/`: the protected files of all models and stages except the model of `[model]`."""
+        """The files that must not be evicted, by name on `model-status/`, for all models and stages but `[model]`."""
 
     def follow(
         self,
@@ -257,7 +257,7 @@ class DeviceModels:
         return FleetStatus(frozenset(snapshot.alive(time.monotonic_ns())), statuses)
 
     def _publish_status(self, status: ModelStatus) -> bool:
-        """See `FollowerContext.publish_status`."""
+        """Publish a model's status on `model-status/`. Return True if that failed and must be retried."""
         topic = topic_names.model_status_topic(
             site=self._here.site, device=self._here.device, name=status.name
         )

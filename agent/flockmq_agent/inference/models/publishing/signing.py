@@ -208,7 +208,7 @@ class SignedManifest(NamedTuple):
 
     manifest: Manifest
     signer: str
-    """See `Document.signer`."""
+    """Who signed the manifest, as `flockmq model list --json` shows it, such as `operator NAME`."""
 
 
 def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> SignedManifest:

@@ -89,7 +89,7 @@ class _Pull:
         self.unwritten: dict[int, bytes] = {}
         """The checked chunks that wait for the disk, by index."""
         self.writer: asyncio.Task[None] | None = None
-        """The task that writes them; None while there are none."""
+        """The task that writes received chunks to disk; None while no chunk is waiting."""
         self.unsynced = 0
         self.source_seen_ns = time.monotonic_ns()
         """Time when a neighbour last had a missing chunk, or distant devices were added."""
