@@ -49,7 +49,7 @@ class Operations:
         self._publish = publish
         self._problems = problems
         self.agent: ApplyOperation = self._refuse_without_agent
-        """See `BrokerNode.serve_operations`."""
+        """The function that executes operations, set by `BrokerNode.serve_operations`. The default refuses them all."""
         self.unfinished: PendingOperation | None = None
         """The most recent operation, if it did not finish during its publish; otherwise None."""
         self._request_sync = request_sync

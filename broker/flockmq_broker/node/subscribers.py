@@ -46,7 +46,7 @@ class Subscribers:
         self.prefixes: tuple[str, ...] = ()
         """The topic prefixes of all subscribers together."""
         self.on_hidden: Callable[[Delivered], None] = lambda _: None
-        """See `BrokerNode.watch_hidden`."""
+        """Called with each message that the site filter hides from the subscribers."""
 
     def add(
         self,
@@ -55,11 +55,11 @@ class Subscribers:
         *,
         waits_for_disk: bool,
     ) -> None:
-        """See `BrokerNode.subscribe`."""
+        """Subscribe a callback to the topics that begin with one of `prefixes`, or to all topics if there are none."""
         self._set_callbacks([*self._callbacks, (callback, _shortest(prefixes), waits_for_disk)])
 
     def remove(self, callback: Callable[[list[Delivered]], None]) -> None:
-        """See `BrokerNode.unsubscribe`."""
+        """Remove all subscriptions of a callback."""
         self.preview_callbacks = [each for each in self.preview_callbacks if each != callback]
         self._set_callbacks([each for each in self._callbacks if each[0] != callback])
 
