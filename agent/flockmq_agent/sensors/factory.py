@@ -12,6 +12,8 @@ from flockmq_agent.optional_table import require_feature
 from flockmq_agent.sensors.capabilities import KnowsFrame
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from flockmq_agent.core.config.device_config import Config
 
 _REQUIRED_ATTRIBUTES: Final = ("observations", "ttl_ms")
@@ -48,6 +50,11 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
                 "both sensor= and an unnamed [sensor] are given; name the [sensor], or remove one"
             )
         sensors[""] = sensor
+    check_pictures(sensors)
+    return sensors
+
+
+def check_pictures(sensors: Mapping[str, object]) -> None:
+    """Raise a `ConfigError` if a sensor offers pictures that this installation cannot serve."""
     if images_of(sensors):
         require_feature("cameras", "a sensor with pictures")
-    return sensors

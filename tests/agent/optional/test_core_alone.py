@@ -68,8 +68,10 @@ def test_file_that_asks_for_a_feature_is_refused(tmp_path, feature):
 
 def test_own_sensor_with_pictures_is_refused(tmp_path):
     (tmp_path / "own.py").write_text(OWN_CAMERA)
-    result = flockmq("run", "--config", device_toml(tmp_path, '[sensor]\nfactory = "own:make"'))
-    assert_one_line(result, "pictures needs the optional feature flockmq_agent/optional/cameras")
+    config = device_toml(tmp_path, '[sensor]\nfactory = "own:make"')
+    sentence = "a sensor with pictures needs the optional feature flockmq_agent/optional/cameras"
+    assert_one_line(flockmq("run", "--config", config), sentence)
+    assert sentence in flockmq("doctor", "--config", config).out
 
 
 @pytest.mark.parametrize("command", COMMANDS)

@@ -33,6 +33,7 @@ from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY_REMEDY
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
 from flockmq_agent.optional_table import load_hooks
+from flockmq_agent.sensors.factory import check_pictures
 from flockmq_broker.api.errors import (
     FlockmqError,
     IdentityUnusable,
@@ -266,6 +267,7 @@ def _check_factory(
     try:
         instead = INSTEAD if kind is Features else {}
         instance = call_factory(factory, device, options, kind, instead)
+        check_pictures({what: instance})
         if isinstance(instance, ChecksModel):
             asyncio.run(instance.check_model())
     except FactoryFailed:
