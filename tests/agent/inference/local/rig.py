@@ -129,7 +129,7 @@ class Rig:
         self.world, self.worker, self.follower = World(SITE, "pi"), SummingWorker(), Follower()
         self.published, self.events, self._clocks = [], [], count()
         self.readers = Readers(SimpleNamespace(rule=(), command=(), model=None), "m")
-        node = SimpleNamespace(
+        self.node = node = SimpleNamespace(
             publish_nowait=lambda _, data: self.published.append(json.loads(data))
         )
         here = SimpleNamespace(device="pi", site=SITE, node=node, now_ms=lambda: 5)

@@ -118,6 +118,6 @@ async def test_result_that_the_node_refuses_is_logged(caplog):
         raise Refused("the mesh is full")
 
     async with Rig() as rig:
-        rig.own._here.node.publish_nowait = refuse
+        rig.node.publish_nowait = refuse
         await rig.send(1)
     assert "was not published: the mesh is full" in caplog.text

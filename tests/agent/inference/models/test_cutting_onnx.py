@@ -124,7 +124,10 @@ def asking():
 
 @pytest.mark.parametrize(
     ("build", "why"),
-    [(whole_numbers, "at h, it is int32"), (one_operator, "no point at which only one tensor")],
+    [
+        (whole_numbers, "at h, it is int32"),
+        (one_operator, "it has no point at which only one tensor"),
+    ],
 )
 def test_file_that_cannot_be_cut_anywhere_says_why(build, why):
     file = OnnxFile(build(), "m.onnx")
