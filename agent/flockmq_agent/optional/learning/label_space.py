@@ -107,7 +107,7 @@ class LabelSpace:
         """
         if np.size(features) != self.features:
             raise ValueError(
-                f"the model gives {np.size(features)} features, and {self.features} are known"
+                f"the model gives {np.size(features)} features, but {self.features} are expected"
             )
         with np.errstate(over="ignore", invalid="ignore"):
             given = np.ravel(features).astype(np.float32)

@@ -446,7 +446,7 @@ class Learner:
             )
         except (SecretUnusable, OSError) as error:
             raise NotTaught(
-                f"the readings are learnt, but also keep the label {stored.label!r}: {error}"
+                f"the readings are learnt, but their earlier label {stored.label!r} could not be removed: {error}"
             ) from None
         logger.warning(
             "there was no new reading, so the last ones no longer count as %r", stored.label

@@ -62,7 +62,7 @@ class Estimate(msgspec.Struct, frozen=True, gc=False):
 
 
 def fuse(members: Sequence[Member], at_ns: int) -> Estimate:
-    """Return the weighted mean of one or more tracks at a time."""
+    """Return the weighted mean of one or more tracks, predicted for the time `at_ns`."""
     # Sums of information matrices (inverse covariances), and of these times position and velocity.
     pxx = pxy = pyy = px = py = vxx = vxy = vyy = sum_vx = sum_vy = 0.0
     velocity_variance = math.inf

@@ -92,7 +92,7 @@ class NearbySearch:
     def _is_in_own_sight(self, found: CautiousObject) -> bool:
         """Return whether a sensor of the device detects an object, or did so until it failed.
 
-        Then no wall is between the two. If the hall has one there, the hall or the pose is wrong.
+        No wall can then stand between sensor and object. If the hall's plan has one, the plan or the pose is wrong.
         """
         for member in found.members:
             if member.device == self._device:

@@ -79,7 +79,7 @@ def _as_text(text: str) -> tuple[bytes, None] | WithWarning:
 
 
 def record_payload(record: object, ttl_s: float | None) -> object:
-    """Return a record with `ttl_s` added, if given. Raises OperationRefused if it cannot have fields."""
+    """Return a record with `ttl_s` added, if given. Raises OperationRefused unless the record is a mapping."""
     if ttl_s is None:
         return record
     if record is not None and not isinstance(record, Mapping):

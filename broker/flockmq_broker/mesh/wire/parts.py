@@ -66,7 +66,7 @@ class PartAssembler:
             InvalidFrameError: The part or the record is malformed.
         """
         if len(data) <= _PART.size or len(data) > PART_BYTES + _PART.size:
-            raise InvalidFrameError("part of an invalid size")
+            raise InvalidFrameError("a part has an invalid size")
         number, index, total = _PART.unpack_from(data)
         if not 0 < total <= PARTS_MAX or index >= total:
             raise InvalidFrameError("part with an invalid index or total")

@@ -54,7 +54,7 @@ def decode_skip(data: bytes) -> tuple[Header, Skip]:
         InvalidFrameError: The record does not hold a valid skip.
     """
     if len(data) < _FIELDS.size:
-        raise InvalidFrameError("skip truncated")
+        raise InvalidFrameError("skip record truncated")
     bundles, messages = _FIELDS.unpack_from(data)
     skip = Skip(data[_FIELDS.size :], bundles, messages)
     try:

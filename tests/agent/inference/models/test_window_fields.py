@@ -164,7 +164,7 @@ def test_texts_totals_and_fixed_values_fill_inputs(monkeypatch):
     assert fed.x() == ["open", "shut", "at pump"]
     fed.hear(measurement("hall", "door", at=3, state=True))
     with pytest.raises(
-        InputRefused, match=r"state is true, but the model takes text; name both, as"
+        InputRefused, match=r"state is true, but the model takes text; name both states, as"
     ):
         fed.x()
 

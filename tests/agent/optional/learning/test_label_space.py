@@ -99,7 +99,7 @@ def test_vectors_have_a_length_of_at_most_1():
         ([1, 2, np.nan], "NaN, infinite or too large"),
         ([1, 2, np.inf], "NaN, infinite or too large"),
         ([1, 2, 1e300], "NaN, infinite or too large"),
-        ([1, 2], "the model gives 2 features, and 3 are known"),
+        ([1, 2], "the model gives 2 features, but 3 are expected"),
         ([[1, 2], [3, 4]], "gives 4 features"),
         ([], "gives 0 features"),
         (["a", "b", "c"], "could not convert"),

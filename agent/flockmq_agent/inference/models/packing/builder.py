@@ -332,7 +332,7 @@ def make_sample(
     expected_max: int = EXPECTED_MAX,
     data: bytes = b"",
 ) -> Sample:
-    """Return a sample of a loaded model.
+    """Run a loaded model on a seeded input, and return that test case with the outputs to expect.
 
     Args:
         described: The range of its input, its seed and its tolerance.
