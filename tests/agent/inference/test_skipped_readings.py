@@ -139,7 +139,7 @@ async def test_window_that_bursts_never_fill_is_a_problem_that_names_the_key(
             ]
 
         async with asyncio.timeout(60):
-            while not found():
+            while all(each.get("level") == "note" for each in found()):  # before any reading
                 now_ns = time.monotonic_ns()
                 deliver(pi, [1, 2, 3, 4])
                 await asyncio.sleep(0.05)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import pairwise
-from statistics import median
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.payloads.problem import NOTE
@@ -40,7 +39,8 @@ class StoppedReadings:
         if not self._paths or len(self._arrivals_s) < INTERVALS:
             return
         intervals_s = [after - before for before, after in pairwise(self._arrivals_s)]
-        limit_s = max(self._pause_max_s, LONGER * median(intervals_s))
+        median_s = sorted(intervals_s)[len(intervals_s) // 2]
+        limit_s = max(self._pause_max_s, LONGER * median_s)
         if max(intervals_s) <= limit_s < now_s - self._arrivals_s[-1]:
             yield ProblemFinding(
                 "model", "the model's readings have stopped", f"it waits for {self._paths}",
