@@ -21,11 +21,11 @@ from bench.warehouse.stand_ins import StandIn, Topics
 from bench.warehouse.wires import TlsWire, link_in_memory
 from flockmq import Device
 from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
-from flockmq_broker.api.node import Calls
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
 from flockmq_broker.services.datagrams.sockets import DatagramSocket
+from flockmq_broker.services.rpc.calls import Calls
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

@@ -49,7 +49,8 @@ from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds
-from flockmq_broker.api.node import Calls, DatagramClient, DatagramServer, Store
+from flockmq_broker.api.node import DatagramClient, DatagramServer, Store
+from flockmq_broker.services.rpc.calls import Calls
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
