@@ -87,13 +87,18 @@ class GapRepair:
     def on_resent(self, stream: Stream, position: Position, now_ns: int) -> None:
         """Record that a requested bundle has arrived.
 
-        The neighbour can fill the gap, so the gap is not given up. Bundles are resent in order, so earlier bundles that
-        are still missing were lost in transit.
+        A bundle that narrows the nearest gap restarts the wait for that gap. Later bundles do not: a neighbour supplies
+        some whenever it moves past a gap of its own, so the waits for all gaps would add up again at every hop.
+
+        Bundles are resent in order, so earlier bundles that are still missing were lost in transit.
         """
         gap = self._gaps.get(stream)
         if gap is None:
             return
-        gap.unfillable_since_ns = None
+        if gap.unfillable_since_ns is not None and all(
+            position <= waiting for waiting in self._streams[stream].waiting
+        ):
+            gap.unfillable_since_ns = None
         if position > gap.resent_upto:
             gap.resent_upto = position
             gap.due_ns = min(gap.due_ns, now_ns + REPAIR_DELAY_MS * MS)
