@@ -148,3 +148,15 @@ def test_stream_moves_past_a_gap_about_which_nobody_could_be_asked():
     peer.hello = None
     assert not repair.due(0).searches
     assert repair.due(GAP_TIMEOUT_AWAY_MS * MS).skips == [(STREAM, (1, 8))]
+
+
+@pytest.mark.parametrize(("resent", "moves_on"), [(8, False), (12, True)])
+def test_only_a_bundle_that_narrows_a_gap_prolongs_the_wait_for_it(resent, moves_on):
+    peer, stream = neighbour("b", after=11, upto=12), ReliableStream((1, 5))
+    repair = GapRepair({STREAM: stream}, {"b": peer})
+    repair.on_digest_rows(peer, [STREAM], 0, at_once=True)
+    for now_ms, sequence in (0, 9), (GAP_TIMEOUT_AWAY_MS // 2, resent):
+        stream.waiting[1, sequence] = Mock(header=Mock(previous=(1, sequence - 1)))
+        repair.on_resent(STREAM, (1, sequence), now_ms * MS)
+        assert not repair.due(now_ms * MS).skips
+    assert bool(repair.due(GAP_TIMEOUT_AWAY_MS * MS).skips) is moves_on
