@@ -48,10 +48,14 @@ async def delete_while_off(fleet, spare, deleter):
 def test_compacted_tombstone_reaches_a_spare_through_earlier_releases(between, tags):
     async def story(fleet, spare, old, *others):
         await delete_while_off(fleet, spare, old)
+        received = []
+        old.device.node.subscribe(received.extend)
         await spare.start()
         await fleet.wait(10)
         assert values(spare, old, *others) == {None}
-        assert not old.device.node._mesh.statistics().counters.get("retained_dropped")
+        from_spare = {each.topic for each in received if each.origin == "d0" and each.payload}
+        assert "flock/v1/home/status/d0" in from_spare
+        assert "x" not in from_spare  # the deleted value has not returned even for a moment
 
     run_line(story, PRESENT, *[OLD] * between, PRESENT, tags=tags)
 
