@@ -34,6 +34,10 @@ class _Request(NamedTuple):
     upto: Position
     times: int
     """The number of requests made for the stream so far."""
+    gaps: list[tuple[Position, Position]]
+    """The gaps that were requested."""
+    is_stalled: bool
+    """Whether the previous request had the same gaps, and has therefore brought nothing."""
 
 
 class HistoryFetcher:
@@ -74,9 +78,14 @@ class HistoryFetcher:
         return rows
 
     def awaits(self, stream: Stream, peer: Peer) -> bool:
-        """Return whether a neighbour holds history of a stream that has yet to arrive."""
+        """Return whether a neighbour holds history of a stream that has yet to arrive.
+
+        A digest does not show whether the neighbour can fill a gap, so history counts only while requests bring some.
+        """
+        if stream not in self._wanted:
+            return False
         request = self._requests.get(stream)
-        if stream not in self._wanted or (request and request.times >= REBUILD_REQUESTS_MAX):
+        if request is not None and (request.is_stalled or request.times >= REBUILD_REQUESTS_MAX):
             return False
         after, upto = self._offered(stream, peer)
         return after < upto and bool(self._log.gaps(stream, after, upto))
@@ -103,5 +112,7 @@ class HistoryFetcher:
             after, upto = min(after, request.after), max(upto, request.upto)
         gaps = [gap for part in parts for gap in self._log.gaps(stream, *part)]
         times += bool(gaps)
-        self._requests[stream] = _Request(now_ns, peer.name, after, upto, times)
-        return gaps[-REQUEST_GAPS_MAX:]
+        gaps = gaps[-REQUEST_GAPS_MAX:]
+        is_stalled = request is not None and bool(gaps) and gaps == request.gaps
+        self._requests[stream] = _Request(now_ns, peer.name, after, upto, times, gaps, is_stalled)
+        return gaps
