@@ -238,7 +238,8 @@ class StateStep(Step):
         typed = unicodedata.normalize(self._choices.choice(["NFC", "NFD"]), topic)
         payload = b"" if value is None else json.dumps(value).encode()
         client = await board.connect_held_agent((typed, payload))
-        if topic.startswith(("table/", "count/")) and not topic.endswith(("/put", "/add")):
+        undoes = topic.startswith(("table/", "count/")) and not topic.endswith(("/put", "/add"))
+        if undoes and board.read(lambda device: hasattr(device.world, "catch_up")):  # since 0.11.0
             async with asyncio.timeout(CATCH_UP_S):
                 while board.read(lambda device: device.world.catch_up) == "catching_up":  # noqa: ASYNC110 - the device is another process
                     await asyncio.sleep(POLL_S)
