@@ -43,7 +43,7 @@ PLACES_MAX: Final = 3
 RETURNS_OF_CLIENTS: Final = 4
 """The returns in a row that are reported if several clients publish the id."""
 RETURNS_OF_ONE: Final = 12
-"""The same for a single source, which may be one noisy sensor."""
+"""The returns in a row that are reported if one source publishes the id, which may be a noisy sensor."""
 SHUTTLE_MPS: Final = 5.0
 """The speed at which a single source's object may really go back and forth: that of a forklift."""
 SHOWN_S: Final = 30.0

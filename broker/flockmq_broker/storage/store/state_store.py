@@ -75,7 +75,7 @@ CHECKPOINT_S: Final = 600.0
 """Age of the journal at which a checkpoint is due. A checkpoint writes at least 100 kB (measured), and up to two pages
 for each changed topic; a sync writes 5 kB. JOURNAL_BYTES_MIN limits the time that a replay takes at boot."""
 SESSIONS_CHECKPOINT_S: Final = 60.0
-"""The same age for a journal that has changes of sessions or of the delivery log, or relayed bundles. A damaged record
+"""The checkpoint age of a journal with changes of sessions or of the delivery log, or relayed bundles. A damaged record
 costs all such changes after it (`replay.py`), so they must reach the database sooner. The value is an estimate."""
 JOURNAL_BYTES_MIN: Final = 4 * 1024 * 1024
 """Size of the journal at which an early checkpoint is due. Its changes take about as much memory."""
