@@ -363,7 +363,7 @@ def _checked_will(will: Will) -> mqtt.Will:
     if first_level(will.topic) == LINKS:
         raise ValueError(f"{will.topic!r} is for links between devices; choose another topic")
     if will.qos not in {0, 1, 2}:
-        raise ValueError(f"QoS is 0, 1 or 2, not {will.qos!r}")
+        raise ValueError(f"QoS must be 0, 1 or 2, not {will.qos!r}")
     payload = payload_bytes(will.payload)
     if len(payload) > _WILL_BYTES_MAX:
         raise ValueError(f"a will may have at most {_WILL_BYTES_MAX} bytes, not {len(payload)}")

@@ -98,7 +98,7 @@ class LocalFleet(Startable):
     def __getitem__(self, name: str) -> Node:
         node = self._running(name)
         if not isinstance(node, Node):
-            raise ConfigError(f"{name} is a whole device; write fleet.device({name!r})")
+            raise ConfigError(f"{name} is a device, not a node; write fleet.device({name!r})")
         return node
 
     async def start(self) -> None:
@@ -161,7 +161,7 @@ class LocalFleet(Startable):
         """Return a device that was added with `add_device`. As with nodes, a restart creates a new object."""
         device = self._running(name)
         if isinstance(device, Node):
-            raise ConfigError(f"{name} is a node; write fleet[{name!r}]")
+            raise ConfigError(f"{name} is a node, not a device; write fleet[{name!r}]")
         return device
 
     def run(self, name: str, program: Callable[[Any], Coroutine[Any, Any, object]]) -> None:
@@ -261,7 +261,9 @@ class LocalFleet(Startable):
     def _add(self, name: str, create: Callable[[], Node | Device]) -> _Member:
         check_name(name)
         if name in self._members:
-            raise ConfigError(f"the fleet has a {name} already; `restart` starts it again")
+            raise ConfigError(
+                f"the fleet already has a member named {name}; `restart` starts it again"
+            )
         if self._links is None and len(self._members) > LINKS_MAX:
             raise ConfigError(f"a device has at most {LINKS_MAX} neighbours; pass links=")
         member = self._members[name] = _Member(create)
@@ -334,7 +336,7 @@ class LocalFleet(Startable):
 
 def _pair(link: Sequence[str]) -> tuple[str, str]:
     if isinstance(link, str) or len(link) != 2 or link[0] == link[1]:
-        raise ConfigError(f'links has {link!r}; write two devices for each: [("a", "b")]')
+        raise ConfigError(f'links has {link!r}; write two devices for each link: [("a", "b")]')
     return link[0], link[1]
 
 

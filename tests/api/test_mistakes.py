@@ -53,7 +53,7 @@ async def test_use_before_the_start_and_after_the_stop_is_named():
         node.dial(NEAR)
     with pytest.raises(flockmq.Unreachable, match="a was stopped"):
         await flockmq.Calls(node).call("b", "add")
-    with pytest.raises(flockmq.NotStarted, match="after the stop"):
+    with pytest.raises(flockmq.NotStarted, match="only while the broker is running"):
         _ = node.port
 
 

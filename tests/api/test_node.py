@@ -283,7 +283,7 @@ async def test_calls_take_and_return_values():
 
 async def test_what_needs_a_start_says_so():
     node = flockmq.Node("kitchen", port=0)
-    with pytest.raises(flockmq.NotStarted, match="no port before the start"):
+    with pytest.raises(flockmq.NotStarted, match="only while the broker is running"):
         _ = node.port
     with pytest.warns(RuntimeWarning, match="kitchen has not started, so the message on a waits"):
         await node.publish("a", "1", qos=1, retain=True)

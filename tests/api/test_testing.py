@@ -167,7 +167,10 @@ def test_mistakes_are_named():
     async def story():
         with pytest.raises(flockmq.NotStarted, match="async with"):
             LocalFleet("a")["a"]
-        for wrong, text in [(["a", "a"], "has a a already"), ([["a", "b"]], "not a valid id")]:
+        for wrong, text in [
+            (["a", "a"], "already has a member named a"),
+            ([["a", "b"]], "not a valid id"),
+        ]:
             with pytest.raises(flockmq.ConfigError, match=text):
                 LocalFleet(*wrong)
         with pytest.raises(flockmq.ConfigError, match="two devices for each"):

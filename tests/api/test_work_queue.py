@@ -272,7 +272,7 @@ async def test_block_that_begins_too_late_is_named():
         for _ in range(2):
             await fleet["a"].publish("jobs/1", "paint", qos=1)
         first, _ = await anext(jobs), await anext(jobs)
-        with pytest.warns(RuntimeWarning, match="has ended before this block"):
+        with pytest.warns(RuntimeWarning, match="had already ended when this block"):
             async with first:
                 pass
 

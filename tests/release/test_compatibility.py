@@ -374,7 +374,7 @@ def test_backbone_warns_of_a_member_of_the_release_that_has_the_name_of_a_site(
     with Authority.at(folders / "ca", MADE_MS) as authority:
         authority.create_identity_folder(folders / "b", "b", Role.DEVICE, MADE_MS, site="lot-1")
     shown = output_of("fleet", "backbone", "127.0.0.1", cwd=folders)
-    assert "Mosquitto gives device lot-1 the rights of that name" in shown
+    assert "Mosquitto gives device lot-1 the rights of the site or role" in shown
 
 
 def test_program_with_its_own_listener_can_refuse_plain_links(folders):

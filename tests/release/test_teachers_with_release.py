@@ -65,7 +65,7 @@ async def upload_once_followed(workbench, draft, device):
             try:
                 return await workbench.upload(draft, device)
             except AssertionError as error:
-                if "no other device that follows a model answers" not in str(error):
+                if "no other device with a model answers" not in str(error):
                     raise
                 await asyncio.sleep(0.2)
 

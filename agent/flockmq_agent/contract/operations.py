@@ -79,7 +79,7 @@ class Operation(NamedTuple):
 
 def _read_nothing(text: str) -> None:
     if not _TRIGGER.fullmatch(text.strip('"')):
-        raise ValueError("it takes no payload, except a word such as PRESS or ON")
+        raise ValueError("this operation takes no payload, except a word such as PRESS or ON")
 
 
 class Form(NamedTuple):

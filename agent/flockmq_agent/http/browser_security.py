@@ -76,7 +76,7 @@ class BrowserRules:
                 "name to `names` in [http] of device.toml\n"
             )
         if _is_foreign(request, host or ""):
-            raise web.HTTPForbidden(text="pages of other sites may not use this device\n")
+            raise web.HTTPForbidden(text="pages of other websites may not use this device\n")
 
     def _is_own(self, host: str, more_names: Iterable[str]) -> bool:
         name = _name_in(host)

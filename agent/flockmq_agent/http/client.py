@@ -38,8 +38,8 @@ class HttpClient(NamedTuple):
     def limit(self) -> str:
         """The message that tells the client what it may do, for a request that it lacks the right for."""
         if self.is_confined:
-            return f"{self.name} may only use its topics in the ACL, over MQTT"
-        return f"{self.name} may only read"
+            return f"{self.name} may only use MQTT, on the topics that the ACL allows"
+        return f"{self.name} has read-only access"
 
     def has(self, right: Right) -> bool:
         """Return whether the client has a right."""

@@ -147,7 +147,7 @@ class HttpConnection(web.RequestHandler):
         if request.writer.output_size > 0:
             raise ConnectionError("the answer was already begun")
         if status >= 500:
-            text = "the device has failed; see its log\n"
+            text = "the request has failed on the device; see its log\n"
         elif isinstance(exc, ContentEncodingError):
             text = "the Content-Encoding of the request is not supported; use gzip, or none\n"
         else:

@@ -51,10 +51,7 @@ class PortOpener:
         except OSError as error:
             taken = error.errno == errno.EADDRINUSE
             why = "another program uses it" if taken else error_text(error)
-            problem = (
-                f"no {self._server} on {self._address}: {why}; "
-                f"set {self._setting} in [http] to a free one"
-            )
+            problem = f"no {self._server} on {self._address}: {why}; set {self._setting} in [http] to a free port"
             if problem != self.problem:
                 logger.warning("%s: %s", self._device, problem)
             self.problem = problem

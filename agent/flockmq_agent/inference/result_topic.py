@@ -88,7 +88,9 @@ class ResultTopic:
         if fields.too_large:
             if not self._incomplete:
                 logger.warning(
-                    "%s: too large to be published: %s", self.name, ", ".join(fields.too_large)
+                    "%s: these outputs are too large to be published: %s",
+                    self.name,
+                    ", ".join(fields.too_large),
                 )
             self._too_large, self._incomplete = fields.too_large, self._incomplete + 1
         self._send(message, fields.outputs)

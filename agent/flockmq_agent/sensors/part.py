@@ -184,7 +184,10 @@ class SensorsPart(Part, ReadsClientTopics):
         if name in self._context.sensors or name == UNNAMED:
             why = f"{message.topic} has the name of a sensor; choose another last level"
         elif name not in self._sensors and len(self._sensors) >= SENSORS_MAX:
-            why = f"{message.topic} would be sensor number {SENSORS_MAX + 1}; publish under fewer names"
+            why = (
+                f"{message.topic} would be sensor number {SENSORS_MAX + 1}, which is over the limit; publish under "
+                "fewer names"
+            )
         else:
             if name not in self._sensors:
                 self._add_scan_sensor(name, is_expected=False)

@@ -127,7 +127,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             ValueError: There are several frames, and none is named.
         """
         if not frame and len(self.floors) > 1:
-            raise ValueError(f"name one of the frames {', '.join(self.floors)}")
+            raise ValueError(
+                f"there are several floors; name one of the frames {', '.join(self.floors)}"
+            )
         frame = frame or next(iter(self.floors), "")
         return self.floors.get(frame) or Floor(frame)
 

@@ -53,7 +53,9 @@ def divide(body: bytes) -> list[bytes]:
         BodyInvalid: The body is too large.
     """
     if len(body) > BODY_BYTES_MAX:
-        raise BodyInvalid(f"{len(body)} bytes; a request or answer has at most {BODY_BYTES_MAX}")
+        raise BodyInvalid(
+            f"the body has {len(body)} bytes; a request or answer may have at most {BODY_BYTES_MAX}"
+        )
     count = max(1, -(-len(body) // PART_BYTES))
     return [
         HEAD.pack(VERSION, index, count) + body[index * PART_BYTES : (index + 1) * PART_BYTES]

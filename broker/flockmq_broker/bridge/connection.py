@@ -522,7 +522,7 @@ class Bridge(Extension):
 
     def _activate(self, client: Client) -> None:
         """Start exchanging messages."""
-        logger.info("%s: active for bridge %s", self._device, self._at.name)
+        logger.info("%s: this device is now active for bridge %s", self._device, self._at.name)
         self._handover.take_over(time.monotonic_ns())
         if possible_loss := self._possible_loss:
             logger.warning("%s: bridge %s: %s", self._device, self._at.name, possible_loss)

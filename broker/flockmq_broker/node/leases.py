@@ -255,7 +255,7 @@ class Leases:
         if not ownership.admits(origin, event.incarnation, now_ms):
             ownership.on_other_writer(f"the command of {origin}", now_ms)
             if not ownership.is_live(now_ms):
-                remedy = f"if it replaces {ownership.owner}, run `flockmq fleet remove {ownership.owner}`"
+                remedy = f"if that device replaces {ownership.owner}, run `flockmq fleet remove {ownership.owner}`"
                 self._report(f"{topic} by the command of {origin}: {remedy}")
             return False
         sent_ms = event.made_ns // MS

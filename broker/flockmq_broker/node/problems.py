@@ -92,7 +92,7 @@ class NodeProblems:
         now_s = time.monotonic()
         if now_s >= self._log_s + LOG_S:
             logger.warning(
-                "%s: the retained table is full, values that reached only current subscribers: %d, the last on %s; "
+                "%s: the retained table is full; values that reached only current subscribers: %d, the last on %s; "
                 "delete topics that are no longer needed by publishing an empty retained message",
                 self._device,
                 self.not_retained_count - self._logged,
@@ -133,8 +133,8 @@ class NodeProblems:
         if correction.retained or correction.own:
             self.report(
                 f"the clock was {correction.ahead_ms / 1000:.0f} s ahead after the reboot, so stored messages may "
-                f"expire that much too early; retained values: {correction.retained}, "
-                f"messages that neighbours may still need: {correction.own}"
+                f"expire early by that amount; retained values: {correction.retained}, messages that neighbours may "
+                f"still need: {correction.own}"
             )
 
     def log_dropped_values(self, count: int) -> None:

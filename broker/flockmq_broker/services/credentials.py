@@ -208,7 +208,7 @@ class CredentialUpdater:
                 logger.info("%s: applied a renewed certificate from its folder", self._node.device)
         except (InvalidCertificateError, IdentityUnusable, SecretUnusable, OSError) as error:
             logger.warning(
-                "%s: keeps its certificate, and tries the one in its folder at the next start: %s",
+                "%s: the device keeps its certificate, and will try the one in its folder at the next start: %s",
                 self._node.device,
                 error,
             )

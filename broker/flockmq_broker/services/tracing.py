@@ -36,7 +36,7 @@ def serve_traces(node: BrokerNode, calls: RpcEndpoint, reads: Callable[[str], bo
 
     async def answer(request: Request) -> bytes:
         if not request.call.startswith(CALL):
-            raise ValueError(f"the id of a call to {SERVICE} begins with {CALL}")
+            raise ValueError(f"the id of a call to {SERVICE} must begin with {CALL}")
         question = msgspec.json.decode(request.payload, type=TraceRequest)
         result = await node.trace(question.topic)
         if reads(question.topic):

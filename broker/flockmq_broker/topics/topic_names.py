@@ -327,7 +327,9 @@ def _check_no_control_characters(text: str, what: str) -> None:
 def _id(text: str) -> str:
     if _ID.fullmatch(text):
         return text
-    raise TopicError(f"{text!r} is not a valid id in a topic; use 1 to 32 of a-z, 0-9 and -")
+    raise TopicError(
+        f"{text!r} is not a valid id in a topic; use 1 to 32 characters of a-z, 0-9 and -"
+    )
 
 
 def _join(prefix: str, *ids: str) -> str:

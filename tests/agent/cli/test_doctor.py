@@ -106,7 +106,7 @@ def test_devices_that_do_not_help_are_shown(tmp_path, monkeypatch):
         ("ok", "no other device helps with small", "this device needs 1.0 ms, and b 3.0 ms"),
         ("warn", "no other device helps with large", "no device shares it"),
         ("ok", "b can help with other", ""),
-        ("warn", "c is not asked for 9 s", "no answer within 50 ms"),
+        ("warn", "c gets no inference requests for the next 9 s", "no answer within 50 ms"),
     ]
 
 

@@ -42,9 +42,9 @@ async def test_plugin_is_named_as_the_cause(tmp_path, monkeypatch):
     plugins = {PLUGIN: {"acl": {"anna": ["home/#"], "boss": ["#"]}}}
     async with device(tmp_path, broker={"plugins": plugins}) as running:
         for name in ("anna", "boss"):
-            with pytest.raises(flockmq.FlockmqError, match="a plugin or an ACL limits"):
+            with pytest.raises(flockmq.FlockmqError, match=r"plugin or (an )?ACL limits"):
                 await trace.trace(as_user(running, name), "home/door", as_json=False)
-        with pytest.raises(flockmq.FlockmqError, match="a plugin or an ACL limits"):
+        with pytest.raises(flockmq.FlockmqError, match=r"plugin or (an )?ACL limits"):
             await fetch_report(as_user(running, "anna"))
 
 

@@ -144,7 +144,7 @@ def test_report_says_why_a_device_is_alone():
         DeviceReport("a", 1, 1.0, site="town")
     )
     linked = DeviceReport("a", 1, 1.0, site="town", links=(LinkStatus("b", established=True),))
-    assert "linked, but of another site or only a broker: b\n" in rendered(linked)
+    assert "neighbours that belong to another site or are only brokers: b\n" in rendered(linked)
 
 
 def test_report_of_a_broker_without_an_agent():

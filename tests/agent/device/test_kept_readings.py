@@ -39,5 +39,5 @@ async def test_only_kept_readings_arrive_after_a_cut_and_the_world_takes_no_old_
 
 
 def test_keep_that_is_no_duration_is_refused():
-    with pytest.raises(ConfigError, match="keep of the sensor meter: 'long' is not a duration"):
+    with pytest.raises(ConfigError, match="`keep` of the sensor meter: 'long' is not a duration"):
         load({"device": "a", "sensor": [{"factory": FACTORY, "name": "meter", "keep": "long"}]})

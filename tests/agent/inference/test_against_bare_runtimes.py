@@ -236,7 +236,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
 
         if NOT_SHARED in printed:
             assert runner(helper).served("m").offer() is None
-            with pytest.raises(NoAnswer, match="cannot be asked"):
+            with pytest.raises(NoAnswer, match="cannot be run on other devices"):
                 await pi.device.infer("m", [0])
             return
         await offered(pi.device, "m", "helper")

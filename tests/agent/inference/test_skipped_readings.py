@@ -199,7 +199,7 @@ def test_window_whose_sensor_stops_before_it_is_full_fails_other_readings():
 def test_arrays_of_changing_length_are_named():
     fields = make("pi", {"inputs": {"x": {"last": 2, "of": PATH}}})
     reasons = [hear(fields, at, [0] * (1 + at % 2)) for at in range(4)]
-    assert "emptied by arrays of another length" in reasons[-1]
+    assert "emptied by arrays of different lengths" in reasons[-1]
 
 
 def test_other_readings_reveal_that_the_sensor_of_a_stepping_window_is_out():
@@ -222,7 +222,7 @@ def test_samples_below_local_take_the_last_level_as_the_field():
     [
         ({"samples": 2, "of": "local/mic"}, "write local/TOPIC/FIELD"),
         ({"samples": 2, "of": "local/+/pcm"}, "write local/TOPIC/FIELD"),
-        ("local/mic/level", "only samples can read"),
+        ("local/mic/level", "only an input with `samples` can read"),
     ],
 )
 def test_local_path_that_cannot_work_is_refused(source, remedy):

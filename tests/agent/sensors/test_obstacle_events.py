@@ -145,7 +145,9 @@ def test_sighting_with_a_number_as_its_id_is_rejected():
         LocalDevice(node, "s"), Tracker(), lambda *reason: rejected.append(reason)
     )
     assert len(publisher.publish_obstacles((car(7), car("b")))) == 1
-    assert rejected == [("sighting", "its id 7 is not text of 1 to 32 of a-z, 0-9 and -")]
+    assert rejected == [
+        ("sighting", "its id 7 is not text of 1 to 32 characters of a-z, 0-9 and -")
+    ]
 
 
 def test_number_of_obstacles_in_sight_is_limited():

@@ -357,7 +357,7 @@ def test_status_down_and_broken_link_update_liveness(subject):
         (
             model(1).topic,
             model(1).payload.replace(b'"site":"town"', b'"site":"city"'),
-            "site is city, but town in its topic",
+            "site is city in the payload, but town in its topic",
         ),
         (count("j-1", {}).topic, b'{"replicas": {"1": [NaN, 1]}}', "count: "),
     ],

@@ -295,7 +295,7 @@ async def test_gateways_with_different_filters_say_so_and_lose_nothing(tmp_path,
     [
         ({"out": [{"filter": "a", "keep": "7"}]}, "such as 90s, 1h or 7d"),
         ({"out": [{"filter": "a", "keep": "7d", "qos": 0}]}, "keep needs QoS 1"),
-        ({"in": [{"filter": "a", "keep": "7d"}]}, "keep is only for out"),
+        ({"in": [{"filter": "a", "keep": "7d"}]}, "keep is only for `out`"),
     ],
 )
 def test_keep_that_cannot_work_is_refused(filters, words):

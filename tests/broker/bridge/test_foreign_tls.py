@@ -103,7 +103,7 @@ async def test_brokers_certificate_is_checked_for_authority_name_and_dates(plant
     assert await answer(ports["old"], known) == "good"
     assert "has expired" in await answer(ports["expired"], known)
     said = await answer(ports["elsewhere"], known)
-    assert "made for plant.example, 192.0.2.1, not for 127.0.0.1; write one of these" in said
+    assert "issued for plant.example, 192.0.2.1, not for 127.0.0.1; write one of these" in said
     assert "for another name" in await answer(ports["elsewhere"], known, "localhost")
     for other in (Authority(tmp_path, "other").path, None):
         assert "ca_file" in await answer(ports["good"], foreign_context(other, None, None))

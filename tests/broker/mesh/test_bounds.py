@@ -230,7 +230,7 @@ def test_bytes_published_in_one_turn_are_limited_on_local_topics_too():
     mesh = new_mesh()
     for _ in range(TURN_BYTES_MAX // 100_100):
         mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
-    with pytest.raises(MeshFullError, match="in one turn"):
+    with pytest.raises(MeshFullError, match="published at once"):
         mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
     mesh.finish_bundles(NOW_NS)
     mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)

@@ -154,7 +154,7 @@ async def test_deleted_values_are_not_counted_as_retained():
 
 @pytest.mark.interpreted
 def test_invalid_qos_is_refused():
-    with pytest.raises(ValueError, match="QoS is 0, 1 or 2"):
+    with pytest.raises(ValueError, match="QoS must be 0, 1 or 2"):
         publisher()[1].publish("t", b"1", 3, retained=False)
 
 

@@ -69,7 +69,7 @@ async def test_value_that_does_not_fit_is_delivered_and_replaces_the_old_one(
     assert "no room to retain values, " in out.getvalue()
     assert f"3 in all, most recently: {COUNT}" in out.getvalue()
     assert (
-        "retained values of flockmq are nearly full\n   1 of 16,000 topics, 0.0 of "
+        "the quota for retained values of flockmq is nearly full\n   1 of 16,000 topics, 0.0 of "
         in out.getvalue()
     )
 

@@ -204,7 +204,7 @@ def test_place_agrees_with_a_simple_parser(fields):
 @pytest.mark.parametrize("bad", ["", "J-1", "a/b", "+", "#", "a b", 33 * "a", "é", "a\n"])
 def test_builders_reject_invalid_ids(bad):
     assert not topic_names.is_id(bad)
-    with pytest.raises(TopicError, match="use 1 to 32 of a-z, 0-9 and -"):
+    with pytest.raises(TopicError, match="use 1 to 32 characters of a-z, 0-9 and -"):
         topic_names.heartbeat_topic(site="town", device=bad)
     with pytest.raises(TopicError):
         topic_names.frame_topic(to=bad, sender="j-1")

@@ -179,7 +179,7 @@ def test_older_write_does_not_win_in_silence_with_an_inherited_stamp(s):
     s.show(s.write(s.b, MODE, 2, ago_s=20, seen=[ahead]))
     s.write(s.c, MODE, 3, ago_s=15)
     assert s.violations() == {"retained-unreported"}
-    s.warnings.append(f"an older write can win on {MODE.name}")
+    s.warnings.append(f"an older write can replace a newer one on {MODE.name}")
     assert not s.violations()
 
 

@@ -411,7 +411,7 @@ class RuleEngine:
         for key, alert in self._alerts.items():
             has_value = key in self._watched and key not in self._restored
             if key[0] == rule and alert.state == "on" and not has_value:
-                return f"{key[1]}/{key[2]} is on, but no value has come since the start"
+                return f"the alert for {key[1]}/{key[2]} is on, but no value has arrived since the device started"
         return ""
 
     # Internals.

@@ -286,7 +286,7 @@ class RulesPart(Part):
             for device, name, message, *_ in entries(self._world.snapshot(), path.kind):
                 if path.matches(device, name):
                     return f"{device}/{name} {missing_field_text(path.field, message)}"
-        return f"there is no value {path} yet"
+        return f"there is no value at {path} yet"
 
     def _explain_lost_output(self, rule: Rule) -> str:
         """Name a device whose results lack what a rule reads, as after a new version; empty if there is none."""

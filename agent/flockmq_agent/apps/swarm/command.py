@@ -117,7 +117,7 @@ class _Swarm:
         if not options.calm:
             await story.play_faults()
         self.has_passed = True
-        write_line("Every step has happened.")
+        write_line("All steps have succeeded.")
         if not options.headless and await audience.is_present():
             write_line("Ctrl-C ends the demo.")
             await run_until_one_ends(story.go_on(), audience.wait_for_departure())

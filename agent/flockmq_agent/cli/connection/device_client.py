@@ -337,7 +337,7 @@ class DeviceClient(PacketConnection):
     def _read_connack(self, kind: int, body: bytes) -> int:
         """Return the MQTT 5 reason code of a CONNACK; 0 if the broker accepts the client."""
         if kind != packets.CONNACK or len(body) < 2:
-            raise MalformedPacket("another packet before CONNACK")
+            raise MalformedPacket("an unexpected packet before CONNACK")
         if self._mqtt5 and len(body) > 2:
             return read_connack(body).reason_code
         if self._mqtt5:

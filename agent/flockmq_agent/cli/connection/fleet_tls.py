@@ -80,9 +80,7 @@ class BackboneTls:
         is_backbone = (("organizationalUnitName", "broker"),) in certificate["subject"]
         names = {_canonical(name) for _, name in certificate.get("subjectAltName", ())}
         if not is_backbone and _canonical(self._host) not in names:
-            self.refused = (
-                f"the certificate at {where} is neither a backbone's nor for {self._host}"
-            )
+            self.refused = f"the certificate at {where} was issued neither for a backbone broker nor for {self._host}"
             raise ConnectionError(self.refused)
 
 

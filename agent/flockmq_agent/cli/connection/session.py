@@ -87,7 +87,9 @@ def session_options(
             raise ConfigError("--session-expiry-interval requires --disable-clean-session")
         return CommandSession(client_id)
     if client_id is None:
-        raise ConfigError("--disable-clean-session requires --id, by which the device knows you")
+        raise ConfigError(
+            "--disable-clean-session requires --id, by which the device finds your session"
+        )
     return CommandSession(
         client_id, NEVER_S if session_expiry_interval is None else session_expiry_interval
     )

@@ -26,6 +26,6 @@ class ReleaseAnswer(msgspec.Struct, frozen=True):
         more = self.kept_count - len(self.kept)
         places = ", ".join(self.kept) + (f", and {more} more" if more > 0 else "")
         return (
-            f"{self.device} has kept the lost objects that are not known to be nearby: {places}; "
+            f"{self.device} still remembers these lost objects, since they are not known to be near it: {places}; "
             f"once you have checked each place, run `flockmq release {self.device} --all`"
         )

@@ -246,7 +246,7 @@ def _source_problems(
     elif command.input is None or len(command.curve) < 2:
         yield f"a curve needs an input and at least two points, as in {CURVE_EXAMPLE}"
     elif command.output:
-        yield "output selects a model's result, which a command with a curve does not use; remove one of them"
+        yield "`output` selects a model's result, which a command with a curve does not use; remove one of them"
     elif not all(map(math.isfinite, chain(*command.curve))):
         yield "curve has nan or inf; write finite numbers"
     elif any(left[0] >= right[0] for left, right in pairwise(command.curve)):
@@ -272,7 +272,7 @@ def _input_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> I
     if floor is None or floor.pose is None:
         yield "input is measured from the device, which has no pose; set pose in [floor]"
     elif frame not in {"", as_id(floor.frame)}:
-        yield f"input names the frame {frame}, but the pose is in {as_id(floor.frame)}; write that"
+        yield f"input names the frame {frame}, but the pose is in {as_id(floor.frame)}; use the frame of the pose"
     if measure == "distance_m" and not 0.5 <= command.curve[-1][0] <= FAR_M:
         yield f"curve ends at {command.curve[-1][0]:g}; end it at a distance from 0.5 to {FAR_M:g} metres"
 
@@ -283,7 +283,10 @@ def _reach_problems(command: ModelCommandConfig) -> Iterator[str]:
         if value and command.safe is None:
             yield f'{key} needs to know which values are safer; add safe = "low" for a speed'
     if reach is True and not command.takes_distance:
-        yield "reach = true takes the command's curve over a distance, which it lacks; write reach = [[1, 0], [4, 1.5]]"
+        yield (
+            "reach = true needs a curve whose input is a distance, and the command has none; write reach = [[1, 0], "
+            "[4, 1.5]]"
+        )
     if not isinstance(reach, bool) and not (
         len(reach) >= 2
         and all(map(math.isfinite, chain(*reach)))
@@ -298,7 +301,7 @@ def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:
     if (pause := command.pause) is None:
         return
     if command.safe is None:
-        yield 'pause needs safe, so that a failure never resumes the machine; add safe = "low" for a speed'
+        yield '`pause` needs `safe`, so that a failure never resumes the machine; add safe = "low" for a speed'
     yield from (f"pause: {each}" for each in _topic_problems(pause.topic))
     risk = command.risk
     ends = (
@@ -307,7 +310,7 @@ def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:
     )
     least = 0 if command.safe == "zero" else min(ends)
     if not least <= risk(pause.at) < risk(pause.until) <= max(ends):
-        yield "at and until in pause are values of the command, from min to max; at must be the safer one"
+        yield "`at` and `until` in `pause` must be between the command's min and max, and `at` must be the safer one"
     if pause.state is not None:
         try:
             check_topic_name(pause.state.topic)
@@ -353,7 +356,7 @@ def _problems(command: ModelCommandConfig) -> Iterator[str]:
     for name in command.requires:
         device, slash, sensor = name.partition("/")
         if not is_id(device) or (slash and not read_name(sensor)):
-            yield f'requires has "{name[:80]}"; write "device" or "device/sensor", with a device of {ID_WORDS}'
+            yield f'`requires` has "{name[:80]}"; write "device" or "device/sensor", with a device name of {ID_WORDS}'
 
 
 def _guard_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> Iterator[str]:
@@ -369,9 +372,9 @@ def _guard_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> I
     if command.watched is None:
         return
     if floor is None or floor.pose is None:
-        yield "watched moves with the device, which has no pose; set pose in [floor]"
+        yield "the area in `watched` moves with the device, which has no pose; set pose in [floor]"
     elif floor.body is not None and command.watched.range_m < floor.body.radius_m + 0.5:
-        yield "range_m in watched counts from the pose, and hardly reaches beyond the body; raise it"
+        yield "range_m in `watched` is measured from the pose, and hardly reaches beyond the robot's body; raise it"
 
 
 def _template_problems(template: str) -> Iterator[str]:

@@ -63,8 +63,8 @@ def _problem(hourly: HourlyConfig, device: str) -> str:
 
     if hourly.scale > NOISE_MAX:
         return (
-            f"epsilon is so small for {hourly.times} times that the noise cannot be drawn exactly, and would hide any "
-            f"count; write {hourly.times / NOISE_MAX:g} or more"
+            f"epsilon is so small for times = {hourly.times} that the noise cannot be drawn exactly, and would hide "
+            f"any count; write {hourly.times / NOISE_MAX:g} or more"
         )
     try:
         path = parse_path(hourly.count, device)

@@ -140,7 +140,7 @@ def _name_problem(share: ShareConfig | None, ask: AskConfig | None, model: str |
 
 def _share_problem(share: ShareConfig, model: str | None) -> str:
     if not share.models and model is None:
-        return "[share] offers the model of [model], and there is none; name others in models"
+        return "[share] offers the model of [model], but there is no [model]; name the models to share in `models`"
     if share.inputs and not any("/" in name for name in share.models):
         return 'inputs in [share] are for the last stage of a model; name it, as in models = ["forecaster/forecast"]'
     twice = _twice(share.models)
@@ -165,15 +165,15 @@ def _ask_problem(ask: AskConfig, model: str | None) -> str:
     }
     chosen = [name for name, set_ in ways.items() if set_]
     if model is None and chosen:
-        return (
-            f"{chosen[0]} in [ask] applies to the model of [model], and there is none; add [model]"
-        )
+        return f"{chosen[0]} in [ask] applies to the model of [model], but that table is missing; add [model]"
     if len(chosen) > 1:
         return f"[ask] has both {chosen[0]} and {chosen[1]}; choose one of them"
     if ask.keep_answers and ask.teacher is None:
         return "keep_answers in [ask] needs a teacher; to refit on people's labels alone, write [learn] instead"
     if ask.voters == 2:
-        return "voters in [ask] is 2, and two cannot tell who is wrong; use 3 or more"
+        return (
+            "voters in [ask] is 2, and two voters cannot tell which of them is wrong; use 3 or more"
+        )
     if ask.voters > 1 and ask.privacy is not None:
         return "voters in [ask] compares answers, which differ by the noise of [ask.privacy]; remove one of them"
     if ask.decide_at is not None and not ask.stages:

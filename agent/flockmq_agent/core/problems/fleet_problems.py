@@ -55,7 +55,7 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
         for sensor in silent_sensors(resources.sensors):  # earlier releases report only the state
             yield ProblemFinding(
                 "sensor", f"{sensor} is silent", f"its state is {resources.sensors[sensor]}",
-                f"`flockmq status` on {device} says more", device=device, about=sensor,
+                f"run `flockmq status` on {device} for details", device=device, about=sensor,
             )  # fmt: skip
     for device, about in world.resources.items():
         hot_c = about.message.temperature_c
@@ -66,7 +66,7 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
             )  # fmt: skip
     for (device, name), status in world.model_status.items():
         if status.state in _MODEL_PROBLEMS and states.get(device) != "stopped":
-            runs = f"it still runs {status.running}" if status.running else "no version runs"
+            runs = f"it still runs {status.running}" if status.running else "no version is running"
             yield ProblemFinding(
                 "model", f"{name} version {status.version} {state_phrase(status.state)}, and {runs}", status.reason,
                 "publish a corrected version, or the previous one again", NOTE, device, name,
@@ -126,7 +126,7 @@ def _alert(alert: Alert, for_s: float) -> ProblemFinding:
     what = f"{alert.rule}: {alert.shown_name} {alert.field}".rstrip() + f" is {value}"
     if alert.limit:
         what += f", {alert.limit}"
-    webhook = {"waiting": "its webhook does not answer yet", "done": "its webhook was called"}
+    webhook = {"waiting": "its webhook has not answered yet", "done": "its webhook was called"}
     done = [alert.done, webhook.get(alert.webhook, "")]
     return ProblemFinding(
         "alert", what, f"the rule on {alert.by}: {', '.join(filter(None, done)) or 'no action was taken'}",

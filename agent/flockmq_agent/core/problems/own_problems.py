@@ -93,7 +93,7 @@ def _sessions(report: DeviceReport) -> Iterator[ProblemFinding]:
     sessions = report.delivery_log.movable
     if sessions.unmerged:
         yield ProblemFinding(
-            "sessions_unmerged", "clients may lack messages that wait on another device",
+            "sessions_unmerged", "clients may be missing messages that are queued on another device",
             ", ".join(sessions.unmerged),
             "bring that device back; the clients then get these messages", NOTE, after_s=ALONE_S,
         )  # fmt: skip
@@ -169,7 +169,7 @@ def _links(
         elif bridge.counters.get("in_gaps", 0) > bridge.counters.get("in_gaps_ended", 0):
             yield ProblemFinding(
                 "bridge_gap", f"messages from the bridge {bridge.name} may be lost", bridge.last_failure,
-                "start that gateway before the broker ends its session", NOTE,
+                "start the gateway that was active earlier, before the broker ends its session", NOTE,
                 about=bridge.name, after_s=ALONE_S,
             )  # fmt: skip
         elif bridge.counters.get("in_filters_refused"):
@@ -180,14 +180,14 @@ def _links(
             )  # fmt: skip
         elif bridge.waiting and bridge.last_failure:
             yield ProblemFinding(
-                "bridge_backlog", f"messages wait for the bridge {bridge.name}", bridge.last_failure,
+                "bridge_backlog", f"messages are waiting for the bridge {bridge.name}", bridge.last_failure,
                 f"check the limits and access rules of the broker on {bridge.address}", NOTE,
                 about=bridge.name, after_s=BACKLOG_S,
             )  # fmt: skip
     if report.counters.get("steady_late_s", 0) > LATE_SHARE * report.uptime_s:
         late_s = report.counters["steady_late_s"]
         yield ProblemFinding(
-            "steady", "steady links are too slow",
+            "steady", "links that are padded to a steady rate are too slow",
             f"messages had to wait during {late_s} of {report.uptime_s:.0f} s", _STEADY, NOTE,
         )  # fmt: skip
 
@@ -217,7 +217,7 @@ def _unreachable(name: str, reason: str, state: str | None) -> Iterator[ProblemF
             "check its address and port, and firewalls between the two", NOTE, about=name, after_s=DETOUR_S,
         )  # fmt: skip
     elif state != "stopped":
-        what = "has not been heard yet" if state is None else "is lost"
+        what = "has not been heard from yet" if state is None else "is lost"
         yield ProblemFinding(
             "device", what, reason, "start it, or correct its address in device.toml",
             device=name, after_s=ALONE_S,
@@ -350,7 +350,7 @@ def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
                 else _DELETE
             )
             yield ProblemFinding(
-                "table", f"retained values of {name} are nearly full", used + crowd, do, NOTE,
+                "table", f"the quota for retained values of {name} is nearly full", used + crowd, do, NOTE,
                 about=f"retained {name}",
             )  # fmt: skip
     if retained.not_retained:
@@ -362,7 +362,8 @@ def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
     if retained.gave_way:
         yield ProblemFinding(
             "gave_way", "retained values were deleted",
-            f"{retained.gave_way}, since two parts of the fleet reconnected and together exceeded the limit",
+            f"{retained.gave_way} were deleted, since two parts of the fleet reconnected and together exceeded the "
+            "limit",
             _DELETE, BAD, times=retained.gave_way,
         )  # fmt: skip
 
@@ -384,8 +385,9 @@ _EVENTS: Final = (
      "give each a client id of its own"),
     ("clients_logins_refused", "last_login_refused", "logins refused",
      "correct the client's name or password; `flockmq user add` sets a new one"),
-    ("messages_stranded", "", "messages from this new or restored disk may have missed some devices",
-     "publish them again; start a new or restored disk with the right time"),
+    ("messages_stranded", "",
+    "messages published after this device's disk was replaced or restored may not have reached some devices",
+     "publish them again; set the clock before you start a device with a new or restored disk"),
     ("steady_exceeded", "", "messages too long for steady links were visible to eavesdroppers", _STEADY),
     ("streams_refused", "", "messages of new devices refused: too many names are active at once",
      "let programs reuse their device names; a name is freed after ten minutes of silence"),
@@ -398,9 +400,9 @@ _LOSS_ADVICE: Final[dict[str, str]] = {
     LossCause.NO_RIGHTS: "no action is needed if the rights were withdrawn on purpose",
     LossCause.CLOCK_AHEAD: "set the machine's real-time clock, or start flockmq only after the time is synchronised",
     LossCause.REFUSED: "check the access rules and limits of the bridge's broker",
-    LossCause.WOULD_RETURN: "use a broker with MQTT 5, or different topics for in and out",
-    LossCause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
-    LossCause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's keep",
+    LossCause.WOULD_RETURN: "use a broker with MQTT 5, or different topics for `in` and `out`",
+    LossCause.SOURCE_LACKS: "raise the sensor's `keep`, or log_mb in [store] of its device",
+    LossCause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's `keep`",
 }
 """Advice by cause, for message losses that are not the fault of the waiting client or bridge."""
 
@@ -434,14 +436,15 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
         yield ProblemFinding(
             "bridge_lost", "messages dropped from a bridge's backlog",
             f"{loss.messages} for {loss.name}, as {loss.cause}",
-            _loss_advice(report, loss.name, "raise the bridge's keep, or log_mb in [store]"), NOTE,
+            _loss_advice(report, loss.name, "raise the bridge's `keep`, or log_mb in [store]"), NOTE,
             times=sum(each.messages for each in losses),
         )  # fmt: skip
     for bridge in report.bridges:
         if gaps := bridge.counters.get("in_gaps_lost", 0):
             yield ProblemFinding(
                 "bridge_gap_lost", f"messages from the bridge {bridge.name} may be lost permanently",
-                "its broker has ended this gateway's session, the only one with messages published during a takeover",
+                "its broker has ended this gateway's session, which held the only copy of the messages published "
+                "while another gateway took over",
                 "let the broker keep sessions for longer, and across its restarts", NOTE,
                 about=bridge.name, times=gaps,
             )  # fmt: skip

@@ -40,8 +40,8 @@ class RetainedProblems:
         if unordered:
             yield ProblemFinding(
                 "values",
-                f"an older write can win on {some_of(unordered)}",
-                "a clock was ahead when it wrote there, or this device's clock is behind",
+                f"an older write can replace a newer one on {some_of(unordered)}",
+                "a device's clock was ahead when it wrote these values, or this device's clock is behind",
                 "set the clocks, and check these values; if they stay listed, delete them and use other topics, or "
                 "write each at one device only",
                 about="stamps from the future",
@@ -51,7 +51,7 @@ class RetainedProblems:
             yield ProblemFinding(
                 "values",
                 f"a deleted value may have returned on {some_of(mesh.returned)}",
-                "a device has brought values that are older than the deletions which the fleet remembers",
+                "a device has supplied values so old that the fleet no longer remembers whether they were deleted",
                 "delete each of these values, or publish it again if it is right",
                 about="returned values",
             )

@@ -12,7 +12,9 @@ PORT_MAX = 65_535
 def check_name(name: object) -> None:
     """Raise ConfigError unless `name` is a valid id for a device or a site."""
     if not isinstance(name, str) or not is_id(name):
-        raise ConfigError(f"the name {name!r} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
+        raise ConfigError(
+            f"the name {name!r} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
+        )
 
 
 def check_port(port: object) -> None:

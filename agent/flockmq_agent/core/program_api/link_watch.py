@@ -38,7 +38,9 @@ class LinkWatch:
                     self._changed.clear()
                     await self._changed.wait()
         except TimeoutError:
-            why = links.failures().get(neighbour, "one of the two must have the other as neighbour")
+            why = links.failures().get(
+                neighbour, "one of the two devices must have the other as a neighbour"
+            )
             raise TimeoutError(
                 f"{device} has no link to {neighbour} after {timeout} s: {why}"
             ) from None

@@ -51,8 +51,8 @@ class MessageStreams:
             )
         if session and (matched == topic_filter or not is_id(session)):
             raise ValueError(
-                f"session={session!r} is invalid: a session needs a work queue ($share/NAME/FILTER), "
-                "and a name with 1 to 32 of a-z, 0-9 and -"
+                f"session={session!r} is invalid: a session needs a work queue ($share/NAME/FILTER), and a name with "
+                "1 to 32 characters of a-z, 0-9 and -"
             )
         if self._open is None:
             self._open = WeakKeyDictionary()

@@ -51,8 +51,8 @@ class Job(Message):
             self.held_stream = stream
         else:
             text = (
-                f"the job on {self.topic} has ended before this block, which cannot hand it back; begin the block "
-                "before asking for the next job, and keep the stream open"
+                f"the job on {self.topic} had already ended when this block began, so a failure cannot return it to "
+                "the queue; begin the block before asking for the next job, and keep the stream open"
             )
             warnings.warn(text, RuntimeWarning, stacklevel=2)
         return self

@@ -125,7 +125,7 @@ class BackboneSession:
                 return
             await retain(self.client, missing)
         raise NoDevice(
-            f"the broker does not keep what an operator publishes on {missing[0][0]}; see its access rules"
+            f"the broker does not retain what an operator publishes on {missing[0][0]}; see its access rules"
         )
 
     def check_conflicts(self, values: Mapping[str, bytes]) -> None:
@@ -222,6 +222,6 @@ async def _drain(client: Connection, *filters: str) -> list[ReceivedMessage]:
                 received.append(message)
     except TimeoutError:
         raise NoDevice(
-            "the broker does not return what an operator publishes; see its access rules"
+            "the broker does not deliver an operator's own messages back to it; see its access rules"
         ) from None
     return received

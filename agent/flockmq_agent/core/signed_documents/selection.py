@@ -183,7 +183,9 @@ class DocumentValidator:
             and not gives_way(highest.sha256)
         ):
             raise SupersededError(
-                "counter used twice", f"another one has {highest.counter}", highest.sha256
+                "counter used twice",
+                f"another version also has counter {highest.counter}",
+                highest.sha256,
             )
         signature, trust = document.signature, self._trust
         if signature is not None and trust is not None and trust.is_superseded(signature):

@@ -150,7 +150,7 @@ class Signer:
         if current is not None and current.version.counter == counter:
             found = _format_message(kind.is_current, topic, current)
         elif counter:
-            found = f"a {kind.noun} published within the site has {counter}"
+            found = f"a {kind.noun} published within the site has counter {counter}"
         raise kind.error(
             f"--after {after}: that is not the current counter of {format_key(key_of(topic))}, since {found}; `flockmq "
             f"{kind.name} history` shows who published it"

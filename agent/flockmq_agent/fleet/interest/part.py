@@ -60,7 +60,9 @@ class InterestPart(Part):
         if self._client is not None:
             sender, receiver = node.datagrams.sender, node.datagrams.receiver
             without_room = sorted(self._interest.without_room) if self._interest else []
-            origins = dict.fromkeys(without_room, "this device wants values from too many others")
+            origins = dict.fromkeys(
+                without_room, "this device needs values from too many other devices"
+            )
             report["datagrams"] = DatagramStatus(
                 origins | self._client.states(), sender.refused + receiver.refused, sender.left_out
             )

@@ -57,7 +57,7 @@ def with_free_ports(
         keys = [key for key, (_, port) in config.listeners().items() if port == STANDARD_PORT]
         if not (keys or probe(own.host, STANDARD_PORT)):
             return config, None
-        why = f"{keys[0] if keys else 'another program'} takes amqtt's port, {STANDARD_PORT}"
+        why = f"{keys[0] if keys else 'another program'} is using amqtt's port, {STANDARD_PORT}"
         remedy = "write a free port in [amqtt], or remove that table"
     problem = ProblemFinding("amqtt_port", "the device runs without amqtt", why, remedy, NOTE)
     return replace(config, broker=own, amqtt=None), problem

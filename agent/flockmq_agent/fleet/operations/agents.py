@@ -79,8 +79,8 @@ class LocalAgents(StateWriter):
             lost = [each for each, agent in self._agents.items() if agent.state == "lost"]
             if not lost:
                 raise OperationRefused(
-                    f"this device has {AGENTS_MAX} agents, so {name} is not watched",
-                    "keep an agent's name across its starts, and say goodbye for those that have ended",
+                    f"this device already has {AGENTS_MAX} agents, so {name} is not watched",
+                    "keep an agent's name across restarts, and publish a goodbye for agents that have ended",
                 )
             self.goodbye(min(lost, key=lambda each: self._heard_s.get(each, 0.0)))
         self._heard_s[key] = time.monotonic()
@@ -98,7 +98,7 @@ class LocalAgents(StateWriter):
                 if agent == name and device != self._here.device:
                     raise HarmlessRefusal(
                         f"the agent {name} is known at {device}, not at this device",
-                        "say goodbye at the device that has received its heartbeats",
+                        "publish the goodbye at the device that has received its heartbeats",
                     )
 
     def check(self) -> None:

@@ -137,7 +137,7 @@ class FleetCounters(StateWriter):
             return
         if name == OBSTACLES_COUNT:
             raise OperationRefused(
-                f"flockmq itself counts {name}, as each appears", "choose another name"
+                f"flockmq itself counts {name} as they appear", "choose another name"
             )
         self._add_now(name, _Change(_as_sums(amount)))
         if key:
@@ -152,7 +152,7 @@ class FleetCounters(StateWriter):
     def _reset(self, name: str, total: int, clock: int) -> None:
         if total < 0 and (older := misreading_negative_resets(self._world)):
             raise OperationRefused(
-                f"{older[0]} would read a total below 0 as 0",
+                f"{older[0]} runs an earlier release, which would read a total below 0 as 0",
                 "upgrade that device, or set the counter to 0 and then add",
             )
         shares = self._shares(id_for(name))
@@ -245,7 +245,7 @@ class FleetCounters(StateWriter):
     def _add_now(self, name: str, change: _Change) -> None:
         counter = id_for(name)
         if counter in self._deleted:
-            raise Refused("the counter's share is being deleted")
+            raise Refused("this device's contribution to the counter is being deleted")
         if self._here.device not in self._world.counts.shares(counter) and counter not in self._own:
             self._make_room(name)
         message, own = self._next_share(counter, change, name)
@@ -271,7 +271,7 @@ class FleetCounters(StateWriter):
         if sum(map(_QUOTA.cost, payloads)) > _QUOTA.safe_bytes:
             raise OperationRefused(
                 f"the counters that this device has set fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
-                "set this one at another device",
+                "set this counter at another device",
             )
 
     def _make_room(self, name: str) -> None:
@@ -291,12 +291,13 @@ class FleetCounters(StateWriter):
                 deleted += counter in self._deleted
         if in_use >= COUNTERS_WRITTEN_MAX:
             raise OperationRefused(
-                f"this device has {in_use} counters, so {name} is not counted",
+                f"this device already has {in_use} counters, so {name} is not counted",
                 f"set an unused one to 0, or delete it by an empty message on {self._prefix}NAME at each device",
             )
         if len(written) >= COUNTER_SHARES_MAX and not deleted:
             raise OperationRefused(
-                f"{len(written) - in_use} counters at 0 still have shares of other devices, so {name} is not counted",
+                f"{len(written) - in_use} counters are at 0 but still hold contributions of other devices, so {name} "
+                "is not counted",
                 "reuse the name of a counter, or try again when all devices are upgraded and connected for a minute",
             )
 

@@ -32,7 +32,7 @@ def _misread_counters(world: World) -> Iterator[ProblemFinding]:
             for device in older:
                 yield ProblemFinding(
                     "release", f"its total of {world.counts.name_of(counter)} is too high by {-reset.total}",
-                    "its release reads a counter that was set below 0 as set to 0",
+                    "its release of flockmq treats a counter that was set to a negative number as if it was set to 0",
                     "upgrade it, or set the counter to 0 and then add", device=device, about=counter,
                 )  # fmt: skip
 
@@ -47,14 +47,14 @@ def older_device_problems(world: World) -> Iterator[ProblemFinding]:
     names = [*snapshot.counts, *snapshot.sets, *(each.name for each in obstacles)]
     names += [name for _, name in (*snapshot.all_readings, *snapshot.agents(now_ns))]
     in_use = {
-        "a counter's set there adds a difference": world.counts.with_resets,
-        "it has no tables, and records take the room of its retained values": snapshot.tables,
-        "a shared obstacle is one object for each reporter": any(each.event.has_fleet_id for each in obstacles),
-        "it shows some names as derived ids": not all(map(is_id, names)),
+        "setting a counter on that device only adds the difference": world.counts.with_resets,
+        "it does not support tables, so records use up its quota for retained values": snapshot.tables,
+        "it shows a shared obstacle once for each reporter": any(each.event.has_fleet_id for each in obstacles),
+        "it shows generated ids in place of some names": not all(map(is_id, names)),
     }  # fmt: skip
     if lacks := "; ".join(text for text, is_used in in_use.items() if is_used):
         for device in sorted({*older} & {*snapshot.alive(now_ns)}):
             yield ProblemFinding(
-                "release", "its release lacks some of the shared state", lacks,
+                "release", "its release of flockmq does not support some of the shared state in use", lacks,
                 "upgrade it to 0.10.0 or later", NOTE, device=device, about="shared state",
             )  # fmt: skip

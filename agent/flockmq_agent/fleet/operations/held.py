@@ -38,7 +38,7 @@ POLL_S: Final = 0.02
 SLICE_OPERATIONS: Final = 8
 SLICE_PAUSE_S: Final = 0.001
 """Obstacles pass between two slices, as they do while a table is cleared."""
-STOPPED: Final = "the device has stopped before the operation has ended"
+STOPPED: Final = "the device stopped before the operation was complete"
 
 
 class _Held(NamedTuple):

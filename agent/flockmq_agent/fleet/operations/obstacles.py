@@ -168,7 +168,8 @@ class ReportedObstacles(StateWriter):
             frame = own
         elif report.is_geodetic:
             raise OperationRefused(
-                f'lat and lon give a position in "{own}", not in {frame!r}', "leave frame out"
+                f'lat and lon give a position in "{own}", not in {frame!r}',
+                "leave out the key `frame`",
             )
         try:
             x_m, y_m = (
@@ -324,7 +325,7 @@ class ReportedObstacles(StateWriter):
             if not removed:
                 raise OperationRefused(
                     f"this device has {len(others)} obstacles, which fill its quota",
-                    "use the same id for the same obstacle, a shorter ttl_s, or fewer further fields",
+                    "use the same id for the same obstacle, a shorter ttl_s, or fewer extra fields",
                 )
             if older := self._world.devices_without(Feature.SHARED_STATE):
                 raise OperationRefused(

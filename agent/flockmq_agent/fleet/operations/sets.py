@@ -170,7 +170,8 @@ class SharedSets(StateWriter):
                 )
                 raise OperationRefused(
                     f"this device's {len(self._costs)} sets fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
-                    "some are empty; try again when the devices that added to them have been in reach for a second"
+                    "some of these sets are empty; try again when the devices that added to them have been reachable "
+                    "for a second"
                     if is_any_empty
                     else "remove elements, so that a set becomes empty, or keep them in a table",
                 )

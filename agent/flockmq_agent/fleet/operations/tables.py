@@ -89,7 +89,7 @@ class SharedTables(StateWriter):
     def clear(self, table: str) -> PendingOperation | None:
         """Remove the known records of a table. Return None unless that takes further turns."""
         if len(self._clearings) >= CLEARINGS_MAX:
-            raise Refused(f"{CLEARINGS_MAX} tables are being cleared")
+            raise Refused(f"{CLEARINGS_MAX} tables are already being cleared")
         done = PendingOperation(is_held=False)
         clearing = _Clearing(table, dict(self._tables.records(table)), done)
         self._clear_slice(clearing)

@@ -68,7 +68,7 @@ class ReadingsFile:
     """
 
     def __init__(self, folder: Path, here: LocalDevice, replica: ReadingsReplica) -> None:
-        consequence = "the device has only those of its readings that others return"
+        consequence = "the device recovers only those of its readings that other devices still have"
         self._file = StoredValue(folder / FILE, _File, _File(0, []), consequence, is_binary=True)
         self._here = here
         self._replica = replica

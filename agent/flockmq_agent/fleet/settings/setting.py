@@ -25,8 +25,8 @@ SETTINGS_MAX: Final = 1_000
 disk. An unset setting keeps its slot, because its counter is needed to reject earlier values. The value is an estimate,
 not measured."""
 WHEN_FULL: Final = (
-    "use a name that `flockmq setting show` lists, since null settings count too; a setting may be a JSON object "
-    "with many values"
+    "reuse a name that `flockmq setting show` lists, since settings that are set to null also count; a setting may be "
+    "a JSON object with many values"
 )
 VALUE_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a value. Every device holds all settings in memory, and each change crosses all links. The value is
@@ -107,7 +107,7 @@ def check_name(name: str) -> None:
     )[:32]
     advice = f"; write {usable}" if is_id(usable) else ""
     raise SettingError(
-        f"{name[:40]!r} is not a valid setting name: names have 1 to 32 of a-z, 0-9 and -{advice}"
+        f"{name[:40]!r} is not a valid setting name: names have 1 to 32 characters of a-z, 0-9 and -{advice}"
     )
 
 

@@ -195,8 +195,8 @@ class SettingStore:
             name, about = format_key(key), f"setting {key}"
             if not is_confirmed:
                 yield ProblemFinding(
-                    "signed", f"{name} awaits confirmation, so its ground counts as unwatched",
-                    f"{version.operator} has saved it, and is revoked",
+                    "signed", f"{name} awaits confirmation, so the area that it covers counts as unwatched",
+                    f"it was saved by {version.operator}, who has since been revoked",
                     f"let another operator check it, and run `flockmq setting confirm {version.operator}`",
                     about=about,
                 )  # fmt: skip
@@ -373,7 +373,9 @@ class SettingStore:
             await self._documents.conflicts.learn(key, new.payload)
             return
         if current is None and len(self._current) >= SETTINGS_MAX:
-            raise SettingError(f"there are {SETTINGS_MAX} others already")
+            raise SettingError(
+                f"the site already has {SETTINGS_MAX} other settings, which is the limit"
+            )
         self._current[key] = new
         self._review_unconfirmed(key)
         self._changed.add(_name_of(key))
@@ -381,7 +383,7 @@ class SettingStore:
         who = document.version.operator or "a program"
         self._note(f"{who} set {format_key(key)} to {new.setting.shown}")
         store = partial(self._rules.store, key, document, counts_at_once=True)
-        await self._late_writes.write(key, store, f"setting {key} is lost at a restart")
+        await self._late_writes.write(key, store, f"setting {key} would be lost at a restart")
 
     def _restore(self, key: str, loser: bytes) -> None:
         """Republish the winning setting while its topic retains the losing payload."""

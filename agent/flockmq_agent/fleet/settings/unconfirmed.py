@@ -58,7 +58,7 @@ class UnconfirmedWork:
         document = read_document(None, "", payload)
         setting = read_setting(document.data)
         if not is_saved_work(setting.name):
-            raise SettingError(f"{setting.name} ends with the revocation of its operator")
+            raise SettingError(f"{setting.name} no longer applies once its operator is revoked")
         topic = topic_names.setting_topic(
             site=self._site, name=setting.name, device=document.device
         )

@@ -173,7 +173,9 @@ class PageRequests:
         other = self._other_site(request)
         answers = self._answers if other is None else other.answers
         if not answers.is_watched:
-            raise web.HTTPConflict(text="open the page first\n")
+            raise web.HTTPConflict(
+                text="this request works only while the live page is open; open the page first\n"
+            )
         return answers, read_query(request, kind)
 
     async def _publish(self, request: web.Request) -> web.Response:
@@ -241,7 +243,7 @@ def check_reader(client: HttpClient) -> None:
     """
     if not client.may_subscribe:
         raise web.HTTPForbidden(
-            text="plugins of this device decide who may read which topic, and the page shows all; use MQTT\n"
+            text="plugins of this device decide who may read which topic, but the page shows them all; use MQTT\n"
         )
 
 

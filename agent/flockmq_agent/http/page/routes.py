@@ -161,7 +161,9 @@ class LivePage:
     async def _serve_live(self, request: web.Request) -> web.StreamResponse:
         ticket = self._tickets.pop(request.query.get("ticket", ""), None)
         if ticket is None or ticket.until_s < time.monotonic():
-            raise web.HTTPForbidden(text="the page needs a new ticket\n")
+            raise web.HTTPForbidden(
+                text="the page's access ticket is missing or has expired; load the page again\n"
+            )
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
         # Attach the client, so that the connection is closed if the client loses its read access.

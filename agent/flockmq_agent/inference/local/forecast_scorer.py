@@ -54,9 +54,15 @@ class ForecastScorer:
         if now is None:
             return
         if len(now) != decision.output.size:
-            problem = f"outcome() gives {len(now)} values, but the model {decision.output.size}"
+            problem = (
+                f"outcome() gives {len(now)} values, but the model gives {decision.output.size}"
+            )
             if problem != self.problem:
-                logger.warning("%s: %s, so its errors are not known", self._device, problem)
+                logger.warning(
+                    "%s: %s, so the model's forecast error cannot be measured",
+                    self._device,
+                    problem,
+                )
             self.problem = problem
             return
         forecast = decision.output.ravel().tolist()

@@ -64,7 +64,8 @@ def unscaled_problems(name: str, model: ModelInfo) -> Iterator[ProblemFinding]:
     if tensors := [each.name for each in (*model.inputs, *model.outputs) if each.is_unscaled]:
         yield ProblemFinding(
             "model", f"model {name} runs on the integers of its quantised tensors: {', '.join(tensors)}",
-            "its package is of release 0.8.0 or earlier, and declares them; release 0.9.0 used real numbers instead",
-            "if your readings and limits are integers, it works; for real numbers, pack it again, and publish it with "
-            "--replace-cases and --ignore-readers", NOTE, about="integers",
+            "its package was made by release 0.8.0 or earlier, and declares these tensors as integers; release 0.9.0 "
+            "used real numbers instead",
+            "if your readings and limits are integers, no action is needed; for real numbers, pack it again, and "
+            "publish it with --replace-cases and --ignore-readers", NOTE, about="integers",
         )  # fmt: skip

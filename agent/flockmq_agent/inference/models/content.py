@@ -49,7 +49,9 @@ class Content(msgspec.Struct, frozen=True, gc=False):
             ValueError: There is not one digest for each chunk, or there are too many chunks.
         """
         if self.count > CHUNKS_MAX:
-            raise ValueError(f"{self.count} chunks; the limit is {CHUNKS_MAX}, so use larger ones")
+            raise ValueError(
+                f"the file has {self.count} chunks; the limit is {CHUNKS_MAX}, so use larger ones"
+            )
         try:
             digests = base64.b64decode(self.chunks, validate=True)
         except ValueError:
@@ -119,7 +121,9 @@ def content_of(data: bytes, chunk_bytes: int = 0) -> Content:
         ValueError: There are no bytes, more than MODEL_BYTES_MAX, or too many chunks.
     """
     if not 1 <= len(data) <= MODEL_BYTES_MAX:
-        raise ValueError(f"{len(data)} bytes; a model has 1 to {MODEL_BYTES_MAX}")
+        raise ValueError(
+            f"the file has {len(data)} bytes, but a model must have 1 to {MODEL_BYTES_MAX}"
+        )
     if not chunk_bytes:
         least_bytes = -(-len(data) // CHUNKS_MAX)
         chunk_bytes = max(CHUNK_BYTES_MIN, -(-least_bytes // CHUNK_BYTES_STEP) * CHUNK_BYTES_STEP)

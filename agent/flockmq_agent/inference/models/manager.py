@@ -207,7 +207,7 @@ class DeviceModels:
             if life.expires_soon(now_ms):
                 yield ProblemFinding(
                     "signed", f"version {manifest.version} of {manifest.name} {life.left(now_ms)}",
-                    "devices that have it keep running it, but others then refuse it",
+                    "devices that have it keep running it, but other devices refuse it once it has expired",
                     "run `flockmq model publish` with its package again", NOTE, about=topic,
                 )  # fmt: skip
 
@@ -222,7 +222,9 @@ class DeviceModels:
         Raises:
             ManifestRefusedError: This device tracks no such model, or would not accept the manifest.
         """
-        refused = ManifestRefusedError("another model's", "this device follows no model")
+        refused = ManifestRefusedError(
+            "another model's", "this device is not configured to run a model"
+        )
         for check in self._checks.values():
             try:
                 return check.check_manifest(payload)

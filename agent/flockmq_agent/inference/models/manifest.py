@@ -316,7 +316,9 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         """Refuse a draft whose variants, tensors, sample, deltas or stages are inconsistent."""
         _check_kinds(self.variants)
         if (len(self.inputs), len(self.outputs)) != ((1, 1) if self.plain else (0, 0)):
-            raise ValueError("it has neither one input and one output, nor tensors")
+            raise ValueError(
+                "it must either have exactly one input and one output, or list its tensors"
+            )
         if self.tensors is None:
             _check_sample(self.sample, self.inputs, self.outputs)
         else:
@@ -572,7 +574,9 @@ def read_manifest(data: bytes) -> Manifest:
         InvalidManifestError: The bytes are not a valid manifest.
     """
     if len(data) > MANIFEST_BYTES_MAX:
-        raise InvalidManifestError(f"{len(data)} bytes; the limit is {MANIFEST_BYTES_MAX}")
+        raise InvalidManifestError(
+            f"the manifest has {len(data)} bytes; the limit is {MANIFEST_BYTES_MAX}"
+        )
     try:
         data.decode()  # msgspec does not check the text of fields that it skips
         return _read(unguarded(data))

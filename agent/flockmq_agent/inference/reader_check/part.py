@@ -123,7 +123,7 @@ class ReaderCheckPart(Part):
                         f"{who} reads the class {read} of model {name}, which {listed} "
                         f"{'does' if len(others) == 1 else 'do'} not give",
                         "its score is 0 whenever a teacher or an expert answers",
-                        "pack the models with the same name for it", about=f"{name}/{who}/{read}",
+                        "pack the models with the same name for that class", about=f"{name}/{who}/{read}",
                     )  # fmt: skip
 
     def _check(

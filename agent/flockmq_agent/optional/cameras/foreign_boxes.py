@@ -46,7 +46,7 @@ class BoxPlacer:
             ) from None
         options = read_with_lens(given, PAGE)
         if not options.floor:
-            raise SensorError(f"camera has no calibration; add floor, and see {PAGE}")
+            raise SensorError(f"camera has no calibration; add `floor`, and see {PAGE}")
         check_geometry(options)
         self._floor = FloorView(options, self._pixels[0] / self._pixels[1])
         self.view = self._floor.scan((), (), ())._replace(moves_with_device=False)
@@ -64,7 +64,7 @@ class BoxPlacer:
         if min(right - left, bottom - top) <= 1:
             raise PlacementError(f"box is {box!r:.40}; give left, top, right and bottom in pixels")
         if min(shares) < -OVERHANG or max(shares) > 1 + OVERHANG:
-            raise PlacementError(f"box {box!r:.40} exceeds the image; correct pixels of camera")
+            raise PlacementError(f"box {box!r:.40} exceeds the image; correct `pixels` in `camera`")
         found = self._floor.scan([Detection(read_text(entry, "kind"), 1.0, shares)], (), ())
         if not found.detections:
             return None

@@ -72,7 +72,7 @@ class HourlyCountsPart(Part):
         self._sent: set[int] = set()
         """Hours of the stored results that have been published since the start."""
         self._problems = {
-            name: f"there is no value {path} yet" for name, path in self._paths.items()
+            name: f"there is no value at {path} yet" for name, path in self._paths.items()
         }
         self._readings = topic_names.sensor_topic(site=here.site, device=here.device, name="x")[:-1]
         """The topic prefix of this device's readings."""

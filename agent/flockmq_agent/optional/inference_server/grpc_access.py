@@ -107,7 +107,9 @@ class MemberAccess(GrpcAccess):
         except (InvalidCertificateError, NotAdmitted) as error:
             raise InferenceRefusedError(InferenceErrorCode.UNAUTHENTICATED, str(error)) from None
         if infers and not may(who, Right.INFER, self._trust.identity.name, secured=True):
-            raise InferenceRefusedError(InferenceErrorCode.FORBIDDEN, f"{who.name} may only read")
+            raise InferenceRefusedError(
+                InferenceErrorCode.FORBIDDEN, f"{who.name} has read-only access"
+            )
 
     def _renewed(self) -> Any:
         """Return the new TLS configuration if the certificate has changed. A gRPC thread calls this per handshake."""

@@ -294,7 +294,7 @@ def _inputs(parsed: _Request, data: bytes) -> list[RequestTensor]:
             tensors.append(RequestTensor(tensor.name, tensor.datatype, tensor.shape, tensor.data))
             continue
         if not isinstance(size, int) or not 0 <= size <= len(data) - begin:
-            text = f"input {tensor.name} has {size!r:.40} bytes, and {len(data) - begin} are left"
+            text = f"input {tensor.name} declares {size!r:.40} bytes, but the body has {len(data) - begin} left"
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         part = data[begin : begin + size]
         begin += size

@@ -190,9 +190,7 @@ class OpenInference:
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         served = self._local_model(name)
         if served is None:
-            text = (
-                f"{name} runs only where [share] names it, and not on this device now; {NOT_SHARED}"
-            )
+            text = f"{name} runs only where [share] names it, and is not running on this device now; {NOT_SHARED}"
             raise InferenceRefusedError(InferenceErrorCode.BUSY, text)
         given = {each.name: each.array() for each in inputs}
         try:

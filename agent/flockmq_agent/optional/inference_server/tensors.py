@@ -186,7 +186,9 @@ def _split_strings(data: bytes) -> Iterator[bytes]:
         begin = at + LENGTH_BYTES
         at = begin + int.from_bytes(data[at:begin], "little")
         if not begin <= at <= len(data):
-            raise ValueError(f"a text ends after byte {at}, and there are {len(data)}")
+            raise ValueError(
+                f"a text ends after byte {at}, but the data has only {len(data)} bytes"
+            )
         yield data[begin:at]
 
 

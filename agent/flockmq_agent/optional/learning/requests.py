@@ -77,7 +77,7 @@ class TeachingRequests:
             self._refuse(_id_in(payload), f"the request is invalid: {error}")
             return
         if len(self._tasks) >= WAITING_MAX:
-            self._refuse(request.id, "too many people teach at once; try again")
+            self._refuse(request.id, "too many people are teaching at once; try again")
             return
         task = asyncio.create_task(self._handle(request))
         self._tasks.add(task)

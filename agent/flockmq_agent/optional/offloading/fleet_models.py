@@ -83,7 +83,7 @@ class SharedModels:
             self.asked.pop(name, None)
             raise NoAnswer(f"no version of {name} is published; use `flockmq model publish`")
         if manifest.why_not_shared:
-            raise NoAnswer(f"{name} cannot be asked: {manifest.why_not_shared}")
+            raise NoAnswer(f"{name} cannot be run on other devices: {manifest.why_not_shared}")
         self.asked[name] = None
         job = InferenceJob(
             packed_input(name, manifest.inputs[0], values), due_s, time.monotonic(), model=name

@@ -552,7 +552,7 @@ def _checked(packed: PackedTensor, shape: tuple[int, ...] | None) -> PackedTenso
         InvalidTensorError: The tensor cannot be decoded, or does not have the given shape.
     """
     if shape not in {None, packed.form.shape}:
-        raise InvalidTensorError(f"a tensor of shape {packed.form.shape}, not {shape}")
+        raise InvalidTensorError(f"the tensor has the shape {packed.form.shape}, not {shape}")
     packed.values()
     return packed
 

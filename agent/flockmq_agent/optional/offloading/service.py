@@ -366,7 +366,9 @@ class OffloadManager:
 
     async def _run(self, client: FailoverClient, run: Callable[[], Awaitable[None]]) -> None:
         """Start a worker, retrying until it starts, and then run the task that tracks its versions."""
-        await client.start_with_retries(f"{self._device} shares no inference for now")
+        await client.start_with_retries(
+            f"{self._device} cannot run models for other devices for now"
+        )
         try:
             await run()
         except Exception:

@@ -185,6 +185,6 @@ def _below(site: str, *levels: str) -> str:
     for level in (site, *levels):
         if not is_id(level):
             raise TopicError(
-                f"{level!r} is not a valid id in a topic; use 1 to 32 of a-z, 0-9 and -"
+                f"{level!r} is not a valid id in a topic; use 1 to 32 characters of a-z, 0-9 and -"
             )
     return PREFIX + "/".join((site, *levels))

@@ -131,7 +131,7 @@ class RemoteSitePages(Part, ShowsOtherSites):
         """Return the page of a remote site, which is created at the first request."""
         if not is_id(name):
             raise web.HTTPNotFound(
-                text=f"{name[:32]!r} is not a valid site name; names have 1 to 32 of a-z, 0-9 and -\n"
+                text=f"{name[:32]!r} is not a valid site name; names have 1 to 32 characters of a-z, 0-9 and -\n"
             )
         page = self._pages.pop(name, None)
         if page is None:

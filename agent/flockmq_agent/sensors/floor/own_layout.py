@@ -100,7 +100,7 @@ class OwnLayout:
             ):
                 yield ProblemFinding(
                     "hall", f'no observer uses the frame "{frame}" of a hall', f"they use {', '.join(lacking)}",
-                    "write their frame into the hall's file", NOTE, about=frame_level(frame), after_s=SETTLE_S,
+                    "write the observers' frame into the hall's file", NOTE, about=frame_level(frame), after_s=SETTLE_S,
                 )  # fmt: skip
         yield from self._zone_problems(self._world.floor(self._config.frame))
         yield from self._origin_problems(self._world.floor(self._config.frame))
@@ -136,7 +136,10 @@ class OwnLayout:
             return
         without = groups.pop("", [])
         first, *others = sorted(groups.values(), key=len, reverse=True)[:NAMED_MAX]
-        parts = [f"one is on {_listed(first)}", *(f"another on {_listed(each)}" for each in others)]
+        parts = [
+            f"one layout is on {_listed(first)}",
+            *(f"another on {_listed(each)}" for each in others),
+        ]
         parts += [f"none on {_listed(without)} (or a release before 0.7.0)"] if without else []
         yield ProblemFinding(
             "hall", f"devices disagree about the walls and shelves of the frame {floor.frame}", "; ".join(parts),
@@ -147,7 +150,7 @@ class OwnLayout:
         for name, outline in self._zones.items():
             if name in floor.hall.zones and shape_of(outline) != shape_of(floor.hall.zones[name]):
                 yield ProblemFinding(
-                    "zone", f"the hall replaces its zone {name}", "the two have different outlines",
+                    "zone", f"the hall overrides this device's zone {name}", "the two have different outlines",
                     "change the zone in the hall's file, and remove it from this device", NOTE, about=name,
                 )  # fmt: skip
             elif devices := floor.disputed_zones.get(name):

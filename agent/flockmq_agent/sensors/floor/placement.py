@@ -47,9 +47,7 @@ _NO_VIEW: Final = (
     "the observer is inside a solid or outside of the walls; "
     "check its pose on the map, and give height_m to a shelf that is below it"
 )
-_NO_ROOM: Final = (
-    "its blind spots and masks leave no room for the ground behind shelves; give fewer"
-)
+_NO_ROOM: Final = "it has so many blind spots and masks that the areas hidden by shelves cannot be added; give fewer"
 
 
 def event_distance_m(pose: Pose | None, position: Point) -> float:

@@ -173,7 +173,7 @@ class PoseHistory:
         for each in (*self.ambiguous, *read):
             if each.is_flaw and (says_invalid(each.key) or each.key in choices):
                 raise PlacementError(
-                    f"by its key {each.key}, the pose is invalid; localise the vehicle"
+                    f"the key {each.key} says that the pose is invalid; localise the vehicle"
                 )
         return max((each.age_ms for each in read), default=0.0)
 

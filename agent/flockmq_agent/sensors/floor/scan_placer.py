@@ -183,7 +183,7 @@ class ScanPlacer:
         if flaw := next((each.key for each in interpretation.read if each.is_flaw), ""):
             self._reject(
                 "coverage",
-                f"by the key {flaw}, a position is unusable; check it, and ambiguous_keys",
+                f"the key {flaw} makes a position unusable; check its value, and ambiguous_keys in [floor]",
             )
         return interpretation
 
@@ -293,9 +293,7 @@ class ScanPlacer:
         if scan.pose is not None and (problem := self._frame_problem(scan.frame)):
             return _Viewpoint(None, problem=problem)
         if scan.pose is None and self._floor.pose_reading and scan.held_ms > HELD_RELATIVE_MS:
-            problem = (
-                "held values cannot be placed from a pose that moves; send whole scans instead"
-            )
+            problem = "values kept by `hold` cannot be placed, since the observer moves; send whole scans instead"
             return _Viewpoint(None, problem=problem)
         # A scan's pose comes from the same localisation as the robot's.
         stated = None if self._poses.is_off_map else scan.pose

@@ -231,8 +231,7 @@ def _sightings(
     limit_ms = min(ages_ms, default=age_ms) + AGE_SPREAD_MS
     if max(ages_ms, default=age_ms) > limit_ms:
         faults.end_coverage(
-            f"age_ms of a sighting exceeds that of another by over {AGE_SPREAD_MS}; "
-            "list only what this scan has detected"
+            f"the sightings of one scan differ in age_ms by over {AGE_SPREAD_MS}; list only what this scan has detected"
         )
     return sightings, max((each for each in ages_ms if each <= limit_ms), default=age_ms)
 
@@ -259,7 +258,7 @@ def _pose(given: object, poses: PoseReader, frame: str, at_ns: int, age_ms: floa
     pose, meaning = poses.read(given, frame, at_ns)
     if meaning.age_ms > age_ms + AGE_SPREAD_MS:
         raise PlacementError(
-            f"the pose has age_ms {meaning.age_ms:g}, but the scan {age_ms:g}; give the pose during the scan"
+            f"the pose has age_ms {meaning.age_ms:g}, but the scan has {age_ms:g}; give the pose during the scan"
         )
     return pose
 
@@ -271,11 +270,11 @@ def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polyg
         points = opened(tuple((float(x), float(y)) for x, y in given))
     except (TypeError, ValueError, OverflowError):
         raise PlacementError(
-            "covers is not a list of points; give [[x, y], ...] in metres"
+            "`covers` is not a list of points; give [[x, y], ...] in metres"
         ) from None
     check_polygon("covers", points, extent_m)
     if frame != OWN_FRAME:
         return points
     if pose is None:
-        raise PlacementError(f'covers in the frame "{OWN_FRAME}" needs the pose in the same scan')
+        raise PlacementError(f'`covers` in the frame "{OWN_FRAME}" needs the pose in the same scan')
     return tuple(from_pose(pose, *point) for point in points)

@@ -59,7 +59,7 @@ class UnusedKinds:
                 if named and named[0] not in used and grounds and may_see(each, grounds[0]):
                     yield ProblemFinding(
                         "unused_kinds", f"no input or rule uses what {each.name} reports",
-                        f"it reports {', '.join(named)}, and this device takes {', '.join(sorted(used))}",
+                        f"it reports {', '.join(named)}, but this device uses only {', '.join(sorted(used))}",
                         "if that is another word for the same kind, set rename in its [floor.observers]",
                         NOTE, about=each.name,
                     )  # fmt: skip

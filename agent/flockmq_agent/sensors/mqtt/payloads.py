@@ -97,8 +97,8 @@ class FieldNotations:
         value = value_of(text, notation)
         if notation.has_numbers and isinstance(value, str) and not is_placeholder(text):
             self._ambiguity = (
-                f"{place} was a number before, but {_shown(text)} is not, and stays text; if it has ids, write "
-                'decimal = "none"'
+                f"{place} was a number before, but {_shown(text)} is not, and stays text; if the field contains ids, "
+                'write decimal = "none"'
             )
         return value
 
@@ -146,7 +146,7 @@ def values_in(
     if not isinstance(content, dict):
         if fields:
             raise ForeignPayloadError(
-                f"{_shown(content)} is not a JSON object; write field instead of fields"
+                f"{_shown(content)} is not a JSON object; write `field` instead of `fields`"
             )
         content = {field or VALUE: content}
     elif fields or field:
@@ -178,12 +178,12 @@ def parsed(payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX
             return orjson.loads(text)
     if not has_name and isinstance(value_of(text), str) and not Notation().ambiguity(text):
         raise ForeignPayloadError(
-            f"{_shown(text)} is neither JSON nor a number; to publish it as text, name it with field"
+            f"{_shown(text)} is neither JSON nor a number; to publish it as text, name it with `field`"
         )
     if len(text) > TEXT_CHARACTERS_MAX:
         raise ForeignPayloadError(
-            f"it is a text of {len(text):,} characters, and a value has at most {TEXT_CHARACTERS_MAX}; "
-            "choose another topic"
+            f"it is a text of {len(text):,} characters, and a value may have at most {TEXT_CHARACTERS_MAX}; choose "
+            "another topic"
         )
     return text
 
@@ -216,7 +216,7 @@ def _selected(content: dict[str, Any], fields: Mapping[str, str]) -> dict[str, A
     if not values:
         places = " or ".join(list(fields.values())[:SHOWN_MAX])
         raise ForeignPayloadError(
-            f"it has no {places}; correct fields, since it has {fields_in(content)}"
+            f"it has no {places}; correct `fields`, since the message has {fields_in(content)}"
         )
     return values
 
@@ -231,7 +231,7 @@ def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any])
         return value
     if not levels:
         raise ForeignPayloadError(
-            f"it is nested deeper than {READING_LEVELS_MAX} levels; choose values with fields"
+            f"it is nested deeper than {READING_LEVELS_MAX} levels; choose values with `fields`"
         )
     if isinstance(value, list):
         return [_clean(each, levels - 1, place, read) for each in value]

@@ -35,7 +35,7 @@ class Layouts:
         self.poses = {device: each.pose for device, each in by_device.items() if each.pose}
         unconfirmed = {name for _, each in layouts for name in each.unconfirmed} - hall.zones.keys()
         self.unwatchable = {
-            name: f"the zone {name} awaits confirmation, since its operator is revoked"
+            name: f"the zone {name} awaits confirmation, since the operator who saved it is revoked"
             for name in (unconfirmed if hall.is_confirmed else outlines)
         } | {
             name: f"the zone {name} has different outlines on {' and '.join(devices[:2])}"

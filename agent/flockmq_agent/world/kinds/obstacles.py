@@ -70,7 +70,9 @@ def _read_report(text: str) -> ReportObstacle | WithWarning:
     given = read_free_form(text, "ttl_s", "shared")
     report = read_struct(given, text, _Report)
     if given.get("state") == "gone":  # as in a raw event
-        raise ValueError("a report says that the obstacle is there; to end it, use the verb remove")
+        raise ValueError(
+            "a report cannot mark an obstacle as gone; to remove it, use the verb remove"
+        )
     frame = read_frame(given, "sighting")
     if frame == OWN_FRAME:
         raise ValueError("its position must be on the map; only a scan may be relative")

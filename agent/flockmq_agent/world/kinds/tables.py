@@ -84,7 +84,8 @@ def record_payload(record: object, ttl_s: float | None) -> object:
         return record
     if record is not None and not isinstance(record, Mapping):
         raise OperationRefused(
-            f"{record!r:.60} has no place for ttl_s", 'pass a dictionary, such as {"value": 4}'
+            f"{record!r:.60} is not a dictionary, so ttl_s cannot be added to it",
+            'pass a dictionary, such as {"value": 4}',
         )
     return {**(record or {}), "ttl_s": ttl_s}
 

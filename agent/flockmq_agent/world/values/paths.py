@@ -314,7 +314,7 @@ def parse_path(text: str, device: str = "") -> ValuePath:
     if "(" not in text.partition("/")[0]:
         path = _parse_plain(text, shown)
         if path.kind == "table" and path.has_wildcard:
-            raise ValuePathError(f"{shown} means all records; combine them, as in count({shown})")
+            raise ValuePathError(f"{shown} selects all records; combine them, as in count({shown})")
         return path
     if (call := _CALL.fullmatch(text)) is None or call[1] not in FUNCTIONS:
         raise ValuePathError(
@@ -327,7 +327,9 @@ def parse_path(text: str, device: str = "") -> ValuePath:
         # Names may have commas, but this one more likely stands before a default that is no number.
         raise ValuePathError(f"{shown} has a comma in its path; write one number as the default")
     if path.kind == "floor":
-        raise ValuePathError(f"{shown} is a function of the floor; write the path alone")
+        raise ValuePathError(
+            f"{shown} applies a function to a floor/ path, which is not supported; write the path alone"
+        )
     if path.kind == "table" and not (path.field or path.has_wildcard):
         raise ValuePathError(
             f"{shown} names neither a field nor all records; write {FLEET_PATHS['table'].forms}"

@@ -294,7 +294,7 @@ class Client(PacketConnection):
                 if answer is not None:
                     answer.set_result(None)
         elif kind != packets.CONNACK or len(body) < 2:
-            raise MalformedPacket("another packet before CONNACK")
+            raise MalformedPacket("an unexpected packet before CONNACK")
         else:
             self._on_connack(body)
 

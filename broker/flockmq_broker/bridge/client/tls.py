@@ -88,8 +88,8 @@ class _Connection(ssl.SSLObject):
             error = ssl.SSLCertVerificationError(1, "IP address mismatch")
             error.verify_code = _OTHER_ADDRESS
             error.verify_message = (
-                f"made for {', '.join(names[:NAMES_SHOWN]) or 'nobody'}, not for {host}; write one of these as host, "
-                f"or issue one with subjectAltName = IP:{host}"
+                f"issued for {', '.join(names[:NAMES_SHOWN]) or 'nobody'}, not for {host}; write one of these as "
+                f"host, or issue one with subjectAltName = IP:{host}"
             )
             raise error
 

@@ -384,7 +384,10 @@ class Hub(Extension):
     def _refuse(self, sender: str, counter: str) -> None:
         """Count a message with a wrong tag, and log the first one."""
         if not self._counters[counter] and is_id(sender):
-            text = "%s: a message of %s at the hub %s has a wrong tag; do all devices there have the same key_file?"
+            text = (
+                "%s: a message of %s at the hub %s has failed authentication; do all devices there have the same "
+                "key_file?"
+            )
             logger.warning(text, self._device, sender, self._lookup)
         self._counters[counter] += 1
 

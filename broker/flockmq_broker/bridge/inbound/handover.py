@@ -146,7 +146,7 @@ class SessionHandover:
             self._remember_reliefs(session.relieved)
         is_needed = self._inward.role is InwardRole.ACTIVE or not self._is_relieved_by(claim)
         if client is not None and not is_needed and not self._file.value.left_to:
-            client.close("it is relieved of its session, and reconnects as a standby")
+            client.close("another gateway has taken over, so this device reconnects as a standby")
             return
         if is_active or (session is not None and not session.is_responsible):
             self._stop_waiting_for(device, keeps_note=session is None)
@@ -171,7 +171,9 @@ class SessionHandover:
                 inward.admit_before(now_ns + 1)
             elif inward.has_stored(now_ns - CAUGHT_UP_MS * MS) and not self._file.is_due:
                 self._leave_to(device)
-                client.close("its session is drained, and it reconnects as a standby")
+                client.close(
+                    "this device has received the rest of its session's messages, and reconnects as a standby"
+                )
 
     def claim(self, now_ns: int) -> SessionClaim:
         """Return what this gateway tells the others. It promises only what a restart would not undo."""

@@ -131,7 +131,7 @@ class RetainedSync:
             self.may_query = not client.is_taken_over and self._disconnections < DISCONNECTIONS_MAX
             if not self.may_query:
                 logger.warning(
-                    "the foreign broker allows one connection for each login, so its retained values cannot be queried"
+                    "the bridged broker allows one connection for each login, so its retained values cannot be queried"
                 )
 
     async def run(self, client: Client) -> None:
@@ -289,7 +289,7 @@ class RetainedSync:
                 answers = await self._query.run(filters)
             except OSError as error:
                 if attempt >= (FORBIDDEN_ATTEMPTS if _is_forbidden(error) else ATTEMPTS):
-                    text = "cannot query the retained values of the foreign broker: %s"
+                    text = "cannot query the retained values of the bridged broker: %s"
                     logger.info(text, error_text(error))
                     break
             else:

@@ -357,7 +357,7 @@ class Authority:
         longer = next((each for each in members if each.outlives(now_ms, days)), None)
         if longer is not None:
             raise AuthorityUnusable(
-                f"{longer.full_name} keeps a certificate that is valid for longer; for a shorter one, run "
+                f"{longer.full_name} already has a certificate that is valid for longer; for a shorter one, run "
                 f"`flockmq fleet revoke {longer.full_name}`, and let it join again"
             )
         renewed = []
@@ -505,7 +505,9 @@ class Authority:
         if site:
             check_site_name(site)
         if role is Role.DEVICE and not site and self._book.site_keys_from:
-            raise AuthorityUnusable("all devices of this fleet name their site; add --site")
+            raise AuthorityUnusable(
+                "every device of this fleet needs a site in its certificate; add --site"
+            )
 
     def save(self, now_ms: int) -> None:
         """Write the record. From now on, `at` accepts this time and later times as plausible.

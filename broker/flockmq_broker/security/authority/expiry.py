@@ -25,7 +25,7 @@ _RENEW_ALL: Final = (
     "run `flockmq fleet renew --via HOST` on its machine; HOST is any running device"
 )
 _RENEW_BROKER: Final = (
-    "run `flockmq fleet backbone` again where the authority is, and restart the broker"
+    "run `flockmq fleet backbone` again on the authority's machine, and restart the broker"
 )
 
 
@@ -98,7 +98,7 @@ class ExpiryWatch:
         ]
         candidates.append((authority, "the fleet's authority", _RENEW_ALL))
         if self.broker is not None:
-            candidates.append((self.broker, "the broker where sites meet", _RENEW_BROKER))
+            candidates.append((self.broker, "the backbone broker", _RENEW_BROKER))
         return tuple(
             f"the certificate of {name} {life.left(now_ms)}: {advice}"
             for life, name, advice in sorted(candidates, key=lambda each: each[0].until_ms)
@@ -110,8 +110,8 @@ class ExpiryWatch:
         _, name, role = certificate.identity
         renew = f"run `flockmq fleet renew {certificate.full_name}"
         if role is Role.DEVICE and (is_own or self.signs_until_ms(name)):
-            return f"{renew} --via HOST` where the authority is; HOST is any running device"
-        return f"{renew} --out FOLDER` where the authority is, with its identity folder"
+            return f"{renew} --via HOST` on the authority's machine; HOST is any running device"
+        return f"{renew} --out FOLDER` on the authority's machine, with its identity folder"
 
 
 def _life(certificate: Certificate) -> ValidityPeriod:

@@ -187,7 +187,7 @@ def check_name(name: str, what: str) -> None:
     """Raise AuthorityUnusable unless `name` is a valid id; `what` describes its use in the error."""
     if not is_id(name):
         raise AuthorityUnusable(
-            f"{name!r} is not a valid name for {what}; use 1 to 32 of a-z, 0-9 and -"
+            f"{name!r} is not a valid name for {what}; use 1 to 32 characters of a-z, 0-9 and -"
         )
 
 
@@ -210,6 +210,7 @@ def check_site_is_no_device(site: str, earlier: Iterable[IssuedCertificate]) -> 
     for each in earlier:
         if (each.name, each.role) == (site, Role.DEVICE) and each.site != site:
             raise AuthorityUnusable(
-                f"the device {site} has no site in one of its certificates, and would count as this site; choose "
-                f"another name for the site, or run `flockmq fleet revoke {each.full_name}` and let it join again"
+                f"the device {site} has no site in one of its certificates, and would be mistaken for the site of "
+                f"that name; choose another name for the site, or run `flockmq fleet revoke {each.full_name}` and let "
+                "it join again"
             )

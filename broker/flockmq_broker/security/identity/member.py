@@ -157,7 +157,7 @@ def read_certificate(fields: Mapping[str, Any] | None) -> Certificate:
         raise InvalidCertificateError("there is no certificate")
     uris = [value for kind, value in fields.get("subjectAltName", ()) if kind == "URI"]
     if not uris:
-        raise InvalidCertificateError("it is not a device, but the broker where sites meet")
+        raise InvalidCertificateError("it is not a device, but the backbone broker")
     if len(uris) != 1:
         raise InvalidCertificateError(
             f"its certificate has {len(uris)} URI names, but a member's has exactly one"

@@ -158,7 +158,10 @@ class Revocations:
         from flockmq_broker.security.identity.certificates import read_revocation_list  # noqa: PLC0415 - saves many commands 12 MB
 
         authority = read_authority(self._directory / AUTHORITY_FILE)
-        found, problem = list[_RevocationList](), InvalidCertificateError("it has no list")
+        found, problem = (
+            list[_RevocationList](),
+            InvalidCertificateError("it contains no revocation list"),
+        )
         for each in split_lists(pem):
             try:
                 number, serials = read_revocation_list(each, authority, site)

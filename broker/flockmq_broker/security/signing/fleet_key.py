@@ -162,7 +162,7 @@ def read_notice(
     except (ValueError, InvalidUnwrap):
         raise InvalidCertificateError("it cannot be decrypted with this device's key") from None
     if len(joined) != SECRET_BYTES * len(content.keys):
-        raise InvalidCertificateError("it has more or fewer keys than it lists")
+        raise InvalidCertificateError("the number of its keys does not match its list")
     keys = (
         FleetKey(number, from_ms, joined[at * SECRET_BYTES : (at + 1) * SECRET_BYTES])
         for at, (number, from_ms) in enumerate(content.keys)

@@ -91,7 +91,7 @@ def read_envelope(payload: bytes) -> ModelEnvelope:
     """
     if len(payload) > ENVELOPE_BYTES_MAX:
         raise ManifestSignatureError(
-            "too large", f"{len(payload)} bytes of at most {ENVELOPE_BYTES_MAX}"
+            "too large", f"it has {len(payload)} bytes, and the limit is {ENVELOPE_BYTES_MAX}"
         )
     try:
         payload.decode()  # msgspec does not check the text of fields that it skips

@@ -125,7 +125,7 @@ def verify_document(
     manifest = manifest_in(envelope)
     _, last = keys[-1]
     signed = signed_manifest(fleet, manifest, kind)
-    _verify(last, envelope.signature, signed, "of the manifest")
+    _verify(last, envelope.signature, signed, "the signature of the manifest does not match")
     try:
         head = _read_head(manifest)
     except (ValueError, RecursionError) as error:
@@ -160,7 +160,10 @@ def _verify_keys(
             try:
                 certified.verify(key.signature, signed_key(raw), SIGNATURE)
             except InvalidSignature:
-                raise ManifestSignatureError("wrong signature", "of the certificate") from None
+                raise ManifestSignatureError(
+                    "wrong signature",
+                    "the model key was not signed with the operator's certificate",
+                ) from None
         try:
             statement = _read_statement(raw)
         except (ValueError, RecursionError) as error:

@@ -400,7 +400,7 @@ class EmbeddedBroker:
             if chosen:
                 return chosen
             raise NotStarted(
-                "there is no port before the start or after the stop; ask within `async with`"
+                "the port is known only while the broker is running; read it inside `async with`"
             )
         port: int = next(iter(self._listeners[listener].sockets)).getsockname()[1]
         return port

@@ -177,7 +177,7 @@ class SessionMigration(Extension):
         if self._conflicts.rival(held) is None and not held.is_absorbed:
             return
         if (output := held.session.output) is not None:
-            output.close("its client id has connected again", SESSION_TAKEN_OVER)
+            output.close("another connection has taken over its client id", SESSION_TAKEN_OVER)
         self._conflicts.review(held)
         if not await wait_until(lambda: not held.is_owned, MEET_S):
             held.connected_s = time.monotonic()

@@ -99,7 +99,9 @@ class ConnectionTable:
         now_s = asyncio.get_running_loop().time()
         wait_s = self._admissions.reserve(source, now_s, self.limits.connection_wait_s_max)
         if wait_s is None:
-            self.count_refused(f"a connection from {source}: too many came in a short time")
+            self.count_refused(
+                f"a connection from {source}: too many connections arrived in a short time"
+            )
             return None
         return now_s + wait_s
 
@@ -343,7 +345,8 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         if size_bytes and self._connections.incomplete_bytes > self._limits.incomplete_bytes_max:
             self._counters.malformed += 1
             logger.warning(
-                "%s is disconnected: too many incomplete packets, of all clients", self.name
+                "%s is disconnected: too many incomplete packets are buffered for all clients together",
+                self.name,
             )
             self.drop("too many incomplete packets")
 

@@ -101,12 +101,12 @@ class _Feed:
             return self.why_not
         if dialled := self._node.links.dialled_at(self._origin):  # this also passes a port mapping
             places.insert(0, (dialled.host, dialled.port))
-        why_not = "it has no direct link, and so names no address"
+        why_not = "there is no direct link to it, so its address is unknown"
         for host, port in dict.fromkeys(places):
             try:
                 await self._open(host, port)
             except (OSError, NotAdmitted, ValueError) as error:
-                why_not = f"no keys come from TCP port {port} of {host}: {error_text(error)}"
+                why_not = f"its keys cannot be fetched from TCP port {port} of {host}: {error_text(error)}"
             else:
                 return f"UDP port {port} of {host} does not answer; open it in the firewall"
         return why_not

@@ -304,7 +304,7 @@ class RpcEndpoint:
                 f"the handler of {service} is {handler!r:.80}; pass the function itself"
             )
         if not is_id(service):  # only a warning, since earlier releases accepted such names
-            text = f"nobody can call {service!r}; name a service with 1 to 32 of a-z, 0-9 and -"
+            text = f"nobody can call {service!r}; name a service with 1 to 32 characters of a-z, 0-9 and -"
             warnings.warn(text, RuntimeWarning, stacklevel=2)
         self._services[service] = _Service(handler, binary, answers)
         self._served.add((self._site, service))
@@ -449,7 +449,7 @@ class RpcEndpoint:
             self._fail(request, "failed", f"requests to {service} are {form}; see topics.md")
             return
         if len(self._running[service]) >= HANDLERS_MAX:
-            self._fail(request, "busy", f"{HANDLERS_MAX} requests are being served")
+            self._fail(request, "busy", f"{HANDLERS_MAX} requests are already being served")
             return
         try:
             result = served.handler(request)

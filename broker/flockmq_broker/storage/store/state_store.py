@@ -282,7 +282,7 @@ class Store:
                 self.log.segments.load(batches)
         except OSError as error:
             raise StoreFailed(
-                f"{self.unusable}, nor read: {describe_disk_error(error, self._path.parent)}"
+                f"{self.unusable}, and it cannot be read either: {describe_disk_error(error, self._path.parent)}"
             ) from None
         restored.incarnation = unstored_incarnation(restored)
         # Earlier boots on this disk may have had links that they could not store.

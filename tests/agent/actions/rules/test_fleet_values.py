@@ -97,7 +97,7 @@ async def test_deleted_register_is_named():
         for payload in "5", "":
             await retain("goal", payload)(a)
             await asyncio.sleep(1)
-        assert "there is no value retained/goal" in a.report()["rules"]["r"]["problem"]
+        assert "there is no value at retained/goal" in a.report()["rules"]["r"]["problem"]
 
 
 async def test_camera_that_stays_dead_after_a_restart_is_no_all_clear():

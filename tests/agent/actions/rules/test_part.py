@@ -259,10 +259,10 @@ async def test_field_that_a_reading_lacks_is_named(tmp_path):
         def problem(rule):
             return device.report()["rules"][rule]["problem"]
 
-        assert problem("gas") == "there is no value sensor/+/air/PPM yet"
+        assert problem("gas") == "there is no value at sensor/+/air/PPM yet"
         await measure(connected, 9_500)
         await until(lambda: problem("gas") == "lot-1/air has no PPM; it has ppm", "what it has")
-        assert problem("any") == "there is no value sensor/+/+/PPM yet"
+        assert problem("any") == "there is no value at sensor/+/+/PPM yet"
 
 
 @pytest.mark.slow
@@ -283,7 +283,7 @@ async def test_setting_changes_the_limits_of_a_rule(tmp_path):
             await change(device, '{"above": 9000}')
             await until(lambda: connected.heard.get("home/fan/set") == [b"ON"], "the lower limit")
             await change(device, '{"above": 7000}')
-            await until(lambda: "until is greater than above" in problem(), "what is wrong")
+            await until(lambda: "`until` is greater than `above`" in problem(), "what is wrong")
             await change(device, '{"above": 20000, "until": 15000}')
             await measure(connected, 9_400)
             await until(lambda: connected.heard["home/fan/set"][-1] == b"OFF", "the higher limit")
@@ -315,8 +315,8 @@ async def test_rule_with_an_invalid_setting_has_the_limits_of_device_toml(tmp_pa
         ({"abvoe": 1}, 'unknown key "abvoe"; did you mean "above"?'),
         ({"above": "9,5"}, '"above" must be a number'),
         ({"pause_s": 0}, '"pause_s" must be a number >= 1'),
-        (9_000, 'it must be an object such as {"above": 9000}'),
-        ({"above": 7_000}, "until is greater than above"),
+        (9_000, 'the setting must be an object such as {"above": 9000}'),
+        ({"above": 7_000}, "`until` is greater than `above`"),
     ],
 )
 def test_invalid_setting_of_a_rule_is_explained(value, reason):

@@ -86,7 +86,7 @@ def test_alert_without_a_value_is_named():
     assert not fleet.decisions["a"].problem("gas")
     fleet.boot("a")  # without its memory, as after an upgrade
     fleet.run(65)
-    problem = "a/air is on, but no value has come since the start"
+    problem = "the alert for a/air is on, but no value has arrived since the device started"
     assert fleet.decisions["a"].problem("gas") == problem
     fleet.measure(20_000, device="a")
     fleet.run(1)

@@ -75,15 +75,15 @@ def test_hub_without_a_key_needs_explicit_consent(tmp_path):
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("", "neither in nor out"),
+        ("", "neither `in` nor `out`"),
         ('in = [{ filter = "a#" }]', "use it as a whole level"),
         ('in = [{ filter = "a", qos = 2 }]', "qos"),
         ('in = [{ topic = "a" }]', "unknown key"),
         ('in = [{ filter = "a" }]\nremote_prefix = "north"', 'write "north/"'),
         ('in = [{ filter = "a" }]\nremote_prefix = "+/"', "invalid remote_prefix"),
         ('in = [{ filter = "a" }]\nlocal_prefix = "local/"', "never cross"),
-        ('sites = true\nremote_prefix = "a/"', "only for in and out"),
-        ('sites = true\nclient_id = "a"', "only for in and out"),
+        ('sites = true\nremote_prefix = "a/"', "only to a bridge with `in` or `out`"),
+        ('sites = true\nclient_id = "a"', "only to a bridge with `in` or `out`"),
         ('in = [{ filter = "a" }]\nalpn = "mqtt"', "add tls = true"),
         ('in = [{ filter = "a" }]\nclient_id = "{host}"', "use printable text"),
         ('in = [{ filter = "a" }]\nkeep_alive_s = 0', "keep_alive_s"),
@@ -188,7 +188,7 @@ def test_key_that_others_can_read_is_refused(tmp_path):
         ),
         (
             '[broker]\nport = 1883\ndevice = "a"',
-            r'unknown key "device" in \[broker\]; known.*; write this device.s own above the first \[table\]',
+            r'unknown key "device" in \[broker\]; known.*; write this device.s own key above the first \[table\]',
         ),
         (
             'device = "a"\n[broker]\nport = 70000',

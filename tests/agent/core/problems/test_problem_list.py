@@ -51,7 +51,9 @@ def test_event_is_a_problem_until_it_has_not_happened_for_a_while():
 
 def test_device_that_others_report_too_is_one_problem_with_its_reason():
     lost = ProblemFinding("device", "is lost", device="b")
-    refused = ProblemFinding("device", "has not been heard yet", "connection refused", device="b")
+    refused = ProblemFinding(
+        "device", "has not been heard from yet", "connection refused", device="b"
+    )
     (found,) = ProblemList().update([lost, refused], 0)
     assert (found.what, found.why) == ("is lost", "connection refused")
     ends = [
@@ -63,7 +65,7 @@ def test_device_that_others_report_too_is_one_problem_with_its_reason():
 
 def test_many_lost_devices_are_one_problem_whoever_reports_them():
     lost = [ProblemFinding("device", "is lost", device=f"d-{at}", for_s=at) for at in range(10)]
-    refused = [each._replace(what="has not been heard yet", why="refused") for each in lost]
+    refused = [each._replace(what="has not been heard from yet", why="refused") for each in lost]
     alert, odd = ProblemFinding("alert", "gas"), ProblemFinding("rule", "odd")
     found = ProblemList().update([alert, *lost, odd, *refused], 100)
     assert names(found) == ["gas", "10 devices are lost", "odd"]

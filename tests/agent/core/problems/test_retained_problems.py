@@ -41,11 +41,11 @@ def test_topic_is_named_while_its_stamp_is_in_the_future():
     network.publish("a", "job", b"", qos=1, retained=True)
     network.publish("a", "other", b"new", qos=1, retained=True)
     network.run(2_000)
-    both = ["an older write can win on job, mode"]
+    both = ["an older write can replace a newer one on job, mode"]
     assert problems_of(network, "a", problems) == both
     assert problems_of(network, "b", RetainedProblems()) == both
     assert problems_of(network, "a", problems, DELETION_NAMED_S) == [
-        "an older write can win on mode"
+        "an older write can replace a newer one on mode"
     ]
     network.set_wall_clock("a", skew_ms=YEAR_MS, synchronised=True)
     network.run(2_000)
@@ -63,7 +63,7 @@ async def test_status_of_a_device_names_a_stamp_from_the_future(monkeypatch):
             await press.publish("orders/mode", "run", retain=True)
             assert named(press) == []
         await asyncio.sleep(7)
-        assert named(press) == ["an older write can win on orders/mode"]
+        assert named(press) == ["an older write can replace a newer one on orders/mode"]
 
 
 @pytest.mark.slow

@@ -87,7 +87,8 @@ DEAD_CAMERA = Problem(
 )
 STAGED = [
     Staged(
-        "b has not been heard yet", "Connection refused", "start it", {"dial_failures": {"b": "Connection refused"}},
+        "b has not been heard from yet", "Connection refused", "start it",
+        {"dial_failures": {"b": "Connection refused"}},
     ),
     Staged("b is lost", "no route", "check its power", {"dial_failures": {"b": "no route"}}, (status("b"),)),
     Staged(
@@ -112,7 +113,7 @@ STAGED = [
         heard=(resources("b", problems=(DEAD_CAMERA,)),),
     ),
     Staged(
-        "b: lens is silent", "its state is failed", "says more",
+        "b: lens is silent", "its state is failed", "on b for details",
         heard=(resources("b", sensors={"lens": "failed"}),),
     ),
     Staged(
@@ -168,11 +169,11 @@ STAGED = [
         {"bridges": [{"name": "plant", "state": "away", "last_failure": "refused"}]},
     ),
     Staged(
-        "a: messages wait for the bridge plant", "quota exceeded", "check the limits",
+        "a: messages are waiting for the bridge plant", "quota exceeded", "check the limits",
         {"bridges": [{"name": "plant", "state": "active", "waiting": 9, "last_failure": "quota exceeded"}]},
     ),
     Staged(
-        "a: messages from the bridge plant may be lost", "only if b returns", "start that gateway",
+        "a: messages from the bridge plant may be lost", "only if b returns", "start the gateway",
         {"bridges": [
             {"name": "plant", "state": "active", "last_failure": "only if b returns", "counters": {"in_gaps": 1}}
         ]},

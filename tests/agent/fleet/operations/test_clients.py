@@ -165,7 +165,7 @@ async def test_script_uses_tables_and_typed_names_and_status_shows_them(tmp_path
             fleet.set_count("Kühe", 30)
             fleet.report_obstacle("Tür", "gate", lat=48, lon=11, shared=True, width_m=2)
             fleet.publish("flock/v1/home/sensor/r1/Temp_1", {"c": 21})
-            with pytest.raises(ValueError, match="no place for ttl_s"):
+            with pytest.raises(ValueError, match="ttl_s cannot be added"):
                 fleet.put_record("t", "k", 4, ttl_s=5)
         with flockmq.connect(f"127.0.0.1:{port}") as fleet:
             return fleet.records("old"), fleet.records("[b]Kühe")

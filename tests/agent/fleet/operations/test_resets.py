@@ -38,7 +38,7 @@ async def test_total_below_zero_needs_devices_that_can_read_it(monkeypatch):
         await asyncio.sleep(7)
         listed = [(each["device"], each["what"]) for each in fleet.device("a").report()["problems"]]
         assert ("c", "its total of Stock is too high by 3") in listed
-        with pytest.raises(ValueError, match="c would read a total below 0 as 0"):
+        with pytest.raises(ValueError, match="c runs an earlier release, which would read a total"):
             await fleet.device("a").set_count("Stock", -4)
 
 

@@ -123,7 +123,7 @@ async def test_devices_that_disagree_are_named_until_the_site_has_a_hall():
         await add_observer(fleet, "d")
         await until(lambda: problems(a, "hall"), "the problem", timeout=30)
         (problem,) = problems(a, "hall")
-        assert problem["why"].startswith("one is on a, b; another on c; none on d")
+        assert problem["why"].startswith("one layout is on a, b; another on c; none on d")
         await set_to(a, {"solid": [SHELF]})
         await until(lambda: not problems(a, "hall"), "its end", timeout=30)
 

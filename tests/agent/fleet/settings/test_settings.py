@@ -77,7 +77,9 @@ async def test_setting_of_one_device_counts_there_until_it_is_taken_back(tmp_pat
         await change(a, "speed", "5")
         assert (await change(a, "speed", "7", only="b")).counter == 1
         await until(lambda: both() == (5, 7), "the value of b")
-        with pytest.raises(SettingError, match="of speed for b, since it is 7, with 1"):
+        with pytest.raises(
+            SettingError, match="of speed for b, since the setting is 7, with counter 1"
+        ):
             await change(a, "speed", "8", after=0, only="b")
         with pytest.raises(SettingError, match="site town has no device 'c'; it has: a, b"):
             await change(a, "speed", "8", only="c")
@@ -132,7 +134,10 @@ async def test_of_two_from_a_split_network_all_devices_use_one_and_remember_both
         )
         assert f'"value":{winner}' in a.node.retained_value(SPEED).decode()
         _, loser, last = a._parts.require(SettingsPart)._settings._history.past()["speed"]
-        assert _conflict(loser, last) == f"its publisher did not know version {loser.version}"
+        assert (
+            _conflict(loser, last)
+            == f"its publisher did not know of version {loser.version} when publishing"
+        )
 
 
 @pytest.mark.slow

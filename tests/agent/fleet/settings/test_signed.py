@@ -43,7 +43,9 @@ def test_operators_set_show_and_trace_a_setting(here, call):
         )
         assert output_of("sub", "-p", plain, "local/flockmq/setting/+", "-C", "1").endswith("-5\n")
         done = call("setting", "set", "max-speed", "7", *bert, "--after", "0")
-        assert_one_line(done, "--after 0: .* since it is -5, with 1; `flockmq setting history`")
+        assert_one_line(
+            done, "--after 0: .* since the setting is -5, with counter 1; `flockmq setting history`"
+        )
         said = output_of("setting", "set", "max-speed", '"slow"', *bert, "--after", "1", "--json")
         assert json.loads(said) == [{"name": "max-speed", "site": "town", "counter": 2}]
         past = poll_until(

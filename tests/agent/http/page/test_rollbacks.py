@@ -123,7 +123,7 @@ async def test_previous_version_is_published_once_for_two_clicks(tmp_path):
         status, text = await here.roll_back()
         assert (status, text.partition(";")[0]) == (
             409,
-            "version 1 of occupancy is current, no longer 2",
+            "version 1 of occupancy is now current instead of 2",
         )
         assert here.current()[1] == 3
 
@@ -292,7 +292,7 @@ async def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, m
         await until(lambda: here.events, "its end")
         level, text = here.events[-1]
         assert level == "note"
-        assert text.endswith("until a device has them: no device answers")
+        assert text.endswith("can supply them: no device answers")
         assert here.current()[:2] == ("1", 3)
 
     await run(story, tmp_path)

@@ -373,7 +373,7 @@ async def test_outcome_that_does_not_match_the_output_is_reported(caplog):
     features.outcome = lambda _: [1, 2]
     async with Rig(features, PAIR) as rig:
         await rig.observe(4)
-    assert rig.status.last_failure == "outcome() gives 2 values, but the model 1"
+    assert rig.status.last_failure == "outcome() gives 2 values, but the model gives 1"
     assert rig.status.last_failure in caplog.text
 
 

@@ -143,7 +143,7 @@ def test_version_is_held_while_several_of_its_canaries_are_silent():
     alive = NAMES[1 + FALLEN_MAX :]
     seen = waiting(*alive) | fallen
     turn = rollout(share=0.5).decide(alive, seen, SETTLE_NS)
-    assert turn == ("held", "d1, d2, d3 were lost during their health window")
+    assert turn == ("held", "d1, d2, d3 were lost while they were trying this version")
     assert rollout(share=0.5).decide(NAMES[1:], seen, SETTLE_NS).state != "held"
 
 

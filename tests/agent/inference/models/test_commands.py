@@ -76,7 +76,7 @@ def test_version_is_packed_and_verified(here, call):
 
 def test_version_may_replace_another_in_its_folder(here, call):
     """As in release 0.1.0. A rollback loses the files, so a line says that."""
-    warning = "models had version 1 of x, so a rollback cannot upload its files"
+    warning = "models held version 1 of x, which is now overwritten, so a rollback cannot"
     for version, warns in (("1", False), ("1", False), ("2", True)):
         described = ("--name", "x", "--version", version, "--task", "a test", "-o", "models")
         code, out, _ = call("model", "pack", "dense.tflite", *described)

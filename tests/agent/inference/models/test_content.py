@@ -45,7 +45,7 @@ def test_large_file_has_larger_chunks_and_three_fit_in_a_manifest(size_bytes):
 
 @pytest.mark.parametrize("size_bytes", [0, MODEL_BYTES_MAX + 1])
 def test_empty_or_oversized_file_is_rejected(size_bytes):
-    with pytest.raises(ValueError, match="a model has 1 to"):
+    with pytest.raises(ValueError, match="a model must have 1 to"):
         content_of(bytes(size_bytes))
 
 

@@ -176,7 +176,8 @@ def test_no_cut_inside_a_branch(build):
     file = open_file(here.finish([x], [z]), "m.tflite")
     assert [each.tensor for each in file.cuts()] == ["a", "y"]
     with pytest.raises(
-        ModelUnusable, match="cut at b: 2 tensors would cross, but devices pass on one: a, b;"
+        ModelUnusable,
+        match="cut at b: 2 tensors would cross the cut, but devices can pass on only one: a, b;",
     ):
         file.find(["b"])
 

@@ -168,7 +168,7 @@ def test_stages_give_exactly_the_result_of_the_whole_model_at_every_cut(build, p
 @pytest.mark.parametrize(
     ("build", "name", "reason"),
     [
-        (network, "c2", "2 tensors would cross, but devices pass on one: c2, r1;"),
+        (network, "c2", "2 tensors would cross the cut, but devices can pass on only one: c2, r1;"),
         (network, "w2", "it is a weight"),
         (network, "r2", r"has no tensor r2; did you mean r1"),
         (choosing, "else_out", "it is inside the If choice, which runs on one device"),

@@ -187,8 +187,8 @@ def test_releases_read_a_rollback_with_cases(release, module, tmp_path):
         ({"stages": STAGES, "name": "m" * 26}, "together have more than 31 characters"),
         ({"stages": (stage("all", TAKEN, GIVEN),) * 9}, "stages"),
         ({"stages": STAGES, "outputs": (GIVEN, GIVEN), "sample": SIX}, "one input and one output"),
-        ({"inputs": (), "outputs": ()}, "neither one input and one output, nor tensors"),
-        ({"tensors": with_tensors().tensors}, "neither one input and one output, nor tensors"),
+        ({"inputs": (), "outputs": ()}, "one input and one output, or list its tensors"),
+        ({"tensors": with_tensors().tensors}, "one input and one output, or list its tensors"),
     ],
 )
 def test_contradictory_manifest_is_rejected(changes, reason):

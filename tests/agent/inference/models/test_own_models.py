@@ -286,7 +286,7 @@ def test_packages_describe_tensors_and_compare_a_sample(tmp_path):
 
 def test_file_without_the_length_of_a_row_cannot_be_packed(tmp_path):
     with pytest.raises(
-        ModelUnusable, match=r"leaves open how many values a row of X has; add --length"
+        ModelUnusable, match=r"does not specify how many values a row of X has; add --length"
     ):
         packed(tmp_path, onnx_models.outlier_detector([None, None]))
 
@@ -325,7 +325,9 @@ async def test_others_are_told_why_they_cannot_ask(tmp_path):
 
     async with Device(load(toml)) as each:
         await each.node.publish(f"flock/v1/{SITE}/model/own", payload(draft, 1))
-        with pytest.raises(NoAnswer, match="own cannot be asked: devices share only models"):
+        with pytest.raises(
+            NoAnswer, match="own cannot be run on other devices: devices share only models"
+        ):
             await each.infer("own", [[1, 2, 3, 4]])
 
 

@@ -89,7 +89,10 @@ def test_signature_covers_the_exact_bytes(fleet, key):
     payload = key.sign(spaced)
     assert check(payload, fleet).head.name == "forecast"
     assert manifest_in(read_envelope(payload)) == spaced
-    with pytest.raises(ManifestSignatureError, match="wrong signature: of the manifest"):
+    with pytest.raises(
+        ManifestSignatureError,
+        match="wrong signature: the signature of the manifest does not match",
+    ):
         check(altered(payload, manifest=msgspec.Raw(made_now())), fleet)
     with pytest.raises(
         ManifestSignatureError, match="unreadable: it was re-encoded after it was signed"

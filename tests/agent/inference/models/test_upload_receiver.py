@@ -314,7 +314,9 @@ async def test_model_without_a_following_device_is_reported_in_one_line(tmp_path
     found = on_the_desk(tmp_path / "desk")
 
     async with one(tmp_path, follows=None) as (_, at):
-        with pytest.raises(NoDevice, match="a does not follow occupancy, and no other device"):
+        with pytest.raises(
+            NoDevice, match="a is not configured for occupancy, and no other device"
+        ):
             await give(at, found)
 
 

@@ -67,7 +67,7 @@ def test_wrong_path_is_named_with_those_that_exist():
         ),
     ):
         world.apply(message, now_ns)
-        assert fields.missing(world.snapshot()) == f"{reason}, since there is {known}"
+        assert fields.missing(world.snapshot()) == f"{reason}; similar paths that exist: {known}"
     world.apply(measurement("pump", "motor", at=1, rms=1), now_ns)
     assert not fields.missing(world.snapshot())
 
@@ -92,7 +92,7 @@ def test_age_is_that_of_the_oldest_value():
         ({"inputs": {"x": []}}, r"inputs\.x is not a list of paths; write x = "),
         ({"inputs": {"x": [5]}}, r"inputs\.x is not a list of paths"),
         ({"inputs": {"x": ["motor/rms"]}}, r'inputs\.x: motor/rms begins with "motor"; begin with'),
-        ({"inputs": {"x": ["sensor/+/motor/rms"]}}, "may mean several values; write a name"),
+        ({"inputs": {"x": ["sensor/+/motor/rms"]}}, "may match several values; write a name"),
         ({"inputs": {"x": [RMS] * 1001}}, "inputs has 1001 paths, and the limit is 1000"),
     ],
 )

@@ -330,7 +330,9 @@ def test_number_of_labels_must_fit_the_model():
     assert coco.fit(80) == coco.names
     assert coco.fit(79, may_name_nothing=True) == coco.names
     for classes in (79, 81, 91):
-        with pytest.raises(ValueError, match=f"has {classes} classes, but labels has 80 names"):
+        with pytest.raises(
+            ValueError, match=f"has {classes} classes, but the labels file has 80 names"
+        ):
             coco.fit(classes)
     label_map = Labels({1: "person", 2: "car"}, counts_background=True)
     assert label_map.fit(3) == {1: "person", 2: "car"}

@@ -217,7 +217,7 @@ async def test_objects_of_one_class_that_overlap_little_are_all_found(camera_mod
 
 async def test_picture_size_that_the_file_leaves_open_is_asked_for(camera_model):
     data = yolo(size=("height", "width"))
-    with pytest.raises(SensorError, match=r"size of its pictures open; add size = \[640, 640\]"):
+    with pytest.raises(SensorError, match=r"size of its pictures; add size = \[640, 640\]"):
         camera_model(data, "yolo")
     detector = camera_model(data, "yolo", size=[WIDTH, HEIGHT])
     assert len(await look(detector, np.zeros((80, 160, 3), np.uint8))) == len(THINGS)
@@ -280,7 +280,7 @@ def test_file_that_is_no_model_is_explained(camera_model, format_, data):
 @pytest.mark.parametrize(
     ("format_", "data", "labels", "reason"),
     [
-        ("yolo", yolo(classes=91), ["n"] * 80, r"has 91 classes, but labels has 80 names"),
+        ("yolo", yolo(classes=91), ["n"] * 80, r"has 91 classes, but the labels file has 80 names"),
         (
             "yolo",
             GRAPHS["yolo-end2end"](),

@@ -239,7 +239,7 @@ async def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, ca
         await until(lambda: len(tries) > 5, "more tries")
         await sensor._detector.stop()
     assert len(asyncio.all_tasks()) == 1
-    assert caplog.text.count("no inference for now") == 1
+    assert caplog.text.count("inference is unavailable for now") == 1
 
 
 async def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatch, caplog):

@@ -124,7 +124,7 @@ def test_load_takes_away_only_the_ground_behind_it_for_as_long_as_it_stands(
     for frames in (1, 5):
         assert camera.sees(left(0.4, load, empty), frames, gap_s=1) == "partly covered"
         assert (camera.watches(ON_THE_LEFT), camera.watches(ON_THE_RIGHT)) == (False, True)
-    assert "only a part of its ground" in camera.check.problem("eye").what
+    assert "only a part of its area" in camera.check.problem("eye").what
     assert camera.claims(PERSON).floor.detections
     camera.check.configure(replace(OPTIONS, delay_ms=5))
     assert camera.sees(left(0.4, load, empty), 1) == "partly covered"

@@ -51,7 +51,7 @@ async def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path)
         text = await asyncio.to_thread(output_of, "world", "-p", device.node.port)
         assert "hourly visitors of shop: " in text
         text = await asyncio.to_thread(output_of, "status", "-p", device.node.port)
-        assert "hourly visitors: there is no value sensor/+/door/passed yet" in text
+        assert "hourly visitors: there is no value at sensor/+/door/passed yet" in text
         recorder = device._parts.require(HistoryPart).recorder
     assert PATH in recorder._paths
     async with Device(msgspec.structs.replace(config, hourly=())) as device:

@@ -260,7 +260,7 @@ def test_values_that_are_no_counts_are_reported_and_change_nothing(tmp_path, qui
     def problem():
         return here.report().values["visitors"]
 
-    assert problem() == "there is no value sensor/+/door/passed yet"
+    assert problem() == "there is no value at sensor/+/door/passed yet"
     here.see(b'{"Passed": 2}')
     assert problem() == "door has no passed; it has Passed"
     here.see(2)

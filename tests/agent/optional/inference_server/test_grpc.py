@@ -184,7 +184,7 @@ async def test_other_machines_need_a_certificate_that_is_valid_now(tmp_path):
     member = grpc.ssl_channel_credentials(authority, *files)
     async with grpc.aio.secure_channel(at, member, named) as channel:
         assert (await call(channel, "ServerLive")).live
-        with pytest.raises(grpc.aio.AioRpcError, match="only read") as refused:
+        with pytest.raises(grpc.aio.AioRpcError, match="read-only") as refused:
             await call(channel, "ModelInfer", **request(np.float32([[1]])))
         assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
     stranger = grpc.ssl_channel_credentials(authority)

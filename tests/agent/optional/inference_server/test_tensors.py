@@ -141,7 +141,7 @@ async def test_texts_are_bytes_over_http_and_grpc(tmp_path):
         ((2,), msgspec.Raw(b'["a"]'), "has 1 texts, which do not fit its shape"),
         ((1, 1), msgspec.Raw(b'[["a", 1]]'), "is not an array of texts in UTF-8"),
         ((1,), msgspec.Raw(b"null"), "is not an array of texts in UTF-8"),
-        ((1,), b"\x02\0\0\0a", "a text ends after byte 6, and there are 5"),
+        ((1,), b"\x02\0\0\0a", "a text ends after byte 6, but the data has only 5 bytes"),
         ((1,), b"\0\0", "a text ends after byte"),
         ((1,), [b"\xff"], "is not an array of texts in UTF-8"),
         ((70_000,), b"", "has 70000 texts, and at most 65536 are read"),

@@ -26,11 +26,11 @@ def helpers(offers):
     ("ask", "offers", "why_not"),
     [
         (AskConfig(), {WHOLE: "a"}, ""),
-        (AskConfig(), {}, "no device that answers shares it"),
+        (AskConfig(), {}, "no reachable device shares it"),
         (AskConfig(), {"forecaster": "a"}, "others run another version"),
-        (AskConfig(voters=3), {WHOLE: "a"}, "one other device shares it, and two are needed"),
+        (AskConfig(voters=3), {WHOLE: "a"}, "only one other device shares it, and two are needed"),
         (AskConfig(voters=3), {WHOLE: "ab"}, ""),
-        (AskConfig(teacher="large"), {WHOLE: "a"}, "no device that answers shares it"),
+        (AskConfig(teacher="large"), {WHOLE: "a"}, "no reachable device shares it"),
         (AskConfig(teacher="large"), {"large": "a"}, ""),
     ],
 )

@@ -53,8 +53,9 @@ def interface(pixels=None, dtype="float32", scale=0.0, zero_point=0, names=None)
         (interface(((128,), (128,))), ""),
         (interface(None, "uint8", 1 / 128, 128), ""),
         (interface(), ""),
-        (interface(((0,), (1,))), "it takes pixels from 0 to 255, and this device's model from -1 to 1"),
-        (interface(None, "uint8", 1 / 255), "it takes pixels from 0 to 1, and this device's model from -1 to 1"),
+        (interface(((0,), (1,))), "it takes pixels from 0 to 255, but this device's model takes them from -1 to 1"),
+        (interface(None, "uint8", 1 / 255),
+         "it takes pixels from 0 to 1, but this device's model takes them from -1 to 1"),
     ],
 )  # fmt: skip
 def test_scalings_of_an_input_from_a_program_are_compared(other, misfit):

@@ -140,7 +140,8 @@ async def test_inputs_that_are_no_pictures_are_compared(workbench):
     async with camera_and_gateway(workbench, tables, [wide], own) as (camera, _):
         assert (await camera.ask({"x": [1, 2]}))["kind"] == "student"
         assert (
-            "it takes an input of shape (1, 3), and this device's model (1, 2)" in camera.problems
+            "it takes an input of shape (1, 3), but this device's model takes (1, 2)"
+            in camera.problems
         )
 
 
@@ -177,8 +178,8 @@ async def test_class_that_a_rule_reads_and_no_expert_has_is_a_problem(workbench)
 @pytest.mark.parametrize(
     ("of_student", "of_teacher", "note"),
     [
-        ("--softmax", "", "it gives logits, and this device's model probabilities; pack large with"),
-        ("", "--softmax", "it gives probabilities, and this device's model logits; pack m with"),
+        ("--softmax", "", "it gives logits, but this device's model gives probabilities; pack large with"),
+        ("", "--softmax", "it gives probabilities, but this device's model gives logits; pack m with"),
         ("--softmax", "--softmax", ""),
         ("", "", ""),
     ],

@@ -167,7 +167,7 @@ def test_one_command_brings_a_version_to_the_sites_that_it_names(fleet, call):
                 unaware = await asyncio.to_thread(
                     publish, port, "north", "--after", str(counter_in(first))
                 )
-                assert_one_line(unaware, f"within the site has {counter_in(within)}")
+                assert_one_line(unaware, f"within the site has counter {counter_in(within)}")
                 alone = await asyncio.to_thread(publish, port, "north", "--wait", "1", "--first")
                 assert_one_line(alone, "--first and --wait-for cannot be used with --site")
                 viewer = await asyncio.to_thread(publish, port, "all", "--identity", "north-till-1")
@@ -436,7 +436,7 @@ def test_status_says_which_certificate_is_wrong_or_expires(fleet, call):
                 (
                     "south",
                     "till-1",
-                    "the broker where sites meet expires in 7 days: run `flockmq fleet backbone`",
+                    "the backbone broker expires in 7 days: run `flockmq fleet backbone`",
                 ),
             ):
                 running = (await start(fleet, site, [device], port))[device]

@@ -113,7 +113,7 @@ def test_setting_that_a_full_site_would_refuse_is_not_published(operators, monke
         asyncio.run(publish_setting_to_sites(access, SettingChange(name, value), [site]))
 
     change("limit", "null", "north")
-    with pytest.raises(SettingError, match=r"site north has 1 settings .* null settings count too"):
+    with pytest.raises(SettingError, match=r"site north has 1 settings .* set to null also count"):
         change("speed", "5", "all")
     assert not any(topic.endswith("/speed") for topic in broker.retained)
     change("limit", "5", "all")
@@ -128,5 +128,5 @@ async def test_broker_that_keeps_nothing_is_named(operators):
                 await super().publish(topic, payload)
 
     access = Access(broker, operators[0], Forgetful)
-    with pytest.raises(NoDevice, match="does not keep"):
+    with pytest.raises(NoDevice, match="does not retain"):
         await publish_setting_to_sites(access, SettingChange("limit", "5"), ["north"])

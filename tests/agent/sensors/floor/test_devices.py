@@ -103,7 +103,7 @@ async def test_program_gives_the_pose_and_a_robot_whose_pose_stops_is_blind():
         await asyncio.sleep(1.8)
         assert robot.world.floor("hall").zones["press"].count() is None
         await until(lambda: "lidar is blind" in problems(robot))
-        await until(lambda: "its place on the floor is unknown" in problems(robot))
+        await until(lambda: "its position on the floor is unknown" in problems(robot))
         assert "the pose is too old" in problems(robot)
         assert places(robot) == [("person", 1, 1)], "the detection counts at the last pose"
         assert not robot.world.floor("hall").poses

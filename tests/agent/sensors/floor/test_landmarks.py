@@ -100,4 +100,4 @@ async def test_full_floor_says_that_it_remembers_no_more(monkeypatch):
     monkeypatch.setattr(landmarks, "LANDMARKS_MAX", 1)
     simulation, robot = await remembered(second=("pallet", 9, 9))
     assert len(simulation.reader.floor.objects) == 1
-    assert "remembers at most" in robot.rejected[0]
+    assert "can remember at most" in robot.rejected[0]

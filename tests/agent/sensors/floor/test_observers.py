@@ -205,7 +205,7 @@ async def test_observer_with_too_many_objects_says_so_and_claims_no_coverage():
     device.view = HALL
     device.scan([("box", n % 20 * 2 - 19, n // 20 * 2 - 19) for n in range(TRACKS_MAX + 1)])
     assert (len(device.floor.objects), device.floor.coverages) == (TRACKS_MAX, ())
-    assert device.rejected == [f"an observer follows at most {TRACKS_MAX} objects; send fewer"]
+    assert device.rejected == [f"an observer can track at most {TRACKS_MAX} objects; send fewer"]
 
 
 async def test_fast_observer_of_a_still_scene_sends_five_reports_a_second_and_news_at_once():

@@ -119,7 +119,7 @@ def test_entry_without_a_usable_position_is_unplaced_and_the_others_count(entry,
         ({"score": 87}, "score is 87"),
         ({"error_m": "n/a"}, "error_m is 'n/a'"),
         ({"x_m": 9}, "x is 1.5, but x_m is 9"),
-        ({"age_ms": 900}, "age_ms of a sighting exceeds"),
+        ({"age_ms": 900}, "the sightings of one scan differ in age_ms"),
         ({"age_ms": 12_500}, "milliseconds since the scan"),
     ],
 )

@@ -100,7 +100,7 @@ async def test_bad_payloads_are_explained_and_others_go_on(tmp_path, caplog):
     assert [text.removeprefix("problem with ") for text in said] == [
         "esp/a b: the reading a-b comes from esp/A_B already; give one of them another name",
         said[1].removeprefix("problem with "),
-        "esp/!-: name {1} has no letter or digit here; write another",
+        "esp/!-: the name {1} has no letter or digit for this message; choose another name",
     ]
     assert "esp/broken: it is not valid JSON" in said[1]
 
@@ -184,7 +184,7 @@ async def test_old_values_at_the_broker_of_a_bridge_give_no_reading(tmp_path):
         ({"topic": "a/+", "name": "{}"}, r"unknown placeholder \{\}"),
         (
             {"topic": "a", "name": "x", "field": "b", "fields": {"c": "d"}},
-            "field and fields; remove one",
+            "`field` and `fields`; remove one",
         ),
         ({"topik": "a", "name": "x"}, 'unknown key "topik".*did you mean "topic"'),
         ({"topic": "a"}, 'the key "name" is missing'),
@@ -278,7 +278,7 @@ def test_text_in_a_field_of_numbers_is_named():
     assert not sensor.report().last_problem
     sensor.on_client_message(0, "a", b"04A3B2C1")
     assert sensor.report().last_problem == (
-        "a: guest was a number before, but 04A3B2C1 is not, and stays text; if it has ids, write "
+        "a: guest was a number before, but 04A3B2C1 is not, and stays text; if the field contains ids, write "
         'decimal = "none" in entry 1 of readings'
     )
 
@@ -372,7 +372,9 @@ def test_devices_that_share_a_topic_are_named_by_their_payload():
     sensor.on_client_message(0, "rtl_433/attic/events", b'{"model":"Prologue-TH"}')
     first, second = "attic-prologue-th-17", "attic-prologue-th-203"
     assert names_of(sensor) == [first, second, first]
-    assert "it has no id for name {1}-{model}-{id}; correct name" in sensor.report().last_problem
+    assert (
+        "it has no id for the name {1}-{model}-{id}; correct `name`" in sensor.report().last_problem
+    )
 
 
 def test_reading_that_jumps_between_devices_is_named():
@@ -415,7 +417,7 @@ async def test_reading_that_two_sensors_give_is_named(tmp_path):
         await board.publish("first/3", "3", qos=1)
         await until(lambda: "house-3" in readings(device), "the next one")
         assert readings(device)["house-2-x"] == {"value": 2}
-        assert "comes from the sensor house-2 already" in state(device)["last_problem"]
+        assert "already comes from the sensor house-2" in state(device)["last_problem"]
 
 
 async def test_name_that_is_too_long_with_that_of_the_sensor_is_shortened(tmp_path):

@@ -77,12 +77,12 @@ def test_values_that_do_not_exist_are_left_out():
     ("payload", "says"),
     [
         (b'{"a":1,}', "not valid JSON"),
-        (b"Online", "name it with field"),
+        (b"Online", "name it with `field`"),
         (b"null", "no value"),
         (b"nan", "no value"),
         (b'{"a":null}', "no value"),
         (b"\xff\xd8\xff\xe0", "not UTF-8 text"),
-        (b"83120E45", "name it with field"),
+        (b"83120E45", "name it with `field`"),
         (b'"' + 70_000 * b"x" + b'"', "70,002 bytes, and the limit for a reading is 65,536"),
         (DEEP * b'{"a":' + b"1" + DEEP * b"}", "nested deeper than 32 levels"),
         (60_000 * b"[", "nested too deep"),
@@ -97,10 +97,10 @@ def test_unclear_payload_is_explained(payload, says):
 
 def test_missing_place_is_explained_with_what_is_there():
     payload = b'{"Time":"x","AM2301":{"Temperature":20}}'
-    says = "it has no DS18B20.Temperature; correct fields, since it has Time, AM2301.Temperature"
+    says = "it has no DS18B20.Temperature; correct `fields`, since the message has Time, AM2301.Temperature"
     with pytest.raises(ForeignPayloadError, match=says):
         values_of(payload, {"celsius": "DS18B20.Temperature"})
     both = {"celsius": "DS18B20.Temperature", "other": "AM2301.Temperature"}
     assert values_of(payload, both) == {"other": 20}
-    with pytest.raises(ForeignPayloadError, match="write field instead of fields"):
+    with pytest.raises(ForeignPayloadError, match="write `field` instead of `fields`"):
         values_of(b"21.5", both)

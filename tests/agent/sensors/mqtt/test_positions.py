@@ -90,7 +90,7 @@ def age_s(device):
         ({"camera": {"floor": PAIRS}}, "pixels"),
         ({"camera": {"pixels": [640, 480]}}, "no calibration"),
         ({"camera": {"zones": {}}}, "unknown key"),
-        (CAMERA | TURNED, "remove frames"),
+        (CAMERA | TURNED, "remove `frames`"),
     ],
 )
 async def test_mistake_in_the_settings_is_named(keys, text):
@@ -117,7 +117,7 @@ async def test_missing_package_is_named(monkeypatch):
         ({}, [ANNA | {"x": math.nan}], "no position"),
         ({}, [ANNA | {"id": 2**60}], "tostring"),
         (TURNED, [ANNA], "no frame"),
-        (TURNED, {"objects": [], "frame": "cellar"}, "not in frames"),
+        (TURNED, {"objects": [], "frame": "cellar"}, "not in `frames`"),
         (CAMERA, [{"kind": "person", "box": [0.1, 0.1, 0.3, 0.9]}], "in pixels"),
         (CAMERA, [{"kind": "person", "box": [1500, 100, 1600, 900]}], "exceeds the image"),
         (BY_ID, thing("person", 1, 2), "have an id"),
@@ -197,7 +197,7 @@ async def test_costly_expression_rests_so_that_the_device_keeps_its_time(monkeyp
     give(sensor, [])
     monkeypatch.setattr(expression, "JQ", None)  # it is not asked again
     assert not give(sensor, []).floor.is_whole
-    assert "it takes" in sensor.problem
+    assert "the expression " in sensor.problem
 
 
 @pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
@@ -384,7 +384,7 @@ async def test_held_sighting_does_not_travel_with_a_robot():
             await robot.publish("at", json.dumps(POSE | {"x_m": step / 10}))
             await asyncio.sleep(0.1)
         assert places(robot) == [("person", 1, 4)]
-        assert "a pose that moves" in robot.report()["sensors"]["eye"]["last_problem"]
+        assert "the observer moves" in robot.report()["sensors"]["eye"]["last_problem"]
 
 
 async def test_camera_stays_in_place_on_the_device_of_a_vehicle():

@@ -174,7 +174,9 @@ def test_identity_folder_is_renewed_although_the_authority_has_a_newer_certifica
     assert "renewed desk" in call(*folder)[1]
     assert call("ca", "renew", "--out", here / "identity-desk")[1] == "no renewal is due\n"
     assert "desk" not in call("ca", "renew")[1]
-    assert_one_line(call("ca", "renew", "desk", "--days", "5"), "desk keeps a certificate")
+    assert_one_line(
+        call("ca", "renew", "desk", "--days", "5"), "desk already has a certificate that"
+    )
 
 
 def test_people_are_named_before_their_certificates_end(here, call, monkeypatch):

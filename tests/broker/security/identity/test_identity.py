@@ -121,7 +121,7 @@ def test_certificate_contains_name_role_serial_number_and_dates():
 
 def test_broker_where_sites_meet_is_named_as_what_it_is():
     """Only its certificate is signed by the authority and has no URI."""
-    with pytest.raises(InvalidCertificateError, match="the broker where sites meet"):
+    with pytest.raises(InvalidCertificateError, match="the backbone broker"):
         read_certificate(fields(subjectAltName=(("DNS", "broker.example"),)))
 
 

@@ -188,14 +188,14 @@ async def test_past_begins_at_its_time_and_not_before_what_is_kept(monkeypatch):
 @pytest.mark.parametrize(
     ("topic_filter", "reason"),
     [
-        ("$past/1h", "must be like $past/1h/home/#"),
+        ("$past/1h", "must look like $past/1h/home/#"),
         ("$past/1h/$share/g/t", "no other `$` filter"),
         ("$past/home/#", "'home' is not a duration"),
         ("$past/60/t", "'60' is not a duration"),
         ("$past/0s/t", "longer than 0"),
         ("$past/1h/mesh/#", ""),
-        ("$past", "must be like $past/1h/home/#"),
-        ("$PAST/1h/t", "must be like $past/1h/home/#"),
+        ("$past", "must look like $past/1h/home/#"),
+        ("$PAST/1h/t", "must look like $past/1h/home/#"),
         ("$share/g/$past/1h/t", "no other `$` filter"),
         ("$past/1h/office/+", "`keep_topics` in [store] has none of these"),
     ],

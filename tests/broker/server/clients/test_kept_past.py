@@ -39,7 +39,10 @@ def test_past_of_a_new_filter_begins_when_it_was_added(tmp_path, pass_hours):
         assert past.describe_gaps("home/lamp/+", 24 * HOUR) == ""
         assert past.describe_gaps("home/lamp/+", 25 * HOUR) == "this device keeps only the last 1d"
         assert past.describe_gaps("office/+", HOUR / 2) == ""
-        assert past.describe_gaps("office/+", 2 * HOUR) == "this device began to keep them 1h ago"
+        assert (
+            past.describe_gaps("office/+", 2 * HOUR)
+            == "this device began to keep these messages only 1h ago"
+        )
         assert "has only some of these topics" in past.describe_gaps("home/#", HOUR)
 
 
@@ -48,7 +51,11 @@ def test_longer_keep_does_not_bring_back_what_was_too_old(tmp_path, pass_hours):
         keep(stored, ["#"], hours=2)
     pass_hours(30)
     with Stored(tmp_path) as stored:
-        assert keep(stored, ["#"]).describe_gaps("t", 3 * HOUR).endswith("keep them 2h ago")
+        assert (
+            keep(stored, ["#"])
+            .describe_gaps("t", 3 * HOUR)
+            .endswith("keep these messages only 2h ago")
+        )
 
 
 @pytest.mark.parametrize("has_notes", [True, False], ids=["this release", "release 0.4.0"])
@@ -76,7 +83,7 @@ async def test_loss_is_remembered_until_it_is_older_than_the_request(
 
 
 @pytest.mark.parametrize(
-    ("mistake", "advice"), [("home/*", "* is not a wildcard"), ("$past/1h/#", "the topics alone")]
+    ("mistake", "advice"), [("home/*", "* is not a wildcard"), ("$past/1h/#", "the filter without")]
 )
 def test_filter_that_keeps_nothing_is_named(tmp_path, caplog, mistake, advice):
     with Stored(tmp_path) as stored:

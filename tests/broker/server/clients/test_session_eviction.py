@@ -106,7 +106,10 @@ async def test_commands_can_subscribe_while_sessions_in_use_have_all_filters(cap
             assert await other.subscribe("t") == SUBACK_REFUSED
             assert await command.subscribe("t") == 0
         assert "all clients together have too many filters" in caplog.text
-        assert node.broker.statistics().filter_crowd == "house has 200, more than any other client"
+        assert (
+            node.broker.statistics().filter_crowd
+            == "house has 200 filters, more than any other client"
+        )
 
 
 async def test_only_established_sessions_have_a_record_and_it_ends_with_them():

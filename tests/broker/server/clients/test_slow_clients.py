@@ -190,8 +190,11 @@ async def test_clients_over_the_limit_are_refused_and_operators_are_served(
                 await again.quiet()
             counters = node.broker.statistics().counters
             assert counters.connections_refused == 3
-            assert counters.last_connection_refused == "client flockmq-3: 2 are connected already"
-            assert "refusing client third: 2 are connected" in caplog.text
+            assert (
+                counters.last_connection_refused
+                == "client flockmq-3: 2 clients are connected already"
+            )
+            assert "refusing client third: 2 clients are connected" in caplog.text
         await node.until(lambda: node.broker.statistics().connections == 0)
         async with client(node) as again:
             await again.quiet()

@@ -76,7 +76,7 @@ def test_robot_slows_down_crawls_and_waits_for_its_release(machine):
         edit(machine.folder / "detector.py", '"y": 2.0', '"y": 0.0')
         with running_on(machine, RUN_DETECTOR):
             wait_for_drive(drive, lambda x_m, mps: abs(x_m - 10) < 1.3 and mps < 0.1)
-        wait_for(machine, status, "a person is assumed at (10.0, 0.0)")
+        wait_for(machine, status, "a person is assumed to be still at (10.0, 0.0)")
         wait_for_drive(drive, lambda _, mps: mps < 0.1)
         machine.shell(release)
         wait_for_drive(drive, lambda _, mps: mps == 0.2)

@@ -195,7 +195,7 @@ def release_a_robot(hall):
     # A detection that ends within a few scans counts as a glitch, and leaves no lost object.
     hall.boards["r1"].shell("mosquitto_sub -t flock/v1/home/tracks/cam1/aisle -C 10")
     hall.programs["cam1"].close()
-    wait_for(hall.boards["r1"], "flockmq status", "a person is assumed at")
+    wait_for(hall.boards["r1"], "flockmq status", "a person is assumed to be still at")
     hall.wait_for_speed("r1", 0)
     hall.office.shell(*commands(OPERATE_HALL, "Release a robot"))
     hall.wait_for_speed("r1", 1.5)

@@ -20,7 +20,9 @@ def check_broker(name: str, host: str) -> None:
         ConfigError: The name or the host is invalid.
     """
     if not is_id(name):
-        raise ConfigError(f"--name {name} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
+        raise ConfigError(
+            f"--name {name} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
+        )
     if not is_loopback(host):
         raise ConfigError(
             f"--host {host} can be reached from other machines, and this broker is not encrypted; "

@@ -86,7 +86,7 @@ def try_accelerators(library: str, models: Sequence[TrialModel]) -> Iterator[Fin
     for accelerator in accelerators:
         yield check_connection(accelerator)
         if obstacle := accelerator.obstacle():
-            advice = "if that is this machine's device, stop it first: sudo systemctl stop flockmq"
+            advice = "if the flockmq service is using it, stop the service first: sudo systemctl stop flockmq"
             yield Finding("missing", obstacle, advice if accelerator.is_claimed else "")
         else:
             yield from asyncio.run(_try_accelerator(accelerator, library, models))

@@ -172,7 +172,7 @@ def _check_offloading(together: OffloadingStatus) -> Iterator[Finding]:
             yield Finding("ok", f"{', '.join(offloaded.devices)} can help with {name}")
     for device, worker in together.helpers.items():
         if worker.left_alone_s:
-            what = f"{device} is not asked for {worker.left_alone_s} s"
+            what = f"{device} gets no inference requests for the next {worker.left_alone_s} s"
             yield Finding("warn", what, printable(worker.reason))
 
 
@@ -201,7 +201,7 @@ def _check_identity(device: str, folder: Path) -> Finding:
 
 def _check_operator(folder: Path, device_folder: Path) -> Finding:
     """Check the operator identity that the web page uses to roll back models. The device also runs without it."""
-    advice = "until then the device's page cannot roll models back"
+    advice = "until this is fixed, the device's page cannot roll models back"
     try:
         trust = Trust(device_folder, system_moment)
         certificate = OperatorIdentity(folder, device_folder, trust).check()

@@ -97,7 +97,9 @@ def confirm_clock(directory: Path) -> None:
     now_ms = wall_ms()
     with Authority.at(directory, now_ms, confirmed=True) as authority:
         authority.save(now_ms)
-    print_line(f"{Moment(now_ms, synchronised=False)} is accepted from now on")
+    print_line(
+        f"this machine's time, {Moment(now_ms, synchronised=False)}, is accepted from now on"
+    )
 
 
 def warn_if_clock_unsynchronised() -> None:
@@ -285,7 +287,8 @@ def revoke(
     print_line(f"revoked {count_of(count, 'certificate')} of {name}, and changed the fleet key")
     if has_sites:
         print_line(
-            "the broker where sites meet refuses it after you run `flockmq fleet backbone` again, and restart it"
+            "the backbone broker will refuse the certificate once you run `flockmq fleet backbone` again and restart "
+            "that broker"
         )
     warn_if_clock_unsynchronised()
     _publish_or_explain(directory, via, publisher)
@@ -318,7 +321,7 @@ def publish(directory: Path, via: str) -> str:
     if not others:
         return f"published to the fleet through {via}"
     return (
-        f"published to site {site} through {via}\nother sites learn of revocations at the broker where they meet; new "
+        f"published to site {site} through {via}\nother sites learn of revocations through the backbone broker; new "
         "certificates and keys reach them with `flockmq fleet publish --backbone --via BROKER`, or through one of "
         "their own devices"
     )
@@ -421,8 +424,8 @@ async def catch_up(
         is_older = authority.is_older(_pems_in(values))
     if is_older:
         print_line(
-            f"{directory} lacked revocations or keys that the devices have, as an older copy does; it is now up to "
-            "date"
+            f"{directory} lacked revocations or keys that the devices have, so it may be an older copy; it is now up "
+            "to date"
         )
     if is_older or site != "+":  # all sites together may have 10,000 certificates
         values |= await retained(f"flock/v1/{site}/certificate/+")

@@ -18,7 +18,9 @@ USUAL_SITE: Final = "home"
 def check_site(site: str, source: str = "--site") -> None:
     """Raise `ConfigError` if a site is named, but is not a valid id."""
     if site and not is_id(site):
-        raise ConfigError(f"{source} {site} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
+        raise ConfigError(
+            f"{source} {site} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
+        )
 
 
 def store_default_site(directory: Path, site: str) -> None:

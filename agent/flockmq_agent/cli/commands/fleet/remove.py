@@ -44,7 +44,9 @@ async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
         NotAcceptedError: The device does not allow this client to remove devices.
     """
     if not is_id(name):
-        raise ConfigError(f"{name!r} is not a valid device id; use 1 to 32 of a-z, 0-9 and -")
+        raise ConfigError(
+            f"{name!r} is not a valid device id; use 1 to 32 characters of a-z, 0-9 and -"
+        )
     removed = await _request_removal(target, name)
     if as_json:
         print_json(removed)

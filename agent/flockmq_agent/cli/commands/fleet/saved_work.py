@@ -25,8 +25,8 @@ def _lines(operator: str, report: bytes | None) -> Iterator[str]:
     confirm = f"another operator runs `flockmq setting confirm {operator}`"
     if report is None:
         yield (
-            f"halls, zones and calibrations that {operator} has saved stay, but their ground counts as unwatched "
-            f"until {confirm}; `flockmq status` then lists them"
+            f"halls, zones and calibrations that {operator} has saved remain in force, but the areas that they cover "
+            f"count as unwatched until {confirm}; `flockmq status` then lists them"
         )
         return
     known = msgspec.json.decode(report, type=dict[str, KnownSetting]).items()
@@ -37,9 +37,12 @@ def _lines(operator: str, report: bytes | None) -> Iterator[str]:
     for keys, heading in (
         (
             kept,
-            f"these settings of {operator} stay, but their ground counts as unwatched until {confirm}:",
+            f"these settings of {operator} remain in force, but their areas count as unwatched until {confirm}:",
         ),
-        (ended, f"these settings of {operator} end, and another operator's earlier value returns:"),
+        (
+            ended,
+            f"these settings of {operator} no longer apply, and another operator's earlier value returns:",
+        ),
     ):
         if keys:
             yield heading

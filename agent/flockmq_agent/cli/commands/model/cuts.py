@@ -84,7 +84,7 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
     if not cuts:
         print_line(f"{path} cannot be cut: {files[0].explain_no_cuts()}")
         return
-    table = Table("tensor", "bytes that cross", "shape", "computation before", "", box=None)
+    table = Table("tensor", "bytes to send", "shape", "computation before", "", box=None)
     for cut in cuts:
         shape = f"{' x '.join(map(str, cut.shape))} {cut.dtype}"
         name, share = escaped(cut.tensor), f"{cut.work_before:.0%}"
@@ -97,8 +97,10 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
         )
     if best is not None:
         print_line(
-            f"suggested: --cut {best.tensor}, where the fewest bytes cross with a tenth of the computation on each side"
-            + "; but the picture can be restored from that tensor" * best.shows_picture
+            f"suggested: --cut {best.tensor}, where the fewest bytes are sent with at least a tenth of the "
+            "computation on each side"
+            + "; but the picture can be restored from that tensor"
+            * best.shows_picture
         )
 
 

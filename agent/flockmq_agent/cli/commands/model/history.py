@@ -75,4 +75,4 @@ def _conflict(before: PastVersion | None, version: PastVersion) -> str:
     """Return a warning if a version was published without knowledge of its predecessor, as in a network split."""
     if before is None or not is_concurrent_with(version, before):
         return ""
-    return f"{version.operator or 'its publisher'} did not know version {before.version}"
+    return f"{version.operator or 'its publisher'} did not know of version {before.version} when publishing"

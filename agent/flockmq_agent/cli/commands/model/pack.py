@@ -97,7 +97,7 @@ def pack(
     """
     if not is_id(described.name):
         raise ModelUnusable(
-            f"--name {described.name} is not a valid id; use 1 to 32 of a-z, 0-9 and -"
+            f"--name {described.name} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
         )
     earlier = [find_package(base) for base in bases]
     plans = [parse_stage(stage) for stage in stages]
@@ -157,8 +157,8 @@ def pack(
     _print_created(draft, out, contents.get(Kind.ONNX, b""), describe_usage(draft, backend))
     if replaced is not None:
         print_line(
-            f"{out} had version {replaced.version} of {replaced.name}, so a rollback cannot upload its files any more; "
-            "keep each version in a folder of its own"
+            f"{out} held version {replaced.version} of {replaced.name}, which is now overwritten, so a rollback "
+            "cannot upload its files any more; keep each version in a folder of its own"
         )
     return _described(draft, out) | {"labels": labels.described() if labels is not None else {}}
 

@@ -45,8 +45,8 @@ def parse_usage(
         pixels = _colours("--mean", mean or "0"), _colours("--deviation", deviation or "1")
         if max(pixels[1]) < 1 or min(pixels[1]) <= 0:
             raise ModelUnusable(
-                "--mean and --deviation refer to pixels from 0 to 255, and the deviation is above 0; multiply values "
-                "such as 0.229 by 255"
+                "--mean and --deviation refer to pixels from 0 to 255, and the deviation must be above 0; multiply "
+                "values such as 0.229 by 255"
             )
     return Usage(
         state=StateKind.KEPT if states else StateKind.NONE,
@@ -129,8 +129,8 @@ def softmax_position(usage: Usage, backend: Backend) -> int:
     at = usage.classes.output if usage.classes else 0
     if not usage.classes and (len(backend.outputs) > 1 or not _scores_in(backend.output)):
         raise ModelUnusable(
-            f"--softmax needs one output with a row of scores, and the model gives "
-            f"{describe_tensors(backend.outputs)}; add --labels, which selects it"
+            "--softmax needs one output with a row of scores, but the model gives "
+            f"{describe_tensors(backend.outputs)}; add --labels, which selects that output"
         )
     scores = probe_scores(backend, at)
     is_single = row_length(backend.outputs[at].shape) == 1
@@ -146,8 +146,8 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
     if draft.detection.format:
         for each in published_tensors(backend.outputs)[1]:
             yield (
-                f"it is for cameras, as detector in [sensor]; for [model], the output {each.name} is too large to be "
-                f"published, with {math.prod(each.shape):,} values"
+                f"this model is for cameras, as `detector` in [sensor]; for [model], the output {each.name} is too "
+                f"large to be published, with {math.prod(each.shape):,} values"
             )
         return
     usage = draft.usage
@@ -155,17 +155,17 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
         if each.scale:
             low, high = real_range(each)
             yield (
-                f"{each.name} is quantised: give it real numbers from {low:.3g} to {high:.3g}; only a program's "
-                f"array of {each.dtype} is taken as it is"
+                f"{each.name} is quantised: give it real numbers from {low:.3g} to {high:.3g}; only an array of "
+                f"{each.dtype} from a program is used without conversion"
             )
     for each in backend.outputs:
         if each.is_wide_quantised:
             low, high = real_range(each)
             yield f"{each.name} is quantised: results have real numbers from {low:.3g} to {high:.3g}, not {each.dtype}"
     if usage.state is StateKind.CLEARED:
-        yield f"its state is cleared before each inference; for a streaming model, add --state {KEEP}"
+        yield f"the model's state is cleared before each inference; for a streaming model, add --state {KEEP}"
     if usage.state is StateKind.KEPT:
-        yield "it keeps its state between inferences, so devices give it every reading in order"
+        yield "the model keeps its state between inferences, so devices give it every reading in order"
         if not usage.feedback:
             yield "[ask] does not offload it, and a device with [share] keeps the state of one caller at a time"
     if usage.joined:

@@ -70,10 +70,12 @@ def restore(target: Target, name: str, device: str, counter: int) -> list[Settin
     versions = {each.counter: each for each in known[key].history}  # a conflict's winner is last
     if counter not in versions:
         counters = ", ".join(map(str, versions))
-        raise SettingError(f"{format_key(key)} has no counter {counter}; it has {counters}")
+        raise SettingError(
+            f"{format_key(key)} has no version with the counter {counter}; its counters are {counters}"
+        )
     if (value := known[key].whole_value(versions[counter])) is None:
         raise SettingError(
-            f"the device on {target} has only the beginning of that value; try another device with --host"
+            f"the device on {target} has stored only the beginning of that value; try another device with --host"
         )
     return _publish(target, SettingChange(name, bytes(value).decode(), device=device))
 
@@ -180,5 +182,7 @@ def known_settings(target: Target) -> dict[str, KnownSetting]:
             f"the device on {target} runs an earlier release, which does not support settings"
         )
     return decoded(
-        payload, dict[str, KnownSetting], f"{SETTINGS_TOPIC} on {target} has no settings: {{}}"
+        payload,
+        dict[str, KnownSetting],
+        f"{SETTINGS_TOPIC} on {target} is not a valid list of settings: {{}}",
     )

@@ -80,7 +80,7 @@ def _render_commands(report: DeviceReport, console: Console) -> None:
             why += (
                 f"; its age is {command.age_ms} ms"
                 if why
-                else f", on {escaped(command.oldest)} of {command.age_ms} ms ago"
+                else f", based on {escaped(command.oldest)} from {command.age_ms} ms ago"
             )
         before = f" ({count_of(command.fallbacks, 'fallback')} so far)" if command.fallbacks else ""
         console.print(f"command {escaped(command.topic)}: {command.value:g}{why}{before}")
@@ -262,10 +262,12 @@ def _render_datagrams(report: DeviceReport, console: Console) -> None:
             else f"datagrams from: {listed}"
         )
     if left_out := report.datagrams.left_out:
-        console.print(f"own values that were too large or too frequent for datagrams: {left_out}")
+        console.print(
+            f"values of this device that were too large or too frequent for datagrams: {left_out}"
+        )
     if report.sampled_topics:
         console.print(
-            f"topics that nothing reads here, and that come only as samples: {report.sampled_topics}"
+            f"topics that nothing on this device reads, so it receives only samples of them: {report.sampled_topics}"
         )
 
 
@@ -310,7 +312,7 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
     ]
     if strangers:
         console.print(
-            f"linked, but of another site or only a broker: {escaped(', '.join(strangers))}"
+            f"neighbours that belong to another site or are only brokers: {escaped(', '.join(strangers))}"
         )
     console.print(f"objects known: {report.obstacles}")
     for title, sensor in report.titled_sensors():
@@ -442,7 +444,8 @@ def _render_offloading(together: OffloadingStatus, console: Console) -> None:
             console.print(f"helped by {escaped(device)}: {count_of(worker.answered, 'answer')}")
         if worker.left_alone_s:
             console.print(
-                f"[yellow]does not ask {escaped(device)} for {worker.left_alone_s} s:[/yellow] {escaped(worker.reason)}"
+                f"[yellow]sends no inference requests to {escaped(device)} for the next {worker.left_alone_s} "
+                f"s:[/yellow] {escaped(worker.reason)}"
             )
     for name, offloaded in together.asks.items():
         if offloaded.why_not:

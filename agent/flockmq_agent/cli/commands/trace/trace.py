@@ -174,8 +174,8 @@ class _Tracer:
             )
             if code >= FAILURE:
                 raise NotAcceptedError(
-                    f"{self._device} lets only operators and its own programs trace messages, and no client whose "
-                    "topics a plugin or an ACL limits; use an operator's --identity"
+                    f"{self._device} lets only operators and its own programs trace messages, provided that no plugin "
+                    "or ACL limits their topics; use an operator's --identity"
                 )
 
     def _explain_silence(self) -> None:

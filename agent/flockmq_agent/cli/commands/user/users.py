@@ -131,4 +131,4 @@ def list_users(file: Path, *, as_json: bool = False) -> None:
     for user in users.values():
         print_line(f"  {user.role} {user.name}")
     if content.acl is not None:
-        print_line("the ACL at the end of the file limits the topics of all but operators")
+        print_line("the ACL at the end of the file limits the topics of all users except operators")

@@ -312,17 +312,18 @@ def _broker_problem(broker: HubConfig | BridgeConfig) -> str:
 def bridge_problem(bridge: BridgeConfig, where: str) -> str:
     """Return the first error of one bridge, whose table `where` names, or an empty string."""
     if bridge.sites and (bridge.inward or bridge.outward):
-        return f"{where} has sites = true, and in or out; use another [[bridge]] for those"
+        return f"{where} has sites = true, so it cannot have `in` or `out`; use another [[bridge]] for those"
     if bridge.sites and (bridge.local_prefix or bridge.remote_prefix or bridge.messages_s):
-        return f"{where} has sites = true; local_prefix, remote_prefix and messages_s are only for in and out"
-    if not (bridge.sites or bridge.inward or bridge.outward):
         return (
-            f'{where} has neither in nor out; add one, such as in = [{{ filter = "machines/#" }}]'
+            f"{where} has sites = true; local_prefix, remote_prefix and messages_s apply only to a bridge with `in` "
+            "or `out`"
         )
+    if not (bridge.sites or bridge.inward or bridge.outward):
+        return f'{where} has neither `in` nor `out`; add one, such as in = [{{ filter = "machines/#" }}]'
     if any(entry.retain for entry in bridge.inward):
-        return f"{where}: retain is only for out; remove it from in"
+        return f"{where}: retain is only for `out`; remove it from `in`"
     if any(entry.keep is not None for entry in bridge.inward):
-        return f"{where}: keep is only for out; the broker decides how long messages wait for this device"
+        return f"{where}: keep is only for `out`; the broker decides how long messages wait for this device"
     for entry in (*bridge.inward, *bridge.outward):
         try:
             check_topic_filter(entry.filter)
@@ -350,9 +351,7 @@ def _connection_problem(bridge: BridgeConfig) -> str:
     if bridge.sites and (
         bridge.client_id or bridge.alpn or bridge.keep_alive_s or bridge.timeout_s
     ):
-        return (
-            "has sites = true; client_id, alpn, keep_alive_s and timeout_s are only for in and out"
-        )
+        return "has sites = true; client_id, alpn, keep_alive_s and timeout_s apply only to a bridge with `in` or `out`"
     if bridge.alpn and not bridge.encrypted:
         return "has alpn, which is part of TLS; add tls = true"
     literal = (bridge.client_id or "").replace("{device}", "").replace("{name}", "")

@@ -173,15 +173,21 @@ def floor_problem(floor: FloorConfig | None, device: str) -> str:
 def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
     extent_m = floor.extent_m
     if floor.frame == OWN_FRAME:
-        yield f'frame in [floor] is "{OWN_FRAME}", which means: relative to an observer; rename it'
+        yield f'frame in [floor] is "{OWN_FRAME}", which is reserved for positions relative to an observer; rename it'
     if isinstance(floor.pose, str):
         name, path = floor.pose_reading, normal_text(floor.pose).replace("{device}", device)
         if not read_name(name) or path not in {name, f"sensor/{device}/{name}"}:
-            yield f'pose in [floor] is "{floor.pose[:64]}"; name one of its readings, or write [x, y, heading]'
+            yield (
+                f'pose in [floor] is "{floor.pose[:64]}"; name one of this device\'s readings, or write [x, y, '
+                "heading]"
+            )
     elif floor.pose is not None:
         yield _at("pose in [floor]", _pose_problem(floor.pose, extent_m))
     if floor.body is not None and not floor.pose_reading:
-        yield 'body in [floor] needs a pose that moves; name its reading, as in pose = "pose", or remove body'
+        yield (
+            'body in [floor] needs a pose that moves; name the reading that has the pose, as in pose = "pose", or '
+            "remove body"
+        )
     if floor.walls is not None:
         yield _at("walls in [floor]", polygon_problem(floor.walls, extent_m))
     for number, points in enumerate(floor.solid, 1):
@@ -209,7 +215,7 @@ def _observer_problems(name: str, observer: ObserverConfig, extent_m: float) -> 
     if observer.covers is not None:
         yield _at(f"covers in {where}", polygon_problem(observer.covers, extent_m))
         if observer.range_m is not None:
-            yield f"{where} has covers and range_m; remove one"
+            yield f"{where} has both `covers` and `range_m`; remove one"
     for points in observer.blind:
         yield _at(f"blind in {where}", polygon_problem(points, extent_m))
     renamed: dict[str, str] = {}
@@ -228,7 +234,7 @@ def _at(where: str, problem: str) -> str:
 def place_problem(x: float, y: float, extent_m: float) -> str:
     """Return why a position cannot be on the floor, as the end of a sentence; empty if it can."""
     if not (math.isfinite(x) and math.isfinite(y)):
-        return f"has the position ({x}, {y}); leave out what has no known position"
+        return f"has the position ({x}, {y}); leave out objects whose position is unknown"
     if max(abs(x), abs(y)) > extent_m:
         return (
             f"is at ({x:g}, {y:g}), {math.hypot(x, y) / 1000:.3g} km from the origin; give metres, "

@@ -111,9 +111,9 @@ def _problem(rule: RuleConfig, device: str) -> str:
     if len(given) != 1:
         return f"has {' and '.join(given) or 'no condition'}; write one of {', '.join(conditions)}"
     if DEVICE in rule.when and path.device != device and (path.has_wildcard or rule.silent_s):
-        return f"{rule.when} has {DEVICE} behind another device's name; write one value, and no silent_s"
+        return f"{rule.when} has {DEVICE} after another device's name; such a rule cannot use a wildcard or silent_s"
     if rule.silent_s is not None and path.function:
-        return f"{rule.when} is never silent; compare count({path.argument}) with a number"
+        return f"{rule.when} is a function, which silent_s cannot watch; compare count({path.argument}) with a number"
     if rule.silent_s is not None and not path.is_regular:
         return (
             f"{rule.when} is published on changes only, so its silence means nothing; use a reading"
@@ -125,10 +125,10 @@ def _until_problem(rule: RuleConfig) -> str:
     if rule.until is None:
         return ""
     if rule.above is not None:
-        return "until is greater than above; write a smaller number" * (rule.until > rule.above)
+        return "`until` is greater than `above`; write a smaller number" * (rule.until > rule.above)
     if rule.below is not None:
-        return "until is less than below; write a greater number" * (rule.until < rule.below)
-    return "until needs above or below; remove it"
+        return "`until` is less than `below`; write a greater number" * (rule.until < rule.below)
+    return "`until` needs `above` or `below`; remove it"
 
 
 def _webhook_problem(rule: RuleConfig) -> str:
@@ -166,5 +166,5 @@ def _commands_problem(commands: Sequence[CommandConfig]) -> str:
         except TopicError as error:
             return f"{where}: {error}"
         if command.on is None and command.off is None:
-            return f"{where} has neither on nor off; write the payload to send"
+            return f"{where} has neither `on` nor `off`; write the payload to send"
     return ""

@@ -58,7 +58,7 @@ def sensor_problem(sensors: SensorsConfig) -> str:
         try:
             _ = sensor.keep_s
         except ValueError as error:
-            return f"keep of the sensor {sensor.name}".rstrip() + f": {error}"
+            return f"`keep` of the sensor {sensor.name}".rstrip() + f": {error}"
     if not isinstance(sensors, tuple):
         return ""
     names = [sensor.name for sensor in sensors]

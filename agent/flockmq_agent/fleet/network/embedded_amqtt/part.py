@@ -189,7 +189,8 @@ class AmqttPart(Part):
                 "amqtt_rights", "amqtt's plugins keep messages from crossing between amqtt and the fleet",
                 f"the device has the rights of an anonymous client in {source}, which do not cover "
                 f"{self._rules.last_denied[:80]!r}",
-                "write a username in [amqtt] that may subscribe to and publish what is to cross", times=denials,
+                "write a username in [amqtt] that may subscribe to and publish the topics that should be forwarded",
+                times=denials,
             )  # fmt: skip
         if dropped := broker.events.dropped:
             yield ProblemFinding(
@@ -267,7 +268,5 @@ class AmqttPart(Part):
             return ConfigError(f"{key}: {host}:{port} cannot be used: {error_text(cause)}")
         remedy = f"stop the other program, or choose another port with {key}"
         if (self._table.port, self._own.port) == (STANDARD_PORT, PORT):
-            remedy += (
-                f"; if [broker] has no port, also write port = {PORT} there, or it moves to {port}"
-            )
+            remedy += f"; if [broker] has no port, also write port = {PORT} there, or that port moves to {port}"
         return ConfigError(f"port {port} of listener {closed[0]} is in use; {remedy}")

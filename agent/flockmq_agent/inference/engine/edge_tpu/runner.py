@@ -148,8 +148,8 @@ class EdgeTpuRunner:
         is_named = self._owners is not None and self._owners.is_named_by_a_model()
         if self._yields and is_named and self._wish.priority is TpuPriority.CAMERA:
             remedy = (
-                "remove edge_tpu from [model], so that the detector comes first; if that model is to keep the Coral, "
-                "remove edge_tpu_model from [sensor]"
+                "remove edge_tpu from [model], so that the camera's detector gets the Coral; if that model is to keep "
+                "the Coral, remove edge_tpu_model from [sensor]"
             )
         elif not self._yields and (self._wish.device or self._has_had_one):
             remedy = (

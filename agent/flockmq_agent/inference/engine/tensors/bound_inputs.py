@@ -117,7 +117,7 @@ def _without(
     """Return the tensors that have none of these names. Raises ModelRejected."""
     bound, known = set(names), [each.name for each in tensors if not each.is_text]
     if unknown := bound.difference(known):
-        raise ModelRejected(f"has no {kind} {min(unknown)} with numbers, only {', '.join(known)}")
+        raise ModelRejected(f"has no numeric {kind} named {min(unknown)}, only {', '.join(known)}")
     if len(bound) == len(tensors):
         raise ModelRejected(f"would have no {kind} left")
     return tuple(each for each in tensors if each.name not in bound)

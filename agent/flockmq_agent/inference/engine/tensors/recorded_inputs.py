@@ -25,6 +25,8 @@ def restore_input(given: Any, into: Any) -> None:
     if isinstance(given, dict):
         into.update(given)
     elif into.shape != given.shape:
-        raise InputRefused(f"it was given {given.shape}, and takes {into.shape}")
+        raise InputRefused(
+            f"the input has the shape {given.shape}, but the model takes {into.shape}"
+        )
     else:
         np.copyto(into, given)

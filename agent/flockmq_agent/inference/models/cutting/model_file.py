@@ -170,7 +170,7 @@ class CuttableFile(ABC):
             names = sorted(self.activations[each].name for each in crossing)
             more = ", ..." if len(names) > NAMED_MAX else ""
             return (
-                f"{len(names)} tensors would cross, but devices pass on one: "
+                f"{len(names)} tensors would cross the cut, but devices can pass on only one: "
                 f"{', '.join(names[:NAMED_MAX])}{more}"
             )
         return self._problem(key)

@@ -169,8 +169,8 @@ class OnnxFile(CuttableFile):
         problem = describe_constraint(dtype, shape)
         if not problem and dtype != FLOAT:
             problem = (
-                f"it is {dtype}, and stages of ONNX files pass on only {FLOAT}; cut behind the next "
-                "DequantizeLinear, or cut a TFLite file"
+                f"it is {dtype}, and stages of ONNX files pass on only {FLOAT}; cut after the next DequantizeLinear, "
+                "or cut a TFLite file"
             )
         return Activation(name, shape, dtype, problem=problem)
 

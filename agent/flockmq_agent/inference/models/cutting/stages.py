@@ -161,13 +161,13 @@ def cut(
     what, data = files[kind]
     if draft.usage.state is StateKind.KEPT or any(draft.usage.bindings):
         raise ModelUnusable(
-            f"{what} has state, a --constant or an open length, so it cannot be cut"
+            f"{what} has state, a --constant or an input of variable length, so it cannot be cut"
         )
     if draft.usage.has_wide_integers:
         raise ModelUnusable(f"{what} is quantised with more than 8 bits, so it cannot be cut")
     if others and not draft.plain:
         raise ModelUnusable(
-            "a model with several inputs or outputs is cut in one format; pack one file"
+            "a model with several inputs or outputs can be cut in only one file format; pack one file"
         )
     file = open_file(data, what, tensors)
     keys = file.find(tensors)
@@ -281,7 +281,9 @@ def _check_plans(plans: Sequence[StagePlan], cuts: int) -> None:
     names = [plan.name for plan in plans]
     for name in names:
         if not is_id(name):
-            raise ModelUnusable(f"--stage {name} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
+            raise ModelUnusable(
+                f"--stage {name} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
+            )
         if names.count(name) > 1:
             raise ModelUnusable(f"--stage names {name} twice; give each stage its own name")
 

@@ -97,7 +97,7 @@ class Labels(NamedTuple):
         if len(self.names) == classes and 0 not in self.names and number > classes + 1:
             first, name = next(iter(self.names.items()))
             advice = f"if the numbers belong to the names, number the lines: `0 {first} {name}`"
-        raise ValueError(f"has {classes} classes, but labels has {number} names; {advice}")
+        raise ValueError(f"has {classes} classes, but the labels file has {number} names; {advice}")
 
 
 def labels_of(text: str, characters_max: int = KIND_CHARACTERS_MAX) -> Labels:

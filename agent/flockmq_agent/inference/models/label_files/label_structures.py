@@ -55,7 +55,7 @@ def _number(value: Any) -> int:
     if isinstance(value, int) or (isinstance(value, str) and value.isdecimal()):
         return int(value)
     raise ValueError(
-        f"{value!r:.80} is not a valid class number; write a list of names, or number to name"
+        f"{value!r:.80} is not a valid class number; write a list of names, or a mapping from numbers to names"
     )
 
 

@@ -182,6 +182,6 @@ class ModelLibrary:
                 try:
                     data = self._files.read(name)
                 except ModelMissing as error:
-                    logger.warning("a file is not used: %s", error)
+                    logger.warning("a model file cannot be used: %s", error)
                 else:
                     self._store.add(data)

@@ -133,7 +133,9 @@ def read_package(directory: Path) -> Package:
         except OSError as error:  # the file may be a symlink into another folder
             raise ModelMissing(f"{there} cannot be read: {error.strerror}") from None
         if not is_there:
-            raise ModelMissing(f"{path} names {there.name}, which is missing; put it beside it")
+            raise ModelMissing(
+                f"{path} names {there.name}, which is missing; put that file in the same folder"
+            )
     return Package(draft, paths, files, directory)
 
 

@@ -129,7 +129,7 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DEC
         elif "tensor(double)" in error.reason:  # from pandas; skl2onnx does not convert it
             remedy = 'convert the numbers to float32 before the export, as in table.astype({"celsius": "float32"})'
         elif "failed to prepare" in error.reason and has_open_length(data, kind):
-            remedy = f"it leaves a length open, so {LENGTH_REMEDY}"
+            remedy = f"it has an input of variable length, so {LENGTH_REMEDY}"
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
     try:
         backend = bind(backend, *usage.bindings, usage.softmax_output, usage.integers)
@@ -161,13 +161,13 @@ def _what_is_open(tensor: TensorInfo) -> str:
     """Suggest the pack option that an input may need before the model can run; empty if there is none."""
     if len(tensor.shape) == IMAGE_DIMENSIONS and len(set(tensor.open) - {0}) > 1:
         return (
-            f"leaves open how large the images of {tensor.name} are; add --size 224 224, the width and height of its "
-            "training"
+            f"does not specify how large the images of {tensor.name} are; add --size 224 224, the width and height of "
+            "its training"
         )
     if tensor.open and tensor.shape[0] > 1:  # recurrent layers come before the batch
         return f"may keep its state in {tensor.name}; add --state OUTPUT={tensor.name}"
     if tensor.open not in {(), (0,)} or (tensor.open and len(tensor.shape) == 1):
-        return f"leaves open how many values a row of {tensor.name} has; {LENGTH_REMEDY}"
+        return f"does not specify how many values a row of {tensor.name} has; {LENGTH_REMEDY}"
     if tensor.shape in {(), (1,)} and not tensor.is_text:
         return f"may need a certain value in {tensor.name}, such as a sample rate; add --constant {tensor.name}=VALUE"
     return ""
@@ -208,7 +208,7 @@ def pack(
     backend = load(data, name, reference, usage)
     if usage.state is StateKind.KEPT and backend.state is StateKind.NONE:
         raise ModelUnusable(
-            f"{name} has no state inside that --state keep could keep; to feed an output back, write --state "
+            f"{name} has no internal state for --state keep to preserve; to feed an output back, write --state "
             "OUTPUT=INPUT"
         )
     check_case_names(described.cases, backend)
@@ -267,8 +267,8 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
     deviation, tolerance = difference(draft, backend), draft.sample.tolerance
     if not deviation <= tolerance:
         raise ModelUnusable(
-            f"{what}: the sample's output is off by {deviation:.3g}, and {tolerance:.3g} is allowed; pack the version "
-            f"again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
+            f"{what}: the sample's output is off by {deviation:.3g}, but only {tolerance:.3g} is allowed; pack the "
+            f"version again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
     run_cases(draft.cases, backend, what)
     passed = f"; cases passed: {len(draft.cases)}" if draft.cases else ""

@@ -40,7 +40,7 @@ def with_length(
         name: each for name, each in _open_shapes(data, kind).items() if name not in usage.feedback
     }
     if not shapes:
-        raise ModelUnusable(f"{what} leaves no length open; remove --length")
+        raise ModelUnusable(f"{what} has no input of variable length; remove --length")
     has_batch = any(0 in shape[1:] for shape in shapes.values())
     fixed = {}
     for name, shape in shapes.items():
@@ -89,6 +89,6 @@ def _tflite_inputs(data: bytearray) -> dict[str, Any]:
             names |= {each.TensorIndex(): each.Name() for each in entries}
         return {(name or b"").decode(): graph.Tensors(index) for index, name in names.items()}
     except RuntimeUnavailable as error:
-        raise ModelUnusable(f"an open length needs LiteRT: {error.reason}") from None
+        raise ModelUnusable(f"an input of variable length needs LiteRT: {error.reason}") from None
     except (struct.error, AttributeError, TypeError, ValueError) as error:
         raise ModelUnusable(f"the TFLite file is damaged: {error}") from None

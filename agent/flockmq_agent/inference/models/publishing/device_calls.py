@@ -114,7 +114,7 @@ class DeviceCalls:
         answered = await self._probe(others[:PROBED_MAX], msgspec.json.encode(question))
         if not answered and name not in fleet.follows:
             raise NoDevice(
-                f"{fleet.device} does not follow {name}, and no other device that follows a model answers; check that "
+                f"{fleet.device} is not configured for {name}, and no other device with a model answers; check that "
                 "the identity is an operator's, or configure a device with a [model] of that name, or that shares it"
             )
         for device in [each for each in others if each in answered][:RECEIVERS_MAX]:

@@ -47,7 +47,7 @@ AT_ONCE: Final = RolloutPolicy(
 """The rollout of a version that has run before. It has no canaries and no health window, and is not compared with the
 bad version, which may well be faster."""
 MISSING_FILES: Final = (
-    "devices without them keep running their present version until a device has them"
+    "devices without these files keep their present version until another device can supply them"
 )
 
 
@@ -176,7 +176,8 @@ def _sign_earlier(
     current = current_manifest(signer, fleet.site, name) or known[-1].manifest
     if replaces is not None and current.version != replaces:
         raise ModelUnusable(
-            f"version {current.version} of {name} is current, no longer {replaces}; check whether to roll that back"
+            f"version {current.version} of {name} is now current instead of {replaces}; check whether you still want "
+            "to roll back"
         )
     old, folder, unused = _find_earlier(known, current, version)
     counters = {each.manifest.counter for each in known}

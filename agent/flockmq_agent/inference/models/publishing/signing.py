@@ -157,8 +157,8 @@ def _with_cases_of(current: Manifest, draft: Draft) -> Draft:
     cases = merge_cases(draft.cases, current.cases)
     if len(cases) > CASES_MAX:
         raise ModelUnusable(
-            f"with those of version {current.version}, there are {len(cases)} cases, and the limit is {CASES_MAX}; "
-            "publish with --replace-cases"
+            f"together with the test cases of version {current.version}, there are {len(cases)} cases, and the limit "
+            f"is {CASES_MAX}; publish with --replace-cases"
         )
     return msgspec.structs.replace(draft, cases=cases)
 

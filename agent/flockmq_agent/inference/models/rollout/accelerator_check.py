@@ -53,7 +53,7 @@ async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelI
     if sample.agrees(output.tolist()):
         return ""
     if not np.array_equal(await run(features), output):  # such errors would count as noise
-        return "the sample gives a different output each time, and not that of its manifest"
+        return "the sample gives a different output each time, which does not match the output in the manifest"
     noise = 0.0
     for seed in range(NOISE_RUNS):
         nudged = await asyncio.to_thread(_nudged, features, sample, info, seed)

@@ -303,7 +303,7 @@ class ManifestValidator:
         if not was_accepted and self.has_expired(published):
             advice = "publish the version again, or set this device's clock if that is wrong"
             raise ManifestRefusedError(
-                "expired", f"it is {self._moment()} here; {advice}", published
+                "expired", f"this device's clock shows {self._moment()}; {advice}", published
             )
 
     def _gives_way(self, digest: str) -> bool:
@@ -342,7 +342,9 @@ class ManifestValidator:
             there = ", ".join(each.kind for each in manifest.variants)
             here = ", ".join(self._kinds)
             raise ManifestRefusedError(
-                "no variant", f"it has {there}, and this device runs {here}", published
+                "no variant",
+                f"the version has files for {there}, but this device runs {here}",
+                published,
             )
         return AcceptedManifest(manifest, published.payload, published.sha256, variant)
 

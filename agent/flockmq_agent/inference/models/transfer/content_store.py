@@ -166,7 +166,7 @@ class ContentStore:
         limit_bytes = min(self._limit_bytes, MODEL_BYTES_MAX)
         if content.size_bytes > limit_bytes:
             raise ContentTooLargeError(
-                f"{content.size_bytes} bytes; this device stores at most {limit_bytes}"
+                f"the file has {content.size_bytes} bytes; this device stores at most {limit_bytes}"
             )
 
     def open(self, content: Content) -> PartialFile:
@@ -229,7 +229,7 @@ class ContentStore:
                 self._unlink(f"{name}.json")
                 self._remove_entry(name)
                 raise ContentDamagedError(
-                    f"the chunks of {name[:12]} give {found[:12]}; the manifest contradicts itself"
+                    f"the chunks of {name[:12]} have the digest {found[:12]}; the manifest contradicts itself"
                 )
             partial.path.replace(self._directory / name)
             sync_directory(self._directory)
@@ -325,8 +325,8 @@ class ContentStore:
                 over_bytes -= self._entries[name].size_bytes
         if over_bytes > 0:
             raise ContentStoreFullError(
-                f"{content.size_bytes:,} bytes do not fit beside the models that this device runs; all may have "
-                f"{self._limit_bytes:,} bytes together, so let it run fewer or smaller ones"
+                f"{content.size_bytes:,} bytes do not fit beside the models that this device runs; the limit for all "
+                f"models together is {self._limit_bytes:,} bytes, so run fewer or smaller ones"
             )
         for name in evicted:
             self._evict(name)

@@ -60,7 +60,10 @@ def lack_of(traffic: Traffic) -> str:
             ", ".join(sorted(each)[:3])
             for each in (set(traffic.boxes), {key[0] for key in traffic.tracks})
         )
-        return f"the camera sees {own}, the others {theirs}; to equate them, set rename in [floor.observers]"
+        return (
+            f"the camera sees {own}, but the other observers see {theirs}; if these are the same kind, set rename in "
+            "[floor.observers]"
+        )
     if len(traffic.boxes[kind]) < MATCHES_MIN:
         return "the camera has seen too little so far; keep walking through its view"
     return ""
@@ -94,13 +97,13 @@ def propose(traffic: Traffic, options: Options, aspect: float) -> Proposal | str
         guess.delay_s > max(DELAYS_S) + DELAY_ERROR_S
     ):  # a still longer one may fit better, with another heading
         return (
-            f"the camera seems {guess.delay_s:.1f} s or more later than the others; "
-            "add that to its delay_ms, and calibrate it again"
+            f"the camera seems to lag {guess.delay_s:.1f} s or more behind the other observers; add that to its "
+            "delay_ms, and calibrate it again"
         )
     if height_m and abs(guess.height_m / height_m - 1) > HEIGHT_OFF_MAX:
         return (
-            f"a {kind} would be {guess.height_m:.1f} m tall, not {height_m:g} m; "
-            "check heights_m, and that the others report metres, and walk upright"
+            f"with this calibration, a {kind} would be {guess.height_m:.1f} m tall, not {height_m:g} m; check "
+            "heights_m, and that the others report metres, and walk upright"
         )
     return _proposal(guess, covariance, places[matched], options)
 

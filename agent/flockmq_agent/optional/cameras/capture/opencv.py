@@ -182,7 +182,8 @@ class OpenCvSource:
         if given != [width, height]:
             self.close()
             raise SourceLost(
-                f"it has no resolution {[width, height]}; write {given}, or one of `v4l2-ctl --list-formats-ext`"
+                f"it does not support the resolution {[width, height]}; write {given}, or one that `v4l2-ctl "
+                "--list-formats-ext` lists"
             )
 
     def _number(self, name: int) -> float:

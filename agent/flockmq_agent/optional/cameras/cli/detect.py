@@ -35,7 +35,8 @@ def detect(
     options = read_camera_options(camera.options)
     if not options.model:
         raise ConfigError(
-            f"this camera asks other devices for {options.detector}; add model to its options to try that file here"
+            f"this camera asks other devices for {options.detector}; to try a detector here, name its file as `model` "
+            "in the camera's options"
         )
     try:
         from flockmq_agent.optional.cameras import photo_check  # noqa: PLC0415 - OpenCV is optional

@@ -113,8 +113,8 @@ class DetectionModel:
         size, classes = _fit_shapes(self.format, takes, outputs)
         if classes is None and min(self._names, default=0) == 1:  # a partial list may begin at 1
             logger.warning(
-                "labels have no name for class 0, the first of each model; if the others are off by one, number them "
-                "from 0, without an empty line above"
+                "the labels have no name for class 0, which is every model's first class; if the others are off by "
+                "one, number them from 0, without an empty line above"
             )
         if self._labels is not None and self._traits is not None:
             try:
@@ -194,8 +194,8 @@ class DetectionModel:
             if arrays[scores].shape[-1] - 1 not in self._names:
                 if self._names and arrays[scores][..., -1].max() > 0:
                     self._warn_once(
-                        "the model finds objects of its last class, for which labels have no name, so the others are "
-                        "probably off by one; number them from 1, as in `1 person`"
+                        "the model finds objects of its last class, for which the labels have no name, so the others "
+                        "are probably off by one; number them from 1, as in `1 person`"
                     )
                 return {**arrays, scores: arrays[scores][..., :-1]}
         return arrays

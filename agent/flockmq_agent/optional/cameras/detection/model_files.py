@@ -216,7 +216,7 @@ def _fixed_shape(
     sides = takes[2:]  # height and width, 0 if they are dynamic
     if size is None:
         if not all(sides):
-            raise ImageSizeError("leaves the size of its pictures open", is_missing=True)
+            raise ImageSizeError("does not specify the size of its pictures", is_missing=True)
         size = sides[1], sides[0]
     given = size[1], size[0]
     if any(fixed not in {0, side} for fixed, side in zip(sides, given, strict=True)):

@@ -125,7 +125,7 @@ class LocalModel:
                 info = await self._load(late_tries)
             except (InferenceError, OSError) as error:
                 if str(error) != self.problem:
-                    logger.error("camera: no inference for now: %s", error)
+                    logger.error("camera: inference is unavailable for now: %s", error)
                 self.problem = str(error)
                 late_tries += isinstance(error, LoadTimeoutError)
                 await asyncio.sleep(START_AGAIN_S)

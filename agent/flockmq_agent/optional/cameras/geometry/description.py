@@ -22,7 +22,7 @@ def described(pairs: Pairs, lens: Intrinsics | None, aspect: float | None) -> di
     """Return the `grid` on the floor, and the `fit` in sentences, of pairs that have no flaw."""
     points, camera = np.array(pairs, np.float64), fit_camera(pairs, lens, aspect).camera
     misfits = ", ".join(f"{each:.2f}" for each in misfits_m(points, camera))
-    sentences = [f"The floor points are off by {misfits} m, in their order."]
+    sentences = [f"The floor points are off by {misfits} m, in the order in which they are listed."]
     if camera.height_error <= HEIGHT_ERROR_MAX:
         x, y, height = camera.position
         sentences.append(f"The camera is at x = {x:z.1f}, y = {y:z.1f}, and {height:.1f} m high.")

@@ -126,6 +126,8 @@ def _bend(k: Array, corner: float, *, is_fisheye: bool) -> Array:
     used = np.logical_and.accumulate((radii <= corner) & (np.gradient(radii, angles) > 0.4))
     radii, angles = radii[used], angles[used]
     if radii.max(initial=0) < corner / 3:
-        raise ValueError("distortion_coefficients fold the image")
+        raise ValueError(
+            "distortion_coefficients are implausible, since they fold the image onto itself"
+        )
     powers = radii[:, None] ** (2, 4, 6)
     return np.asarray(np.linalg.lstsq(powers, radii / np.tan(angles) - 1, 1e-4)[0], np.float64)

@@ -152,7 +152,9 @@ class ModelPicturesPart(Part):
     def _watch_objects(self, context: PartContext, config: ObjectsInput) -> ObjectPictures:
         """Attach the model to a camera. Raises SensorError."""
         if context.config.ask is not None and context.config.ask.decide_at is not None:
-            raise SensorError("only this device can name the objects; remove decide_at in [ask]")
+            raise SensorError(
+                "a model that classifies a camera's objects must finish on this device; remove decide_at in [ask]"
+            )
         opener_for(SourceKind.FILE)  # OpenCV also cuts the objects out
         from flockmq_agent.optional.cameras.model_pictures.objects import ObjectPictures  # noqa: PLC0415 - it needs OpenCV
 

@@ -148,7 +148,7 @@ class ImageRoutes(Part):
         heard = self._received.get((device, sensor))
         if heard is None:
             raise web.HTTPNotFound(
-                text=f'{device} has published no picture of {sensor}; it does with pictures = "fleet"\n'
+                text=f'{device} has published no picture of {sensor}; for that, the camera needs pictures = "fleet"\n'
             )
         return heard.jpeg
 

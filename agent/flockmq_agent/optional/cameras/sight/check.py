@@ -163,7 +163,7 @@ class SightCheck:
         """Return the problem of the camera with this name, if it has one."""
         if self.fault is None and self._is_partly_hidden:
             state, why, do = PARTLY_HIDDEN
-            what = f"{name} is {state}, so it watches only a part of its ground"
+            what = f"{name} is {state}, so it watches only a part of its area"
             return ProblemFinding("sensor", what, why, do, about=name, after_s=HIDDEN_S)
         if self.fault is None:
             return None

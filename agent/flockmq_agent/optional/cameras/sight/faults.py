@@ -25,7 +25,7 @@ BLURRED: Final = Fault(
 )
 PARTLY_HIDDEN: Final = Fault(
     "partly covered",
-    "a large part of its floor looks different, as behind a load",
+    "a large part of its floor looks different, as if something blocks the view",
     "clear its view; if the floor itself has changed, confirm the view on the page or with view_checked",
 )
 LATE: Final = Fault(
@@ -44,7 +44,7 @@ TURNED: Final = Fault(
 )
 UNRECOGNISED: Final = Fault(
     "turned or covered",
-    "it does not show the view of its calibration",
+    "it does not show the view that it had when it was calibrated",
     "restore its view, or calibrate it again; if its floor points still fit, confirm that on the page "
     "or with view_checked",
 )

@@ -66,7 +66,8 @@ def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Ite
     if command.safe is None:
         yield Finding(
             "warn",
-            f"{name} has no safe direction, so a failure sets {fallback:g} whatever {source} has said last",
+            f"{name} does not say which values are safe, so a failure sets {fallback:g} regardless of the last result "
+            f"of {source}",
             'add safe = "low" with a min, "high" with a max, or "zero", whichever values are safer',
         )
     if drives_on_floor and command.watched is None:

@@ -70,7 +70,7 @@ def check_own_sensors(
             what = f'"{kind}"' if kind else "all kinds"
             yield Finding(
                 "warn",
-                f"no sensor of this device detects {what}, so {name} has its fallback wherever no other observer does",
+                f"no sensor of this device detects {what}, so {name} uses its fallback wherever no other observer does",
                 f"let a sensor detect {what}, and say so with kinds in [floor.observers]; or change kinds in watched"
                 + (f", but {poses_alone}" if body and kind == body else ""),
             )

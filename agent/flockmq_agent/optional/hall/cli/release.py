@@ -36,7 +36,9 @@ async def release_robot(target: Target, robot: str, *, is_everywhere: bool = Fal
         NotAcceptedError: This client is no operator.
     """
     if not is_id(robot):
-        raise ConfigError(f"{robot!r} is not a valid device id; use 1 to 32 of a-z, 0-9 and -")
+        raise ConfigError(
+            f"{robot!r} is not a valid device id; use 1 to 32 characters of a-z, 0-9 and -"
+        )
     # The robot records the client id of whoever has no login.
     client_id = f"{as_id(os_user_name(), 32) or 'somebody'}-{os.getpid()}"
     answer = None

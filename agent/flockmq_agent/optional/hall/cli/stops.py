@@ -38,7 +38,9 @@ async def print_stops(target: Target, device: str, at: str | None, *, as_json: b
         NotAcceptedError: This client may not ask.
     """
     if not is_id(device):
-        raise ConfigError(f"{device!r} is not a valid device id; use 1 to 32 of a-z, 0-9 and -")
+        raise ConfigError(
+            f"{device!r} is not a valid device id; use 1 to 32 characters of a-z, 0-9 and -"
+        )
     if at is None:
         records = await _ask(target, StopsQuery(device))
     else:

@@ -51,7 +51,11 @@ def find_output(output: str, tensors: Sequence[TensorInfo]) -> OutputPlace:
             if (position := _position(selector, tensor)) is not None:
                 return OutputPlace(tensor.name, position, before + position)
         before += math.prod(tensor.shape)
-    asked = f'the model has no output "{output}" with one number' if output else "output is missing"
+    asked = (
+        f'the model has no output "{output}" that is a single number'
+        if output
+        else "the key `output` is missing"
+    )
     choices = "; ".join(map(_choices, numeric[:NAMED_MAX])) or "the model has no numeric outputs"
     raise OutputMismatchError(f"{asked}; these would fit: {choices}" if numeric else choices)
 

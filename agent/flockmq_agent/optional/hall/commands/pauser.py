@@ -99,15 +99,15 @@ class Pauser:
         if error := self._send_error or self._state_error:
             what, why = "may not follow its command", error
         elif state and latch.reported is None:
-            what, why = "has an unknown state", f"nothing has come on {state.topic}"
+            what, why = "has an unknown state", f"no message has arrived on {state.topic}"
         elif state and latch.is_unconfirmed:
             what = "does not pause" if latch.is_wanted else "does not resume"
-            why = f"{state.topic} has not confirmed the order"
+            why = f"{state.topic} has not confirmed the request"
         elif latch.is_doubtful and not latch.is_wanted:
             what, why = "stays paused", "somebody else may have paused it before this device did"
             do = "resume it by hand; state.request in [command.pause] lets the device ask first"
         elif self._file.problem:
-            what, why = "has a pause whose owner is not stored", self._file.problem
+            what, why = "may stay paused after a restart of this device", self._file.problem
             do = "check the disk of the state folder before you restart this device"
         else:
             return
@@ -152,7 +152,7 @@ class Pauser:
                 self._node.publish_nowait(self.topic, self._filled(template), properties=properties)
                 self._send_error = ""
             except (NotBelieved, Refused) as error:
-                self._send_error = f"an order was not published: {error}"
+                self._send_error = f"a request to pause or resume was not published: {error}"
 
     def _filled(self, template: str) -> bytes:
         self._counter += 1

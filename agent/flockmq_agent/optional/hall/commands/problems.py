@@ -109,7 +109,7 @@ class CommandProblems:
         if self._last_astray is not None and now_ns - self._last_astray[0] < NAMED_NS:
             _, off_deg, view_deg = self._last_astray
             yield ProblemFinding(
-                "direction", f"the robot drives where {config.topic} does not look",
+                "direction", f"the robot drives in a direction that the command {config.topic} does not watch",
                 f"it has moved {off_deg:.0f} degrees away from its heading, with view_deg = {view_deg:g}",
                 "remove view_deg for a robot that reverses or drives sideways; otherwise check the pose's heading",
                 about=config.topic,
@@ -157,15 +157,15 @@ class CommandProblems:
         command, config, status = self._command, self._command.config, self._command.status
         if not status.why:
             return None
-        do = "see the model's state in `flockmq status`, and output and age_max_ms in [[command]]"
+        do = "see the model's state in `flockmq status`, and check `output` and `age_max_ms` in [[command]]"
         if config.curve:
-            do = "check the observers and the pose, and input in [[command]]"
+            do = "check the observers and the pose, and `input` in [[command]]"
         if command.decision.lacking:
-            do = "check the observers, the pose and the network, and requires and watched in [[command]]"
+            do = "check the observers, the pose and the network, and `requires` and `watched` in [[command]]"
         if status.value != config.fallback:
             do += f"; if the way is free, run `flockmq release {self._device}`"
         return ProblemFinding(
-            "command", f"{status.topic} has its fallback, {status.value:g}", status.why, do,
+            "command", f"{status.topic} is using its fallback, {status.value:g}", status.why, do,
             about=status.topic, for_s=(now_ns - command.fallback_since_ns) / 1e9,
             after_s=LASTS_S if status.fallbacks else START_S,
         )  # fmt: skip
@@ -181,5 +181,5 @@ class CommandProblems:
             )
             do = f"make that source quicker; or set age_max_ms = {fitting_ms}, if the machine may react that late"
         lapses, share, *_ = chatter
-        what = f"{config.topic} has lost its result {lapses} times in a minute, for {share:.0%} of the time"
+        what = f"{config.topic} has switched to its fallback {lapses} times in a minute, for {share:.0%} of the time"
         return ProblemFinding("command", what, chatter.why, do, about=config.topic)

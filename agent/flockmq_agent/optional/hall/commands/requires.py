@@ -101,7 +101,7 @@ def _flaw_of(observer: Observing, basis: FloorBasis) -> str:
     if observer.report.is_partial:
         return f"the scans of {observer.name} have objects that were refused, or have no position"
     if observer.is_blind:
-        return f"{observer.name} no longer says what it covers"
+        return f"{observer.name} no longer reports which area it covers"
     takes_all = not basis.moments or not all(need.kinds for need in basis.moments)
     if takes_all or any(map(observer.detects, basis.kinds)):
         return ""

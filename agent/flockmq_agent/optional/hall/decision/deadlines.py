@@ -101,7 +101,7 @@ def of_pose(settings: Settings, basis: FloorBasis) -> Deadline:
     why = f"the pose {settings.pose} is missing, or older than {settings.age_ns // 1_000_000} ms"
     at_ns = -math.inf if own is None else own.at_ns - own.ambiguous_ns
     if own is not None and own.ambiguous_key:
-        why += f", by its key {own.ambiguous_key}"
+        why += f", according to its key {own.ambiguous_key}"
     return Deadline(at_ns + settings.age_ns, why, "the pose", at_ns)
 
 
@@ -153,7 +153,7 @@ def _blindness(need: Need, moment: FloorMoment, ground: Ground) -> Iterator[str]
         gaps = ground._replace(cells=floor.survey(ground, kind).gaps)
         for each in floor.dark:
             if (kind is None or each.detects(kind)) and may_see(each, gaps):
-                yield f"{each.name} has failed, and nobody else scans its ground"
+                yield f"{each.name} has failed, and no other observer scans its area"
 
 
 def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns: int) -> OfGround:
@@ -250,7 +250,7 @@ def _unscanned(need: Need, moment: FloorMoment) -> str:
 def _explain(moment: FloorMoment, ground: Ground, kinds: Collection[str]) -> str:
     """Return a clause about an observer that explains why some ground is unwatched; empty if there is none."""
     if not moment.floor.hall.is_confirmed:
-        return "; the hall awaits confirmation, since its operator is revoked"
+        return "; the hall awaits confirmation, since the operator who saved it is revoked"
     for each in moment.floor.observers_near(ground.circle):
         if each.report.unplaced is not None:
             return f"; {each.name} detects something that it cannot place"

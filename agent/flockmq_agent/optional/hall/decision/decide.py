@@ -153,7 +153,10 @@ def decide(
     if known is None or not memory.is_proven:
         target, why = memory.fallback, deadline.why
     elif now_ns < memory.steady_ns:
-        target, why = memory.fallback, "its evidence has lapsed repeatedly, and is not steady yet"
+        target, why = (
+            memory.fallback,
+            "its inputs have repeatedly been late or missing, and are not steady yet",
+        )
     elif ground.gap and settings.risk(ground.limit) < settings.risk(known):
         target, slowed_by = _within_reach(settings, ground.limit, known), ground.gap
     else:
@@ -198,7 +201,9 @@ def _of_knowledge(settings: Settings, memory: Memory, result: Result) -> Deadlin
 def _of_start(settings: Settings, memory: Memory, result: Result) -> Deadline:
     heard_all_ns = memory.started_ns + min(settings.age_ns, START_NS_MAX)
     if settings.safe and result.has_floor_inputs and result.filled_ns < heard_all_ns:
-        return Deadline.missing("the device has just started, and may not have heard all observers")
+        return Deadline.missing(
+            "the device has just started, and may not have heard from all observers"
+        )
     return NEVER
 
 

@@ -205,6 +205,6 @@ class _Demo:
         return "\n".join(
             [
                 *lines,
-                f"These steps did not happen: {failed}." if failed else "Every step has happened.",
+                f"These steps did not happen: {failed}." if failed else "All steps have succeeded.",
             ]
         )

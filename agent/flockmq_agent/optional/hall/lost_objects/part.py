@@ -72,7 +72,7 @@ class LostObjectsPart(Part):
             if self._is_robot and not (checked and checked.has(each)):
                 release = f"check all such places and run `flockmq release {self._device} --all`"
             yield ProblemFinding(
-                "lost_object", f"a {each.track.kind} is assumed at {place}",
+                "lost_object", f"a {each.track.kind} is assumed to be still at {place}",
                 f"{each.observer} saw it there last, and no longer sees that place",
                 f"restore {each.observer}; or {release}",
                 about=f"{each.track.object} at {place}", after_s=LASTS_S,

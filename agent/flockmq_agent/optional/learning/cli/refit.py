@@ -92,7 +92,7 @@ def refit(
     shares = outcome.teacher_shares()
     if shares is not None and round(shares[1], 2) < round(shares[0], 2):
         print_line(
-            f"questions about an estimated {shares[1]:.0%} of the inputs would now suffice, instead of "
+            f"asking the teacher about an estimated {shares[1]:.0%} of the inputs would now suffice, instead of "
             f"{shares[0]:.0%}: teacher_share = {shares[1]:.2g}"
         )
     for attempt in new.attempts:
@@ -160,13 +160,13 @@ def _print_accuracy(outcome: Outcome) -> None:
     for device, verified in outcome.verified.items():
         if verified.things is None:
             print_line(
-                f"the figures of {device} may be too good, since its release tests on frames of the lessons that it "
-                "fits on; upgrade flockmq there"
+                f"the figures of {device} may be too good, since its release uses frames of the same lessons for "
+                "training and testing; upgrade flockmq there"
             )
         elif not verified.things:
             print_line(
-                f"the figures of {device} are too good, since it has too few lessons to hold back whole ones; teach "
-                "each class several times, with other things"
+                f"the figures of {device} are too good, since it has too few lessons to hold back whole lessons for "
+                "testing; teach each class several times, with different objects"
             )
     if (accuracy := outcome.accuracy()) is None:
         print_line("so the accuracy on new inputs is unknown")
@@ -202,12 +202,13 @@ def _print_next_steps(old: Draft, new: Draft, folder: Path) -> None:
     print_line(f"created {folder}: {new.name} version {new.version}")
     if old.variant(Kind.EDGETPU) or any(each.variant(Kind.EDGETPU) for each in old.stages):
         print_line(
-            "it has no file for a Coral, since the compiled one has the old weights; compile its TFLite file with "
-            "edgetpu_compiler, and pack both"
+            "the new version has no file for a Coral, since the compiled one has the old weights; compile its TFLite "
+            "file with edgetpu_compiler, and pack both"
         )
     if old.labels is not None:
         print_line(
-            "it has no shipped labels, since they depend on the weights; pack its file with --examples again"
+            "the new version has no shipped labels, since they depend on the weights; pack its file with --examples "
+            "again"
         )
     print_line(
         f"to try it on a few devices first: flockmq model publish {shlex.quote(str(folder))} --canary-share 0.2"

@@ -39,7 +39,7 @@ def scores_output(usage: Usage) -> int:
 def open_layer(data: bytes, kind: Kind, usage: Usage) -> LinearLayer:
     """Return the last layer of a classifier's file, which a runtime has loaded before. Raises NoLinearLayerError."""
     if usage.state is StateKind.KEPT or any(usage.bindings):
-        raise NoLinearLayerError("it has state, a --constant or an open length")
+        raise NoLinearLayerError("it has state, a --constant or an input of variable length")
     try:
         layer = (onnx_layer if kind is Kind.ONNX else tflite_layer)(data, scores_output(usage))
     except RuntimeUnavailable:

@@ -83,7 +83,7 @@ def files_of_device(
         else:
             files.append(ExampleFile(Origin.LESSON, partial(read, lesson, position)))
     if strangers:
-        why = f"whose label is not one class of the model, as {listed(strangers)}"
+        why = f"whose label does not match exactly one class of the model, such as {listed(strangers)}"
         if not positions:
             why = "for a package without --labels"
         unused[f"taught examples {why}"] = strangers.total()

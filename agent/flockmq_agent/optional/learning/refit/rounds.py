@@ -119,7 +119,9 @@ class Refit:
                     f"only {len(updates)} of {len(counted)} devices are left; try again when they are back"
                 )
             self._warn_if_unprotected()
-            self._say(f"{STEPS[self._step]}: {len(updates)} of {len(counted)} devices have fitted")
+            self._say(
+                f"{STEPS[self._step]}: {len(updates)} of {len(counted)} devices have finished fitting"
+            )
             change = Matrix.of(trimmed_mean(updates) + (change.array(*shape) if change else 0))
         assert change is not None
         self._step += 1

@@ -170,7 +170,7 @@ class RefitService:
             return "it runs no version of the model"
         manifest = active.manifest
         if version_id(manifest) != job.version:
-            return f"its answers are for version {manifest.version}, which it runs; refit the package of that one"
+            return f"its answers are for version {manifest.version}, which it runs; refit the package of that version"
         logger.info("%s: refitting version %s", self._here.device, manifest.version)
         self._session, self._offered = _Session(self._offered, manifest), secrets.token_hex(16)
         if self._process is not None:

@@ -28,13 +28,13 @@ PROBABILITY_TOLERANCE: Final = 0.01
 def describe_input_misfit(own: ModelInterface, other: ModelInterface, *, is_picture: bool) -> str:
     """Say why the other model cannot take the own model's input, which may be known to be a picture, as it is."""
     if other.input.shape != own.input.shape:
-        return f"it takes an input of shape {other.input.shape}, and this device's model {own.input.shape}"
+        return f"it takes an input of shape {other.input.shape}, but this device's model takes {own.input.shape}"
     ours, theirs = _black_and_white(own), _black_and_white(other)
     if ours is None or theirs is None or not (is_picture or own.pixels or other.pixels):
         return ""
     if np.all(np.abs(theirs - ours) <= np.abs(ours[1] - ours[0]) / 255 * SCALING_TOLERANCE):
         return ""
-    return f"it takes pixels {_range_text(theirs)}, and this device's model {_range_text(ours)}"
+    return f"it takes pixels {_range_text(theirs)}, but this device's model takes them {_range_text(ours)}"
 
 
 def describe_output_misfit(own: ModelInterface, other: ModelInterface, *, is_teacher: bool) -> str:
@@ -43,8 +43,8 @@ def describe_output_misfit(own: ModelInterface, other: ModelInterface, *, is_tea
         if other.output.shape == own.output.shape:
             return ""
         return (
-            f"it gives an output of shape {other.output.shape}, and this device's model {own.output.shape}; classes "
-            "are matched by name only if both are packed with --labels"
+            f"it gives an output of shape {other.output.shape}, but this device's model gives {own.output.shape}; "
+            "classes are matched by name only if both are packed with --labels"
         )
     mapping = class_mapping(own.classes, other.classes)
     if is_teacher and not (mapping.has_common_class or is_renamed_teacher(own, other)):

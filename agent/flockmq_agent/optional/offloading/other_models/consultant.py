@@ -149,14 +149,14 @@ def _caveat_about(
     """Return the caveat about an answer, if the two packages do not show that it means the same."""
     own = ModelInterface.of(query.manifest)
     if assumption := describe_assumption(own, other, is_picture=query.picture is not None):
-        return _Caveat(assumption, f"pack {name} with that, and publish it")
+        return _Caveat(assumption, f"pack {name} with the missing options, and publish it")
     if own.classes is not None:
         # A rule's limit, such as `above = 0.5`, and the mean of several experts need one kind of scores.
         ours = kind_of_scores(np.array(query.manifest.sample.expected, np.float32), own.output)
         theirs = kind_of_scores(output, other.output)
         if ours and theirs and ours != theirs:
             return _Caveat(
-                f"it gives {theirs}, and this device's model {ours}",
+                f"it gives {theirs}, but this device's model gives {ours}",
                 f"pack {name if theirs == 'logits' else query.manifest.name} with --softmax, and publish it",
             )
     return _Caveat()

@@ -100,9 +100,9 @@ def describe(
     elif len(workers) < target.devices:
         other_versions = len(ranked(target.name)) >= target.devices
         few = (
-            "one other device shares it, and two are needed"
+            "only one other device shares it, and two are needed"
             if workers
-            else "no device that answers shares it"
+            else "no reachable device shares it"
         )
         why_not = "others run another version" if other_versions else few
     elif target.own_ms is not None and workers[0].expected_ms >= target.own_ms:

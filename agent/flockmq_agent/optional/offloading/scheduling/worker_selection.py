@@ -218,7 +218,7 @@ class RemoteWorkerSelector:
         expected_ms = {worker.device: worker.expected_ms for worker in too_slow}
         for device, (offer, _) in self._offers.get(name, {}).items():
             if device in expected_ms:
-                reason = f"it needs {expected_ms[device]:.0f} ms, and deadline_ms in [ask] leaves {left_ms:.0f}"
+                reason = f"it needs {expected_ms[device]:.0f} ms, but deadline_ms in [ask] leaves only {left_ms:.0f} ms"
                 self.misses.add(Miss(device, name, offer.version, reason, now_s, is_late=True))
             elif (miss := self.misses.latest(device, name)) is not None:
                 self.misses.add(miss._replace(at_s=now_s, times=1))

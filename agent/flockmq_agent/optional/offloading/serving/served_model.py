@@ -171,7 +171,7 @@ class ServedModel:
         """Why the running version is not offered to other devices; empty if it is offered."""
         manifest, info = self.manifest, self._client.in_use
         if manifest is None or info is None:
-            return "no version runs"
+            return "no version is running"
         if not self.shared:
             return "it is not in models of [share]"
         if not (manifest.plain or self.stage):

@@ -39,7 +39,7 @@ class StageInputs:
             raise ConfigError(str(error).replace("[model]", "[share]")) from None
         if fields.picture or fields.has_step:
             raise ConfigError(
-                "[share]: requests run a stage, so its inputs take no pictures, samples or step"
+                "[share]: a stage runs only on request, so its inputs cannot use pictures, `samples` or `step`"
             )
         fields.limit_pauses(share.state_age_max_ms)
         fields.look(world, time.monotonic_ns())  # declares what is needed of the floor

@@ -153,8 +153,8 @@ def _warn_of_ambiguous_names(
         is_ambiguous = name in sites or (name == Role.OPERATOR and each.role is not Role.OPERATOR)
         if is_ambiguous and each.pem and not each.site and common_name(each.pem.encode()) == name:
             print_line(
-                f"Mosquitto gives {each.role} {name} the rights of that name: run `flockmq fleet revoke {name}`, and "
-                "let it join again"
+                f"Mosquitto gives {each.role} {name} the rights of the site or role with the same name: run `flockmq "
+                f"fleet revoke {name}`, and let it join again"
             )
 
 

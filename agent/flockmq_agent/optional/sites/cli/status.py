@@ -39,8 +39,8 @@ async def sites(target: Target, *, as_json: bool) -> None:
     summaries = await _read(target)
     if not summaries:
         raise NoDevice(
-            f"the site of {target} knows no others: no gateway has answered within {WAIT_S:.0f} s; `flockmq status` "
-            "on a device that has a [[bridge]] with sites = true shows why"
+            f"the site of {target} knows no other sites: no gateway has answered within {WAIT_S:.0f} s; `flockmq "
+            "status` on a device that has a [[bridge]] with sites = true shows why"
         )
     now_ms = time.time_ns() // 1_000_000
     if as_json:

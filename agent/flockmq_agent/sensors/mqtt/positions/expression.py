@@ -102,7 +102,9 @@ class Expression:
         self._rests_until_s = (
             max(self._rests_until_s, now_s - BURST_S) + answer.cpu_s / CPU_SHARE_MAX
         )
-        self._why_resting = "it takes over half of the time; simplify it, or send fewer messages"
+        self._why_resting = (
+            "the expression uses over half of a CPU core; simplify it, or send fewer messages"
+        )
         yield from answer.results
         if failure := answer.failure[:ERROR_CHARACTERS_MAX]:
             kind = DeclaredError if failure.startswith(_DECLARED) else PlacementError

@@ -165,13 +165,15 @@ class HeldById(HoldingMapper):
             problems.append(str(error))
             return False
         if not isinstance(gone := entry.get("gone"), bool | None):
-            problems.append(f"gone is {gone!r:.40}; give true or false")
+            problems.append(f"`gone` is {gone!r:.40}; give true or false")
         given = {"objects": [entry]}
         if gone is True:  # the news of a departure has an age, too
             given = {key: entry[key] for key in entry.keys() & SIGHTING_AGE_KEYS} | {"objects": []}
         scan, problem = self._reader.scan(given, at_ns)
         if scan.sightings and name not in self._entries and len(self._entries) >= TRACKS_MAX:
-            problem = f"over {TRACKS_MAX} ids are held; select fewer, or end them"
+            problem = (
+                f"over {TRACKS_MAX} ids are held; select fewer, or remove old ones with `gone`"
+            )
             scan = scan._replace(floor=FloorScan(unplaced=(kind_of(entry),)))
         problems += [problem] if problem else []
         if scan.floor and scan.floor.unplaced:
@@ -250,7 +252,7 @@ class HeldByTopic(HoldingMapper):
             return
         content, problem = None, ""
         if len(self._values) == VALUES_MAX or len(payload) > VALUE_BYTES_MAX:
-            problem = f"at most {VALUES_MAX} topics of {VALUE_BYTES_MAX} bytes are held; name fewer"
+            problem = f"at most {VALUES_MAX} topics of up to {VALUE_BYTES_MAX} bytes can be held; name fewer topics"
         else:
             try:
                 content = decoded(payload)

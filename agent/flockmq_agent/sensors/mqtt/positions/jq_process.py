@@ -105,10 +105,13 @@ def _why_ended(status: int | None, error: Exception) -> str:
     if status is None:
         return f"its process cannot be started: {error}"
     if status == -signal.SIGPROF:
-        return "it takes too long; end its loops, or select less"
+        return "the expression takes too long; check it for endless loops, or select less data"
     if isinstance(error, TimeoutError):
         return "its process does not answer; check the computer's load"
-    return f"it has crashed, or needs over {jq_worker.MEMORY_MIB_MAX} MiB; end its loops, or select less"
+    return (
+        f"it has crashed, or needs over {jq_worker.MEMORY_MIB_MAX} MiB; check the expression for endless loops, or "
+        "select less data"
+    )
 
 
 JQ: Final = _JqProcess()

@@ -156,8 +156,8 @@ class ResultReader:
     def _origin(self, frame: str) -> Pose:
         if frame not in self._frames:
             raise PlacementError(
-                f"the frame {frame!r:.40} is not in frames; add it if it is on this floor"
+                f"the frame {frame!r:.40} is not in `frames`; add it if it is on this floor"
                 if frame
-                else "jq gives no frame; name one of frames"
+                else "jq gives no frame; it must give one that is listed in `frames`"
             )
         return self._frames[frame]

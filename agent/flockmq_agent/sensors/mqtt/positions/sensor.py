@@ -161,9 +161,9 @@ class PositionSensor:
         elif self._last is None:
             state, problem = "starting", "jq has skipped every message; try `flockmq messages map`"
             if not self._counters["messages"]:
-                problem = "no client or bridge of this device has published anything new there"
+                problem = "no client or bridge of this device has published anything new on the sensor's topics"
         elif self._last.floor and not self._last.floor.is_whole:
-            problem = "it covers nothing until its source has worked for hold_s"
+            problem = "its area counts as unwatched until its source has worked for hold_s seconds"
         counters = dict(
             self._counters + Counter({"boxes beyond the floor": self._reader.boxes_beyond})
         )

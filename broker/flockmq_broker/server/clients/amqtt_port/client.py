@@ -173,7 +173,7 @@ class AmqttClient:
         will, rules = connect.will, self._port.crossing.rules
         if will is not None and self._is_remote and rules.shuts_out_remote(will.topic):
             # A will may outlast its session, and then nothing tells where it came from.
-            problem = f"{will.topic[:80]!r}, which is for programs of the device"
+            problem = f"{will.topic[:80]!r}, which is reserved for programs on the device"
             connect = connect._replace(will=None, will_problem=problem)
         return connect if is_link else connect._replace(client_id=server_id(connect.client_id))
 

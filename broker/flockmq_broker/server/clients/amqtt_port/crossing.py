@@ -250,8 +250,8 @@ class Crossing(MessageTap):
             )
         else:
             rejection = Rejected(
-                "the topic does not cross from amqtt's port to the device",
-                "name it in `in` of [amqtt], and let the plugins allow the username of that table to subscribe to it",
+                "the topic is not forwarded from amqtt's port to the device",
+                "name it in `in` of [amqtt], and let the plugins allow the username in [amqtt] to subscribe to it",
             )
         self._ingress.report_rejection(topic, payload, rejection)
         return rejection
@@ -263,7 +263,7 @@ class Crossing(MessageTap):
         is_devices = has_records(topic) and is_record(topic, payload)
         if is_devices or needs_signature(topic) or is_control_topic(topic):
             raise NotBelieved(
-                "this topic needs the fleet's checks, but does not cross to the fleet"
+                "messages on this topic must be checked by the fleet, but amqtt's port does not forward them to it"
             )
 
     def _keep_from_fleet(
@@ -514,7 +514,7 @@ class Crossing(MessageTap):
             and (rules.is_open or rules.passes_all(matched))
             and not (may_be_remote and rules.hides_from_remote(matched))
         ):
-            return "not all of its topics cross to amqtt's clients; see out and username in [amqtt]"
+            return "not all of its topics cross to amqtt's clients; see `out` and `username` in [amqtt]"
         return ""
 
     def initial_values(

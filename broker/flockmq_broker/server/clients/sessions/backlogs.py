@@ -127,7 +127,9 @@ class Backlogs:
         if not self.kept.has_some_of(inner):
             raise ValueError("`keep_topics` in [store] has none of these topics")
         if len(session.pasts) >= PASTS_MAX:
-            raise ValueError(f"{PASTS_MAX} filters of this client still get past messages")
+            raise ValueError(
+                f"this client already has {PASTS_MAX} subscriptions that are still receiving past messages"
+            )
         self._log.follow_clock()
         entries = self._log.entries
         since_ms = entries.clock.now_ms() - int(min(seconds, self.kept.reader.keep_s) * 1000)

@@ -186,7 +186,11 @@ class ClientPublisher:
             else:
                 allowed = client_may_publish(topic, self._device, who, secured=self._secured)
             if not allowed or (marked and not self._has(who, Right.ALERTS)):
-                why = ": its property `alert` says that a rule has sent it" if allowed else ""
+                why = (
+                    ": its property `alert` is reserved for messages that rules send"
+                    if allowed
+                    else ""
+                )
                 self._count_forbidden(session, topic, why)
                 return False
         return session is None or self._is_writable(session, topic, remember=not problem)

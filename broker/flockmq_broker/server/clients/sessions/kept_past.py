@@ -72,7 +72,9 @@ class KeptPast:
         if since_ms is None:
             gaps.append("`keep_topics` in [store] has only some of these topics")
         if since_ms is not None and since_ms > max(from_ms, notes.lost_ms):
-            gaps.append(f"this device began to keep them {_rounded(now_ms - since_ms)} ago")
+            gaps.append(
+                f"this device began to keep these messages only {_rounded(now_ms - since_ms)} ago"
+            )
         elif notes.lost_ms >= from_ms:
             age = _rounded(now_ms - notes.lost_ms)
             gaps.append(f"messages from {age} ago and before may be missing, as {notes.cause}")
@@ -94,7 +96,7 @@ def _warn_of_mistakes(filters: list[str]) -> None:
             logger.warning("keep_topics in [store] has %r, but %s", each, advice)
         elif asks_for_past(each):
             logger.warning(
-                "keep_topics in [store] has %r; name the topics alone, as in home/#", each
+                "keep_topics in [store] has %r; write the filter without $past, as in home/#", each
             )
 
 

@@ -31,7 +31,7 @@ def past_seconds(topic_filter: str) -> float:
     """
     if live_filter(topic_filter)[:1] in {"", "$"}:
         raise ValueError(
-            "it must be like $past/1h/home/#, with no other `$` filter around or inside it"
+            "the filter must look like $past/1h/home/#, with no other `$` filter around or inside it"
         )
     return parse_duration(topic_filter.split("/")[1])
 

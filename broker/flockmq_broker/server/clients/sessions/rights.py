@@ -113,7 +113,7 @@ class SessionRights:
     def _end_grace(self, name: str) -> None:
         del self._grace[name]
         if (session := self._router.sessions.get(name)) is not None and self._is_user_missing(name):
-            self._end(session, "the user has not returned to the users file")
+            self._end(session, "the user is still missing from the users file")
 
     def _is_revoked(self, session: Session) -> bool:
         serial = session.record.certificate_serial

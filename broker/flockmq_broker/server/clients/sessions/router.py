@@ -514,7 +514,7 @@ class Router:
         if len(self.sessions) - self.connected_at_amqtt > self.limits.sessions_max:
             absent = least_used(self.sessions.values(), session)
             logger.warning(
-                "removing the session of %s, the least used of %d, with %d queued messages",
+                "removing the session of %s, the least used of %d sessions, with %d queued messages",
                 absent.client_id,
                 len(self.sessions),
                 absent.waiting,

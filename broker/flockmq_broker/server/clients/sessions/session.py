@@ -300,7 +300,7 @@ class Session:
         self._set_replaying(replaying=bool(self._replay))
         self._blocked = self._blocked or bool(self._replay)
         if len(self._replay) > self._limits.replay_messages_max:
-            self.cut_off(f"{len(self._replay)} retained messages wait")
+            self.cut_off(f"{len(self._replay)} retained messages are waiting for it")
 
     def begin_past(self, past: PastReplay) -> None:
         """Start a replay of past messages ahead of live ones. It replaces a running replay of the same filter."""

@@ -208,7 +208,9 @@ def describe_full_trie(router: Router) -> str:
     if not router.sessions or not _is_trie_full(router, "+"):
         return ""
     largest = max(router.sessions.values(), key=lambda each: len(each.subscriptions))
-    return f"{largest.client_id} has {len(largest.subscriptions)}, more than any other client"
+    return (
+        f"{largest.client_id} has {len(largest.subscriptions)} filters, more than any other client"
+    )
 
 
 def _is_trie_full(router: Router, topic_filter: str) -> bool:

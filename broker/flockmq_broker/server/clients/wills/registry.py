@@ -319,7 +319,9 @@ class Wills:
                 asyncio.get_running_loop().call_later(_RETRY_S, self._publish_unanswered, [held])
                 return
             self._counters.refused += 1
-            logger.warning("the will of %s is lost, since the node is full", held.session)
+            logger.warning(
+                "the will of %s is lost, since the device cannot accept more messages", held.session
+            )
         except Rejected:
             pass  # the node has reported it
         except NotBelieved as error:
@@ -515,7 +517,9 @@ class Wills:
         try:
             self._ingress.client_publish(CLIENTS_TOPIC, encode_notice(notice), 1, retained=False)
         except Refused:
-            logger.warning("cannot notify neighbours about lost clients, since the node is full")
+            logger.warning(
+                "cannot notify neighbours about lost clients, since the device cannot accept more messages"
+            )
 
     # Storage.
 

@@ -105,7 +105,9 @@ class ReplacedValues:
             )
         except (TooLong, NotBelieved) as error:
             logger.warning(
-                "%s still has a will, although its client is here: %s", event.topic, error
+                "%s still retains a will message, although its client is connected here: %s",
+                event.topic,
+                error,
             )
         except Refused:
             asyncio.get_running_loop().call_later(_CHECK_S, self._check, event.topic)

@@ -281,7 +281,9 @@ class WillReplicator:
         for will, copy in zip(held, changes.held, strict=True):
             neighbour.drop(will.key)
             if neighbour.size_bytes + _size_bytes(copy) > COPIES_BYTES_MAX:
-                logger.warning("%s: %s has more wills than fit here", self._device, peer)
+                logger.warning(
+                    "%s: %s has more wills than this device can keep copies of", self._device, peer
+                )
                 return
             if self._may_publish(peer, copy):
                 neighbour.put(will.key, copy)

@@ -128,7 +128,11 @@ class SessionMerger:
                     return False
                 await self._absorb(held, device, held.row, gaps)
         except MigrationError as error:
-            logger.info("the session of %s is not repaired yet: %s", held.session.client_id, error)
+            logger.info(
+                "the session of %s has not recovered its missing messages yet: %s",
+                held.session.client_id,
+                error,
+            )
             return False
         return True
 

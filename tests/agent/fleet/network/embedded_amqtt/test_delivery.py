@@ -210,4 +210,4 @@ async def test_clients_are_counted_listed_and_traced(tmp_path):
             assert "Home/lamp, which nearly matches" in near.text
             gets, reasons = await trace_clients(device.node.clients, "home/door", b"")
             assert gets == []
-            assert "see out and username" in reasons[0].text
+            assert "see `out` and `username`" in reasons[0].text

@@ -84,7 +84,7 @@ async def test_agent_on_loopback_keeps_operations_and_merged_values(start):
 
 @pytest.mark.parametrize(
     ("listener", "table", "says"),
-    [("boards", {}, "another machine"), ("default", {"in": [{"filter": "t"}]}, "does not cross")],
+    [("boards", {}, "another machine"), ("default", {"in": [{"filter": "t"}]}, "is not forwarded")],
 )
 async def test_operation_that_may_not_cross_is_refused(start, listener, table, says):
     async with (

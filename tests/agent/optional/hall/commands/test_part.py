@@ -118,7 +118,7 @@ async def test_version_whose_outputs_do_not_fit_fails_and_the_running_one_stays(
         await until(lambda: model_state(robot)["state"] == "failed", "the refusal")
         assert model_state(robot)["version"] == "1"
         assert model_state(robot)["reason"] == (
-            f'wrong shape: [[command]] {TOPIC}: the model has no output "speed" with one number; '
+            f'wrong shape: [[command]] {TOPIC}: the model has no output "speed" that is a single number; '
             'these would fit: "steering" of shape [1, 1]; --ignore-readers overrules this'
         )
         async with controller(robot) as motor:
@@ -143,7 +143,7 @@ async def test_lasting_fallback_is_a_problem_that_names_the_missing_observer(tmp
     async with LocalFleet() as fleet:
         robot = await start_robot(fleet, tmp_path, requires=["r1/lidar"])
         (problem,) = problems_of(robot, "command")
-        assert problem["what"] == f"{TOPIC} has its fallback, 0.2"
+        assert problem["what"] == f"{TOPIC} is using its fallback, 0.2"
         assert "r1/lidar" in problem["why"]
         await robot.publish("local/flockmq/scan/lidar", [])
         await until(lambda: "r1/lidar" not in status(robot)["why"], "the observer")
@@ -191,7 +191,9 @@ async def test_fifth_lapse_is_a_problem_although_the_command_has_its_result(tmp_
                 if speed == 1.0:
                     assert len(problems_of(robot, "command")) == status(robot)["fallbacks"] // 5
         (problem,) = problems_of(robot, "command")
-        assert problem["what"].startswith(f"{TOPIC} has lost its result 5 times in a minute")
+        assert problem["what"].startswith(
+            f"{TOPIC} has switched to its fallback 5 times in a minute"
+        )
         assert "is text" in problem["why"]
 
 

@@ -89,7 +89,7 @@ def play(monkeypatch):
 async def test_demo_at_a_terminal_waits_for_a_browser_and_runs_on_after_its_summary(play):
     seen = await play(browser=range(50, 60))
     assert (seen.began_s, seen.status) == (50, None)
-    assert seen.lines[-1].endswith("Every step has happened.")
+    assert seen.lines[-1].endswith("All steps have succeeded.")
 
 
 @pytest.mark.virtual_time
@@ -108,7 +108,7 @@ async def test_demo_without_a_terminal_starts_at_once_and_ends_with_its_verdict(
     seen = await play(happens=happens, browser=range(10))
     assert (seen.began_s, seen.status) == (0, 0 if happens else 1)
     assert seen.ended_s == pytest.approx(STORY_S + COMPARISON_S, abs=1)
-    assert seen.lines[-1].endswith("Every step has happened." if happens else "robots-crawl.")
+    assert seen.lines[-1].endswith("All steps have succeeded." if happens else "robots-crawl.")
 
 
 @pytest.mark.parametrize("watcher", ["browser", "client"])
@@ -116,7 +116,7 @@ async def test_demo_without_a_terminal_starts_at_once_and_ends_with_its_verdict(
 async def test_demo_without_a_terminal_runs_until_its_audience_has_left(play, watcher):
     seen = await play(**{watcher: [*range(90, 120), *range(125, 150)]})
     assert (seen.ended_s, seen.status) == (pytest.approx(150 + ABSENT_S, abs=1), 0)
-    assert sum(line.endswith("Every step has happened.") for line in seen.lines) == 2
+    assert sum(line.endswith("All steps have succeeded.") for line in seen.lines) == 2
 
 
 @pytest.mark.usefixtures("keyboard")

@@ -63,7 +63,7 @@ def test_port_in_use_is_named_with_its_device():
 
 @pytest.mark.parametrize(
     ("happened", "verdict"),
-    [(True, "Every step has happened."), (False, "These steps did not happen: network-heals.")],
+    [(True, "All steps have succeeded."), (False, "These steps did not happen: network-heals.")],
 )
 def test_summary_has_the_close_calls_and_names_failed_steps(happened, verdict):
     steps = [Step("robots-crawl", True, 1.0), Step("network-heals", happened, 2.0)]
@@ -96,7 +96,7 @@ def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
     )  # fmt: skip
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "Close calls without sharing: " in ended.stdout
-    assert ended.stdout.endswith("Every step has happened.\n")
+    assert ended.stdout.endswith("All steps have succeeded.\n")
     assert not list(tmp_path.iterdir())
 
 

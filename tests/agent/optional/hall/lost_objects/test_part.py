@@ -34,7 +34,7 @@ async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
         await vehicle.publish(RELEASE_TOPIC, "now", qos=1, retain=True)
         assert await is_paused_after(12, vehicle, "person")
         assert await is_paused_after(15, vehicle)
-        assert problems(vehicle, "lost_object") == ["a person is assumed at (2.0, 0.0)"]
+        assert problems(vehicle, "lost_object") == ["a person is assumed to be still at (2.0, 0.0)"]
         await fleet.kill("vehicle")
         await fleet.restart("vehicle")
         vehicle = fleet.device("vehicle")
@@ -115,6 +115,6 @@ async def test_each_place_of_an_object_that_was_lost_twice_is_named():
             await asyncio.sleep(2.8)
         assert await is_paused_after(25, vehicle)
         assert sorted(problems(vehicle, "lost_object")) == [
-            "a person is assumed at (2.0, 0.0)",
-            "a person is assumed at (2.0, 2.0)",
+            "a person is assumed to be still at (2.0, 0.0)",
+            "a person is assumed to be still at (2.0, 2.0)",
         ]

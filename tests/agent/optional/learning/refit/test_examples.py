@@ -147,7 +147,7 @@ def test_label_counts_if_it_names_a_class_and_wins_against_the_teacher(tmp_path,
 
     assert found.classes == {0: 2, 1: 1, 3: 1}
     assert set(found.unused) == {
-        'not used: taught examples whose label is not one class of the model, as "badger" (3)',
+        'not used: taught examples whose label does not match exactly one class of the model, such as "badger" (3)',
         "not used: examples that repeat others (1)",
     }
 

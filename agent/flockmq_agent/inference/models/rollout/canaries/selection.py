@@ -147,7 +147,9 @@ class CanarySelection:
             return GO
         silent = sorted(name for name in _watching(statuses) if name not in alive)
         if len(silent) >= FALLEN_MAX:
-            return Clearance("held", f"{_names(silent)} were lost during their health window")
+            return Clearance(
+                "held", f"{_names(silent)} were lost while they were trying this version"
+            )
         if self._device in canaries:
             return GO
         awaited = [name for name in canaries if name not in healthy]
