@@ -101,7 +101,7 @@ async def test_bytes_in_a_reading_for_a_quantised_model_are_a_problem(workbench)
             "",
             "output is (1, 1) float32, so it cannot be fed back",
         ),
-        ("voice_detector", "--state state=stateN", "", "has no input stateN"),
+        ("voice_detector", "--state state=stateN", "", "has no numeric input named stateN"),
         ("voice_detector", "--state stateN", "", "write OUTPUT=INPUT"),
         ("voice_detector", "--constant sr=0.5", "", "sr of type int64, which cannot hold 0.5"),
         ("two_layers", "--state keep", "", "has no internal state"),

@@ -86,7 +86,9 @@ async def test_changed_register_or_setting_runs_the_model_and_a_missing_one_is_n
         missing = pi.device._inference.own_model.inputs.missing
         pi.send({"x": 1})
         await pi.device.publish("swarm/goal", {"place": {"y": 4}}, qos=1, retain=True)
-        await until(lambda: "since there is retained/swarm/goal#place.y" in missing(), "a hint")
+        await until(
+            lambda: "similar paths that exist: retained/swarm/goal#place.y" in missing(), "a hint"
+        )
         await pi.device.publish("swarm/goal", {"place": {"x": 4}}, qos=1, retain=True)
         manifest = {
             "site": "home",
