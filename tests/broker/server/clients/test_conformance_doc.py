@@ -2,7 +2,6 @@
 
 import ast
 import re
-from collections import defaultdict
 from functools import cache
 from pathlib import Path
 
@@ -13,10 +12,10 @@ from tests.support.paths import ROOT
 HERE = Path(__file__).parent
 PAGES = {name: (HERE / name / "README.md").read_text() for name in ("conformance", "conformance5")}
 """By the folder that has most of a page's tests."""
-ROWS = {
-    name: re.findall(r"^\| MQTT-([\d.]+)-(\d+) \| (.+) \| (.+) \|$", page, re.MULTILINE)
-    for name, page in PAGES.items()
-}
+ROW = re.compile(r"^\| (MQTT-[^|]+) \| ([^|]+) \|$", re.MULTILINE)
+WITHOUT_TEST = "## Statements without a test"
+TESTED = {name: ROW.findall(page.partition(WITHOUT_TEST)[0]) for name, page in PAGES.items()}
+UNTESTED = {name: ROW.findall(page.partition(WITHOUT_TEST)[2]) for name, page in PAGES.items()}
 SECTIONS = {
     "1.5.3": 3, "2.2.2": 2, "2.3.1": 7, "3.1.0": 2, "3.1.2": 24, "3.1.3": 11, "3.1.4": 5, "3.2.0": 1,
     "3.2.2": 6, "3.3.1": 12, "3.3.2": 3, "3.3.4": 1, "3.3.5": 2, "3.6.1": 1, "3.8.1": 1, "3.8.3": 4,
@@ -38,24 +37,33 @@ UNUSED = {("conformance5", "2.2.1", 1)}
 """Numbers that the standard leaves out."""
 
 
+def _statements(rows: list[tuple[str, str]]) -> list[str]:
+    return [each for statements, _ in rows for each in statements.split(", ")]
+
+
 @pytest.mark.parametrize(
     ("name", "sections"), [("conformance", SECTIONS), ("conformance5", SECTIONS5)]
 )
 def test_every_statement_is_listed(name, sections):
-    found = defaultdict(list)
-    for section, number, _, _ in ROWS[name]:
-        found[section].append(int(number))
-    assert found == {
-        section: [each for each in range(1, last + 1) if (name, section, each) not in UNUSED]
+    assert sorted(_statements(TESTED[name] + UNTESTED[name])) == sorted(
+        f"MQTT-{section}-{number}"
         for section, last in sections.items()
-    }
+        for number in range(1, last + 1)
+        if (name, section, number) not in UNUSED
+    )
 
 
 @pytest.mark.parametrize("name", PAGES)
 def test_counts_are_correct(name):
-    rows = ROWS[name]
-    tested = sum(not tests.startswith("No test. ") for _, _, _, tests in rows)
-    assert f"{len(rows)} statements, {tested} of them tested" in " ".join(PAGES[name].split())
+    tested = len(_statements(TESTED[name]))
+    total = tested + len(_statements(UNTESTED[name]))
+    assert f"{total} statements, {tested} of them tested" in " ".join(PAGES[name].split())
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_statements_without_a_test_have_a_reason(name):
+    for statements, reason in UNTESTED[name]:
+        assert len(reason) > 20, statements
 
 
 @cache
@@ -69,11 +77,7 @@ def _tests(path: Path) -> set[str]:
 
 @pytest.mark.parametrize("folder", PAGES)
 def test_listed_tests_exist(folder):
-    for section, number, _, tests in ROWS[folder]:
-        statement = f"{section}-{number}"
-        if tests.startswith("No test. "):
-            assert len(tests) > 20, statement
-            continue
+    for statement, tests in TESTED[folder]:
         names = re.findall(r"`([^`]+)::(\w+)`", tests)
         assert names, statement
         for file, name in names:
