@@ -104,6 +104,16 @@ _CORE_PARTS: Final = (
         "fleet.readings.earlier_topics:EarlierTopicsPart",
         lambda context: context.node.predates_0_10 and context.config.broker.not_readings is None,
     ),
+    _PartSpec(
+        "earlier paths",
+        "fleet.operations.earlier_meanings:LiteralPlaceholders",
+        lambda context: context.node.predates_0_10,
+    ),
+    _PartSpec(
+        "earlier values",
+        "fleet.operations.earlier_meanings:ExpiredPlainValues",
+        lambda context: context.node.predates_0_10,
+    ),
     _PartSpec("operations", "fleet.operations:OperationsPart"),
     _PartSpec("counters", "fleet.operations.counters:FleetCounters"),
     _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),

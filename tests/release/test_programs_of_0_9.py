@@ -10,6 +10,7 @@ import flockmq
 from bench.common.archives import unpack
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes import edgetpu, onnx
+from flockmq_broker.api.node import with_expiry
 from tests.agent.fleet.network.embedded_amqtt.devices import client_at
 from tests.agent.fleet.operations.swarm import swarm
 from tests.support.paths import DATA
@@ -109,6 +110,67 @@ async def test_note_says_that_a_wildcard_subscriber_gets_a_copy(tmp_path, name, 
         client_at(device, f"flock/v1/home/sensor/late/{name}", port=device.port),
     ):
         assert [each["level"] for each in await warnings_after_readings(device)] == levels
+
+
+async def named_differences(device):
+    await asyncio.sleep(5)
+    problems = device.report()["problems"]
+    return [each["what"] for each in problems if "up to release 0.9.0" in each.get("why", "")]
+
+
+@pytest.mark.slow_cases
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("path", "topic", "payload"),
+    [
+        ("retained/doors/{device}", "doors/{device}", "0"),
+        ("set/busy/has.{device}", "local/flockmq/set/busy/add", '"{device}"'),
+        ("sensor/late/door/{device}", "flock/v1/home/sensor/late/door", '{"{device}": 1}'),
+    ],
+)
+async def test_status_names_a_literal_placeholder_that_a_rule_misses(
+    tmp_path, path, topic, payload
+):
+    def filled(text):
+        return text.replace("{device}", "late")
+
+    async with device_from("0.9.0", tmp_path, rule=[HOT | {"when": path}]) as device:
+        assert not await named_differences(device)
+        await device.publish(topic, payload, retain=True)
+        assert await named_differences(device) == [
+            f"{path} exists, but this device reads {filled(path)}"
+        ]
+        await device.publish(filled(topic), filled(payload), retain=True)
+        assert not await named_differences(device)
+
+
+@pytest.mark.slow
+async def test_status_names_a_literal_placeholder_that_a_model_misses(tmp_path):
+    sources = ["sensor/{device}/motor/rms", {"of": "retained/{device}", "on": "yes", "off": "no"}]
+    model = {"name": "m", "unsigned": True, "inputs": {"X": sources}}
+    async with device_from("0.9.0", tmp_path, model=model) as device:
+        await device.publish("{device}", "true", retain=True)
+        what = "retained/{device} exists, but this device reads retained/late"
+        await until(lambda: what in [each["what"] for each in device.report()["problems"]], what)
+
+
+@pytest.mark.slow_cases
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("release", ["0.9.0", "0.10.0"])
+async def test_note_names_the_empty_message_for_an_expired_plain_value(tmp_path, release):
+    topic = "flock/v1/home/table/12/order"
+    async with (
+        device_from(release, tmp_path) as device,
+        client_at(device, topic, port=device.port) as panel,
+    ):
+        expiring = {"retained": True, "properties": with_expiry(2)}
+        device.node.publish_effect("flock/v1/home/table/12/unread", b"tea", **expiring)
+        await device.put_record("12", "order", {}, ttl_s=2)
+        assert not await named_differences(device)
+        device.node.publish_effect(topic, b"soup", **expiring)
+        note = f"subscribers got an empty message when {topic} expired"
+        assert await named_differences(device) == ([note] if release == "0.9.0" else [])
+        assert [each[1] for each in panel.got][1:] == [b"", b"soup", b""]
 
 
 @pytest.mark.parametrize("name", ["motor", "sensor/pump/cpu_temp", "+", ""])
