@@ -541,6 +541,9 @@ ORIGIN_STAMP_STEP_MS: Final = 60_000
 """The margin by which the stored upper bound of an origin's stamps exceeds them, and so how often it is rewritten."""
 REBUILD_RETRY_MS: Final = 2_000
 """An unanswered request for history is repeated after this time."""
+REBUILD_STALLED_MS: Final = 4_500
+"""A device that is catching up stops waiting for history once no requested bundle has arrived for this long. That is
+enough to repeat a lost request, which waits for REBUILD_RETRY_MS and then for the next digest."""
 REBUILD_REQUESTS_MAX: Final = 15
 """Requests for the history of one stream. Without a limit, bundles that logs drop meanwhile would be requested for
 ever. A bundle in three parts takes nine requests through a hub that loses every third frame and reorders the others."""

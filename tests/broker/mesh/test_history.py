@@ -7,8 +7,11 @@ import pytest
 
 from flockmq_broker.mesh.events import RelayedBundle, RestoredState
 from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_MESSAGES_MAX
+from flockmq_broker.mesh.repair.repair import GapRepair
 from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY
 from sim.network import WALL_MS, Network
+from sim.path import PathConditions
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
 
 
@@ -36,6 +39,48 @@ def test_restarted_device_gets_back_the_history_that_neighbours_hold():
     served = network.devices["b"].running.statistics().peers[0].bundles_out
     network.run(20_000)
     assert network.devices["b"].running.statistics().peers[0].bundles_out == served
+
+
+def restart_after_urgent_events(events, conditions):
+    """Restart c, whose only neighbour is b, after a and b have each published some events of 1 kB."""
+    network, chance = Network("abc", [("a", "b"), ("b", "c")]), Random(0)
+    network.run(4_000)
+    for name in "ab" * events:
+        network.publish(name, "t", chance.randbytes(1_000), qos=1, priority=URGENT_PRIORITY)
+        network.run(50)
+    network.run(2_000)
+    network.kill("c")
+    network.devices["c"].received.clear()
+    network.restart("c")
+    network.path("b", "c").conditions = conditions
+    return network
+
+
+def history_when_caught_up(network, within_ms):
+    """Return how many events c has got back at the moment when it has caught up; None if it does not."""
+    for _ in range(within_ms // 100):
+        network.run(100)
+        if network.devices["c"].running.caught_up_with(["b"], network.now_ns):
+            return len(network.payloads("c", rebuild=True))
+    return None
+
+
+def test_catching_up_waits_for_history_that_queues_on_a_slow_link():
+    network = restart_after_urgent_events(50, PathConditions(2, 0, bytes_per_s=8_000))
+    assert history_when_caught_up(network, 50_000) == 100
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("lossy_ms", "events"), [(1_500, 4), (REBUILD_MS, 0)])
+def test_catching_up_waits_for_a_repeated_request_but_not_for_ever(monkeypatch, lossy_ms, events):
+    network = restart_after_urgent_events(2, PathConditions(150, 0))
+    pages, lossy_until_ns = GapRepair.pages, network.now_ns + lossy_ms * MS
+
+    def lossy_pages(repair, rows, hops=0):
+        return [] if network.now_ns < lossy_until_ns else pages(repair, rows, hops)
+
+    monkeypatch.setattr(GapRepair, "pages", lossy_pages)
+    assert history_when_caught_up(network, 6_000) == events
 
 
 def test_device_gets_back_what_it_had_sent_but_not_stored():

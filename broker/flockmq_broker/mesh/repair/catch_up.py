@@ -26,10 +26,12 @@ def caught_up_with(state: MeshState, names: list[str], now_ns: int) -> list[str]
     idle = [p for p in peers if p.established and p.digest_request_ns is None]
     if differing := [peer for peer in idle if not peer.exchange.has_converged]:
         min(differing, key=lambda peer: peer.progress.digests_received).request_digest(now_ns)
-    return [p.name for p in peers if p.exchange.has_converged and not _lacks_events(state, p)]
+    return [
+        p.name for p in peers if p.exchange.has_converged and not _lacks_events(state, p, now_ns)
+    ]
 
 
-def _lacks_events(state: MeshState, peer: Peer) -> bool:
+def _lacks_events(state: MeshState, peer: Peer, now_ns: int) -> bool:
     """Return whether a neighbour's digests show urgent bundles that this device is going to fetch."""
     for stream, (position, low_water) in peer.progress.entries.items():
         if stream[1] != _URGENT_LANE or low_water >= position or not position[1]:
@@ -38,6 +40,6 @@ def _lacks_events(state: MeshState, peer: Peer) -> bool:
         if (START if mine is None else mine.position) < position:
             if state.has_room(stream) and not state.may_have_forgotten(stream):
                 return True
-        elif state.rebuilding and state.rebuild.awaits(stream, peer):
+        elif state.rebuilding and state.rebuild.awaits(stream, peer, now_ns):
             return True
     return False

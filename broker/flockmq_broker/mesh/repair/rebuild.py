@@ -13,7 +13,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_broker.mesh.limits import MS, REBUILD_REQUESTS_MAX, REBUILD_RETRY_MS, REQUEST_GAPS_MAX
+from flockmq_broker.mesh.limits import (
+    MS,
+    REBUILD_REQUESTS_MAX,
+    REBUILD_RETRY_MS,
+    REBUILD_STALLED_MS,
+    REQUEST_GAPS_MAX,
+)
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, START
 
 if TYPE_CHECKING:
@@ -34,22 +40,20 @@ class _Request(NamedTuple):
     upto: Position
     times: int
     """The number of requests made for the stream so far."""
-    gaps: list[tuple[Position, Position]]
-    """The gaps that were requested."""
-    is_stalled: bool
-    """Whether the previous request had the same gaps, and has therefore brought nothing."""
 
 
 class HistoryFetcher:
     """Finds the missing history of all streams."""
 
-    __slots__ = ("_log", "_requests", "_streams", "_wanted", "lanes")
+    __slots__ = ("_log", "_progress_ns", "_requests", "_streams", "_wanted", "lanes")
 
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
         self._wanted: dict[Stream, None] = {}
         self._requests: dict[Stream, _Request] = {}
+        self._progress_ns = 0
+        """When a requested bundle last arrived, or a stream's history was first requested."""
         self.lanes = frozenset(range(2 * PRIORITIES))
         """The lanes whose history is fetched."""
 
@@ -77,15 +81,18 @@ class HistoryFetcher:
                 rows += [(*stream, *gap_after, *gap_upto) for gap_after, gap_upto in gaps]
         return rows
 
-    def awaits(self, stream: Stream, peer: Peer) -> bool:
+    def on_progress(self, now_ns: int) -> None:
+        """Record that a requested bundle of any stream has arrived, and was not a duplicate."""
+        self._progress_ns = now_ns
+
+    def awaits(self, stream: Stream, peer: Peer, now_ns: int) -> bool:
         """Return whether a neighbour holds history of a stream that has yet to arrive.
 
-        A digest does not show whether the neighbour can fill a gap, so history counts only while requests bring some.
+        A digest does not show whether the neighbour can fill a gap, so history counts only while requested bundles
+        keep arriving. They may belong to any stream, since the answers queue behind each other on a slow link.
         """
-        if stream not in self._wanted:
-            return False
-        request = self._requests.get(stream)
-        if request is not None and (request.is_stalled or request.times >= REBUILD_REQUESTS_MAX):
+        is_stalled = now_ns - self._progress_ns >= REBUILD_STALLED_MS * MS
+        if stream not in self._wanted or (is_stalled and stream in self._requests):
             return False
         after, upto = self._offered(stream, peer)
         return after < upto and bool(self._log.gaps(stream, after, upto))
@@ -111,8 +118,8 @@ class HistoryFetcher:
                 return []
             after, upto = min(after, request.after), max(upto, request.upto)
         gaps = [gap for part in parts for gap in self._log.gaps(stream, *part)]
+        if gaps and not times:
+            self._progress_ns = now_ns
         times += bool(gaps)
-        gaps = gaps[-REQUEST_GAPS_MAX:]
-        is_stalled = request is not None and bool(gaps) and gaps == request.gaps
-        self._requests[stream] = _Request(now_ns, peer.name, after, upto, times, gaps, is_stalled)
-        return gaps
+        self._requests[stream] = _Request(now_ns, peer.name, after, upto, times)
+        return gaps[-REQUEST_GAPS_MAX:]
