@@ -6,7 +6,8 @@ about the rest of the fleet, since these neighbours may have been away, too. For
 all linked neighbours at first. After CATCH_UP_S, one of them is enough.
 
 A device without a link is *alone*. After its start, it first waits CATCH_UP_S for one if it has a fleet: its
-configuration names a way to other devices, or its stored state shows some. They may be about to dial it.
+configuration has addresses of other devices, its stored state shows some, or mDNS finds one. They may be about to dial
+it. So a single device with mDNS waits only until its first search has ended.
 
 A program that uses `flockmq.connect` has a link too, but knows only what this device has told it. So a linked node
 counts as a neighbour only if it is a device of the site, is dialled from here, or passes on the heartbeats of devices.
@@ -28,6 +29,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import CatchUpEvent, LinkChangedEvent, ValuesChangedEvent
 from flockmq_agent.core.parts.protocols import CatchesUp
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_broker.api.node import PROGRAM_PREFIX
 
 if TYPE_CHECKING:
@@ -50,6 +52,7 @@ class CatchUpPart(Part, CatchesUp):
     def __init__(self, context: PartContext) -> None:
         self._node, self._world, self._here = context.node, context.world, context.here
         self._emit = context.parts.emit
+        self._neighbourhood = context.parts.require(NetworkPart).neighbourhood
         config = context.config
         self._expects_neighbours = config.expects_neighbours
         self._has_addresses = bool(config.neighbour or config.hub or config.discovery.seeds)
@@ -67,12 +70,10 @@ class CatchUpPart(Part, CatchesUp):
         self._is_new = self._is_stored_as_new or (self._node.joining and bool(config.rule))
         """Whether the device has never caught up. Only rules ask, so other devices do not store it."""
 
-    def may_lack_writes(self) -> bool:
-        """Return whether the device has not caught up, although others exist. mDNS alone does not show that they do."""
-        if self._world.catch_up == CAUGHT_UP:
-            return False
-        has_found_one = self._expects_neighbours and bool(self._awaited())
-        return self._has_addresses or has_found_one or self._knows_others()
+    def has_fleet(self) -> bool:
+        """Return whether other devices are known to exist. That mDNS is enabled does not show that they do."""
+        devices = self._world.snapshot().status
+        return self._has_addresses or any(name != self._world.device for name in devices)
 
     def is_worth_waiting(self) -> bool:
         """Return whether the device is catching up, and has been for less than CATCH_UP_S."""
@@ -142,11 +143,8 @@ class CatchUpPart(Part, CatchesUp):
             return POLL_S if time.monotonic() < self._deadline_s else SLOW_POLL_S
         return SLOW_POLL_S if self._links and not self._known_neighbours() else None
 
-    def _knows_others(self) -> bool:
-        return any(name != self._world.device for name in self._world.snapshot().status)
-
     def _may_have_fleet(self) -> bool:
-        return self._expects_neighbours or self._knows_others()
+        return self.has_fleet() or self._neighbourhood.expects_link_by_mdns()
 
     def _awaited(self) -> list[str]:
         return sorted(name for name, is_matched in self._links.items() if not is_matched)

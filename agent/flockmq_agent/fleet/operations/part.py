@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 import msgspec
 
-from flockmq_agent.contract.catch_up import ALONE
+from flockmq_agent.contract.catch_up import ALONE, CAUGHT_UP
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.operations import OperationMessage
@@ -108,7 +108,8 @@ class OperationsPart(Part):
         self._catch_up = context.parts.require(CatchUpPart)
         self._held = HeldOperations(self._apply, self._catch_up.is_worth_waiting)
         self._partitioned: ProblemFinding | None = None
-        """The latest operation that has undone writes before the device had caught up."""
+        """The latest operation that has undone writes before the device had caught up. It is a problem only in a
+        fleet, so a new board lists it once it learns of another device."""
         self._node.serve_operations(self._on_message)
         context.calls.serve(OPERATION_SERVICE, self._on_call)
 
@@ -154,7 +155,7 @@ class OperationsPart(Part):
 
     def problems(self) -> Iterator[ProblemFinding]:
         yield from self._refusals.values()
-        if self._partitioned is not None:
+        if self._partitioned is not None and self._catch_up.has_fleet():
             yield self._partitioned
         yield from older_device_problems(self._world)
 
@@ -169,7 +170,7 @@ class OperationsPart(Part):
 
     def _apply(self, operation: Operation) -> Unfinished:
         unfinished = self.writers[operation.kind].apply(operation)
-        if operation.undoes and self._catch_up.may_lack_writes():
+        if operation.undoes and self._world.catch_up != CAUGHT_UP:
             state = "alone" if self._world.catch_up == ALONE else "still catching up"
             self._partitioned = ProblemFinding(
                 "partition", f"`{operation.verb}` on {operation.subject} has acted as in a partition",

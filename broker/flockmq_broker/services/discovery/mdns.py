@@ -17,7 +17,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
+import math
 import socket
+import time
 from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -53,6 +55,9 @@ logger = get_logger(__name__)
 SERVICE_TYPE: Final = "_flockmq._tcp.local."
 AGAIN_S: Final = 10.0
 """Time between attempts to open the sockets, and between checks of this machine's addresses."""
+ANSWER_S: Final = 1.0
+"""How long devices in range may take to answer the first query. Most have already answered the three probes for this
+device's name. RFC 6762, 6 lets them multicast a record once a second."""
 RESOLVE_MS: Final = 2_000
 """Timeout for resolving an announcement that has no address."""
 RESOLVING_MAX: Final = 16
@@ -115,6 +120,8 @@ class Mdns:
         self._addresses: list[str] = []
         self._seen_addresses: dict[str, list[str]] = {}
         """By instance: all addresses of the last INSTANCES_MAX devices that were reported, even if they have left."""
+        self._answers_due_s = math.inf
+        """When all devices in range should have answered."""
         self.client_names = clients and ClientNames(service.device, clients, self._site_addresses)
         self.problem = ""
         """Why no device can be found, or what is wrong with an announcement; empty if all is well."""
@@ -122,6 +129,11 @@ class Mdns:
         self.last_malformed = ""
         self.passed_over = 0
         """Announcements that were skipped because too many queries were running."""
+
+    def has_found_nobody(self) -> bool:
+        """Return whether the first search has ended, and no device of the site has ever answered."""
+        has_answer = self._seen_addresses or self._resolving
+        return not has_answer and time.monotonic() >= self._answers_due_s
 
     def set_medium(self, medium: int) -> None:
         """Announce this device's medium from now on."""
@@ -139,6 +151,7 @@ class Mdns:
                 self._report(
                     f"mDNS cannot be used: {str(error) or type(error).__name__}; name seeds instead"
                 )
+                self._answers_due_s = time.monotonic()
                 await asyncio.sleep(AGAIN_S)
 
     async def _session(self) -> None:
@@ -151,6 +164,7 @@ class Mdns:
             browser = AsyncServiceBrowser(
                 zeroconf.zeroconf, SERVICE_TYPE, handlers=[self._service_changed]
             )
+            self._answers_due_s = time.monotonic() + ANSWER_S
             announcing = start_task(self._announce_to_clients(zeroconf, own), "names for clients")
             updating = start_task(self._announce_new_media(zeroconf, own.name), "new media")
             asking = start_task(self._keep_asking(zeroconf.zeroconf), "mDNS queries")

@@ -160,6 +160,10 @@ class Neighbourhood:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
+    def expects_link_by_mdns(self) -> bool:
+        """Return whether mDNS has found another device, or has yet to finish its first search."""
+        return self._settings.mdns and (self._mdns is None or not self._mdns.has_found_nobody())
+
     def report(self) -> dict[str, Any]:
         """Return the state for `flockmq status`."""
         settings = self._settings

@@ -67,7 +67,7 @@ class OneDevice:
             publish_effect=self._publish,
         )
         self.parts = {}
-        caught_up = SimpleNamespace(is_worth_waiting=lambda: False, may_lack_writes=lambda: False)
+        caught_up = SimpleNamespace(is_worth_waiting=lambda: False, has_fleet=lambda: False)
         context = SimpleNamespace(
             here=here, world=self.world, node=self.node, config=SimpleNamespace(floor=None),
             tls=object() if is_secured else None,

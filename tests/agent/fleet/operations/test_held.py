@@ -4,6 +4,7 @@ import asyncio
 import time
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,7 +15,7 @@ from flockmq_agent.fleet.operations import held
 from flockmq_broker.api.errors import StoreFailed
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.properties import SESSION_EXPIRY
-from flockmq_broker.services.discovery.neighbourhood import Neighbourhood
+from flockmq_broker.services.discovery import mdns
 from tests.agent.fleet.operations.swarm import LOCAL, merged, problems, send, swarm
 from tests.broker.server.clients.client5 import client5, publish5
 
@@ -139,14 +140,80 @@ async def test_device_without_neighbours_waits_for_nothing():
         assert not notes(fleet)
 
 
-async def test_only_device_of_a_fleet_with_mdns_is_in_no_partition(tmp_path, monkeypatch):
-    monkeypatch.setattr(Neighbourhood, "_start_mdns", lambda _: asyncio.Event().wait())
-    config = {"device": "robot", "state": str(tmp_path), "discovery": {"mdns": True}}
-    async with Device(config | {"broker": {"port": 0}}) as device:
-        await device.set_count("deliveries", 3)
+@pytest.fixture
+def config_with_mdns(tmp_path, monkeypatch):
+    """Return the configuration of a robot whose mDNS has no sockets, and so gets no answers."""
+    for name in (
+        "InterfaceZeroconf",
+        "AsyncZeroconf",
+        "AsyncServiceBrowser",
+        "RepeatedQuery",
+        "ClientNames",
+    ):
+        monkeypatch.setattr(mdns, name, Mock(return_value=AsyncMock(state="")))
+    monkeypatch.setattr(mdns, "_close", AsyncMock())
+    return {
+        "device": "robot",
+        "state": str(tmp_path),
+        "broker": {"port": 0},
+        "discovery": {"mdns": True},
+    }
+
+
+async def wait_of_a_reset_s(device):
+    began_s = time.monotonic()
+    await device.set_count("deliveries", 0)
+    return time.monotonic() - began_s
+
+
+async def test_only_device_with_mdns_waits_for_one_search_and_is_in_no_partition(config_with_mdns):
+    async with Device(config_with_mdns) as device:
+        assert await wait_of_a_reset_s(device) == pytest.approx(mdns.ANSWER_S, abs=0.2)
         await asyncio.sleep(1)
-        await device.remove_from_set("tasks", "dig")
         assert "partition" not in str(device.report()["problems"])
+
+
+async def test_only_device_waits_for_nothing_if_mdns_cannot_be_used(config_with_mdns):
+    mdns.InterfaceZeroconf.side_effect = OSError("no multicast")
+    async with Device(config_with_mdns) as device:
+        assert await wait_of_a_reset_s(device) < 0.2
+
+
+async def test_new_board_waits_for_a_device_that_mdns_has_found(config_with_mdns, monkeypatch):
+    monkeypatch.setattr(mdns, "AsyncServiceInfo", Mock())
+    monkeypatch.setattr(
+        mdns, "read_announcement", lambda *_: mdns.Neighbour("store", "127.0.0.1", 1)
+    )
+    async with Device(config_with_mdns) as device:
+        monkeypatch.setattr(device.node, "dial", Mock())
+        await until(lambda: mdns.AsyncServiceBrowser.called, "the search")
+        (on_answer,) = mdns.AsyncServiceBrowser.call_args.kwargs["handlers"]
+        on_answer(Mock(), mdns.SERVICE_TYPE, "store", mdns.ServiceStateChange.Added)
+        assert await wait_of_a_reset_s(device) == pytest.approx(CATCH_UP_S, abs=0.2)
+
+
+async def test_device_waits_for_earlier_neighbours_although_mdns_finds_nobody(config_with_mdns):
+    async with Device(config_with_mdns) as robot:
+        neighbour = {"name": "robot", "host": "127.0.0.1", "port": robot.node.port}
+        state = config_with_mdns["state"] + "/store"
+        async with Device(
+            {"device": "store", "state": state, "broker": {"port": 0}, "neighbour": [neighbour]}
+        ):
+            await until(lambda: "store" in robot.world.snapshot().status, "the meeting")
+    async with Device(config_with_mdns) as robot:
+        assert await wait_of_a_reset_s(robot) == pytest.approx(CATCH_UP_S, abs=0.2)
+
+
+async def test_new_board_reports_the_partition_once_it_meets_its_fleet():
+    async with swarm("store") as fleet:
+        await work(fleet.device("store"))
+        await fleet.kill("store")
+        await fleet.add_device({"device": "robot"})
+        await fleet.device("robot").set_count("deliveries", 0)
+        assert not notes(fleet)
+        await fleet.restart("store")
+        assert await merged(fleet, "robot", "count/deliveries") == 7
+        assert notes(fleet) == ["`set` on count/deliveries has acted as in a partition"]
 
 
 @pytest.mark.filterwarnings("ignore:robot has not started")
