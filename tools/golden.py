@@ -223,7 +223,7 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
         "ack": ("", Ack("j-1-1", 7, "j-2-2", 4, False, 1)),
         "certificate-request": ("requests a certificate", CertificateRequest([2**63 - 1])),
         "proofs": ("the bundle that proves a retained value", Proofs([
-            ("a/é", b"a header", b"a body")])),
+            ("a/é", b"a header", b"a body")], [40_000])),
         "certificates": ("a requested certificate", Certificates([(2**63 - 1, b"a certificate in DER")])),
         "no-route": ("", NoRoute("j-1-1", 7, "j-2-2", 4, True)),
     }  # fmt: skip

@@ -52,7 +52,14 @@ class _NewestStamp(NamedTuple):
 class OriginClocks:
     """Tracks the newest stamps of other devices."""
 
-    __slots__ = ("_last_arrival_ns", "_newest", "_stored_ns", "_unstored", "has_unstored")
+    __slots__ = (
+        "_last_arrival_ns",
+        "_newest",
+        "_started_ns",
+        "_stored_ns",
+        "_unstored",
+        "has_unstored",
+    )
 
     def __init__(self, heard: dict[str, tuple[int, int]], now_ns: int) -> None:
         self._newest = {
@@ -62,7 +69,7 @@ class OriginClocks:
         self._unstored: set[str] = set()
         self.has_unstored = False
         """Whether there are new stamps to store."""
-        self._last_arrival_ns = now_ns
+        self._started_ns = self._last_arrival_ns = now_ns
         self._stored_ns = now_ns - REPLAY_MARGIN_MS * MS
 
     def observe(self, origin: str, incarnation: int, clock: int, now_ns: int) -> int:
@@ -93,6 +100,13 @@ class OriginClocks:
         if newest is None or header.clock > newest.clock:
             return 0
         return newest.age_ms(header.clock, now_ns)
+
+    def stamp_age_ms(self, device: str, stamp: int, now_ns: int) -> int | None:
+        """Return the age of a stamp by a device's clock; None if that device was not heard since this one started."""
+        newest = self._newest.get(device)
+        if newest is None or newest.arrived_ns == self._started_ns:
+            return None
+        return newest.age_ms(stamp, now_ns)
 
     def incarnation(self, origin: str) -> int:
         """Return the latest observed incarnation of a device; 0 for none."""

@@ -51,7 +51,7 @@ FIELDS = {
     18: ("origin", "incarnation", "to", "number", "retry"),
     19: ("signers",),
     20: ("certificates",),
-    21: ("values",),
+    21: ("values", "left_ms"),
     27: ("streams",),
     28: ("entries",),
     30: ("is_whole", "muted", "unmuted"),

@@ -249,12 +249,13 @@ class MapExchange:
                 rows.append((topic, entry.payload, entry.qos, *entry.version))
                 if entry.properties:
                     properties.append((topic, entry.properties))
-                    if (expires_ns := retained.expires_ns(topic)) is not None:
-                        left_ms.append((topic, max(0, expires_ns - now_ns) // MS))
+                    if retained.expires_ns(topic) is not None:
+                        left_ms.append((topic, retained.left_ms(topic, now_ns)))
                         size += len(topic)
                 size += len(topic) + entry.size_bytes + _ROW_BYTES
         if proven:
-            return encode_control(Proofs(proven))
+            lifetimes_ms = [retained.left_ms(each, now_ns) for each, _, _ in proven]
+            return encode_control(Proofs(proven, lifetimes_ms))
         return encode_control(Entries(rows, properties, left_ms)) if rows else None
 
     def _ranges(self, retained: RetainedMap) -> Ranges:

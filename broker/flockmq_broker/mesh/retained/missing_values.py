@@ -27,6 +27,7 @@ from flockmq_broker.mesh.limits import (
     VALUE_REQUESTERS_MAX,
     VALUE_REQUESTS_MAX,
 )
+from flockmq_broker.mesh.retained.lifetimes import proven_made_ns
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
     BULK_PRIORITY,
@@ -47,7 +48,9 @@ from flockmq_broker.mesh.wire.pieces import (
     is_large,
     join,
     read_digest,
+    read_left_ms,
     read_piece,
+    with_left_ms,
 )
 
 if TYPE_CHECKING:
@@ -163,7 +166,7 @@ class MissingValues:
             self._state.counters["large_incomplete"] += 1
             return
         missing = self._state.retained.missing
-        if self._accept(value, now_ns):
+        if self._accept(value, read_left_ms(pieces[0]), now_ns):
             self._tries, self._pause_ms = 0, VALUE_PAUSE_MS
         elif value.topic in missing:
             self._refused.add(value.topic)
@@ -172,7 +175,7 @@ class MissingValues:
         else:
             self._due_ns = now_ns
 
-    def _accept(self, value: Message, now_ns: int) -> bool:
+    def _accept(self, value: Message, left_ms: int | None, now_ns: int) -> bool:
         """Store and deliver a value if it matches its placeholder. Return whether it was accepted."""
         state, topic = self._state, value.topic
         held = state.retained.get(topic) if topic in state.retained.missing else None
@@ -183,10 +186,15 @@ class MissingValues:
         ):
             return False
         is_known = state.retained.missing[topic] == digest_of(value.payload)
-        made_ns = state.made_ns(value, now_ns)
-        if not self._intake.retain(held.origin, value, made_ns, reconciled=True):
+        proof = state.retained.proof(topic)
+        made_ns = (
+            state.made_ns(value, now_ns, left_ms)
+            if proof is None
+            else proven_made_ns(state, decode_header(proof.head), value, left_ms, now_ns)
+        )
+        if made_ns is None or not self._intake.retain(held.origin, value, made_ns, reconciled=True):
             return False
-        if (proof := state.retained.proof(topic)) is not None:
+        if proof is not None:
             state.changes.proofs[topic] = proof  # the store drops the proof with the placeholder
         if not is_known and not state.has_expired(value, made_ns, now_ns):
             state.deliver(held.origin, 0, [value], made_ns=made_ns)
@@ -225,8 +233,9 @@ class MissingValues:
 
     def _send(self, to: str, topic: str, entry: RetainedEntry, now_ns: int) -> None:
         state, flags = self._state, 1 << QOS_SHIFT
+        value = with_left_ms(retained_message(topic, entry), state.retained.left_ms(topic, now_ns))
         try:
-            for payload in cut(retained_message(topic, entry)):
+            for payload in cut(value):
                 piece = Message(entry.clock, flags, VALUE_DEADLINE_MS, 0, PIECES_TOPIC, payload)
                 size = estimate_body_bytes(PIECES_TOPIC, payload, b"")
                 state.flights.add(to, BULK_PRIORITY, piece, size, now_ns)

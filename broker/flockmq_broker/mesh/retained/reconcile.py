@@ -37,6 +37,7 @@ from flockmq_broker.mesh.limits import (
     WORK_TOMBSTONES_PER_STEP,
 )
 from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
+from flockmq_broker.mesh.retained.lifetimes import proven_made_ns
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
@@ -211,10 +212,11 @@ class Reconciler:
             case Entries(entries=rows, properties=properties, left_ms=left_ms):
                 exchange.work.charge(len(rows), _WORK, now_ns)
                 self._receive_entries(peer, rows, dict(properties), dict(left_ms), now_ns)
-            case Proofs(values=values):
+            case Proofs(values=values, left_ms=lifetimes_ms):
                 exchange.work.charge(WORK_PROOF * len(values), _WORK, now_ns)
-                for topic, head, body in values:
-                    self._receive_proof(peer, topic, head, body, now_ns)
+                for index, (topic, head, body) in enumerate(values):
+                    stated_ms = lifetimes_ms[index] if index < len(lifetimes_ms) else None
+                    self._receive_proof(peer, topic, head, body, stated_ms, now_ns)
                     exchange.recall_wait.on_value(topic, now_ns)
 
     def _compare_sums(self, peer: Peer, within: Range, packed: bytes, now_ns: int) -> None:
@@ -272,11 +274,13 @@ class Reconciler:
             if not self._guard.may_publish(origin, topic, payload, rank):
                 continue
             entry = RetainedEntry(rank, clock, origin, payload, qos, properties.get(topic, b""))
-            self._accept(
-                peer, origin, retained_message(topic, entry), now_ns, left_ms=left_ms.get(topic)
-            )
+            message = retained_message(topic, entry)
+            made_ns = state.made_ns(message, now_ns, left_ms.get(topic))
+            self._accept(peer, origin, message, made_ns, now_ns)
 
-    def _receive_proof(self, peer: Peer, topic: str, head: bytes, body: bytes, now_ns: int) -> None:
+    def _receive_proof(
+        self, peer: Peer, topic: str, head: bytes, body: bytes, left_ms: int | None, now_ns: int
+    ) -> None:
         """Process a retained value that comes with its proof: the signed bundle that published it.
 
         The bundle's other messages are ignored: their topics may have been deleted since.
@@ -304,7 +308,8 @@ class Reconciler:
             # Nothing would change, so skip verifying the tag, which costs more than everything else here.
             self._dequeue(peer, topic, version)
             return
-        record_body = encode_control_body(Proofs([(topic, head, body)]))
+        record = Proofs([(topic, head, body)], [] if left_ms is None else [left_ms])
+        record_body = encode_control_body(record)
         if guard.find_fault(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
         if guard.is_void(topic, entry_of(origin, message), Proof(head, body)):
@@ -314,28 +319,26 @@ class Reconciler:
             if held is not None and guard.is_own_successor(message, held):
                 restamp_above(self._state, topic, held, message.clock, now_ns)
             return
-        if guard.may_publish(origin, topic, message.payload, message.rank):
-            self._accept(
-                peer, origin, message, now_ns, EncodedBundle(header, head, body, None, RESENT)
-            )
+        made_ns = proven_made_ns(self._state, header, message, left_ms, now_ns)
+        if made_ns is not None and guard.may_publish(origin, topic, message.payload, message.rank):
+            stored = EncodedBundle(header, head, body, None, RESENT)
+            self._accept(peer, origin, message, made_ns, now_ns, stored)
 
     def _accept(
         self,
         peer: Peer,
         origin: str,
         message: Message,
+        made_ns: int,
         now_ns: int,
         stored: EncodedBundle | None = None,
-        left_ms: int | None = None,
     ) -> None:
         """Accept a value from a neighbour.
 
-        `stored` is the bundle that proves it, where a proof is needed. `left_ms` is its remaining lifetime, if the
-        neighbour has sent that.
+        `made_ns` is when it was published. `stored` is the bundle that proves it, where a proof is needed.
         """
         state, topic, clock = self._state, message.topic, message.clock
         before = state.retained.get(topic)
-        made_ns = state.made_ns(message, now_ns, left_ms)
         accepted = self._intake.retain(origin, message, made_ns, reconciled=True)
         if stored is not None:
             state.store_proofs(stored, [message])

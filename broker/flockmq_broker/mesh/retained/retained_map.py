@@ -380,6 +380,10 @@ class RetainedMap:
         """Return when a topic's value expires, on the monotonic clock; None if it does not."""
         return self._expiring.get(topic)
 
+    def left_ms(self, topic: str, now_ns: int) -> int:
+        """Return the remaining lifetime of a topic's value; 0 if it has expired or never does."""
+        return max(0, self._expiring.get(topic, now_ns) - now_ns) // MS
+
     def current_properties(self, topic: str, now_ns: int) -> bytes:
         """Return the properties of a topic's value, with the expiry interval reduced to the remaining time."""
         properties = self._entries[topic].properties

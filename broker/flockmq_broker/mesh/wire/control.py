@@ -313,6 +313,8 @@ class Proofs(msgspec.Struct, array_like=True, frozen=True):
     """Retained values with proof: topic, and header and body of the bundle in which the value was published."""
 
     values: list[tuple[str, bytes, bytes]]
+    left_ms: list[Count] = []
+    """The remaining lifetime of each value; 0 if it has expired or never does. Releases up to 0.10.0 ignore them."""
 
 
 Control = (

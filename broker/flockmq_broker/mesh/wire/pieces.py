@@ -57,6 +57,13 @@ class _Placeholder(MessageWithProperties, array_like=True, gc=False, frozen=True
     """The digest of the value, so that the bundle's signature proves the value. Earlier releases ignore this field."""
 
 
+class _RequestedValue(MessageWithProperties, array_like=True, gc=False, frozen=True):
+    """A large retained value that is sent on request."""
+
+    left_ms: int | None = None
+    """Its remaining lifetime; 0 if it has expired or never does. Releases up to 0.10.0 ignore this field."""
+
+
 class _Carrier(msgspec.Struct, array_like=True, gc=False):
     """The message that carries a piece, decoded without copying its payload."""
 
@@ -70,6 +77,7 @@ class _Carrier(msgspec.Struct, array_like=True, gc=False):
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(MessageWithProperties).decode
+_decode_requested: Final = msgspec.msgpack.Decoder(_RequestedValue).decode
 _decode_carriers: Final = msgspec.msgpack.Decoder(list[_Carrier]).decode
 _decode_placeholders: Final = msgspec.msgpack.Decoder(list[_Placeholder]).decode
 
@@ -153,6 +161,21 @@ def join(pieces: Sequence[Piece]) -> Message:
     if rest.qos > 2 or rest.clock >= CLOCK_MAX:
         raise InvalidBundleError("large message with an invalid QoS or clock")
     return msgspec.structs.replace(rest, payload=payload)
+
+
+def with_left_ms(value: Message, left_ms: int) -> Message:
+    """Return a large retained value whose first piece will state its remaining lifetime."""
+    clock, flags, rank, topic = value.clock, value.flags, value.rank, value.topic
+    return _RequestedValue(clock, flags, 0, rank, topic, value.payload, value.properties, left_ms)
+
+
+def read_left_ms(first: Piece) -> int | None:
+    """Return the remaining lifetime in the first piece of a valid message; None if it states no valid one."""
+    try:
+        left_ms = _decode_requested(first.data).left_ms
+    except msgspec.DecodeError:
+        return None
+    return None if left_ms is None or left_ms < 0 else left_ms
 
 
 def start_digest(properties: bytes) -> blake2b:
