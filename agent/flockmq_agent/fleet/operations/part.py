@@ -174,7 +174,7 @@ class OperationsPart(Part):
             state = "alone" if self._world.catch_up == ALONE else "still catching up"
             self._partitioned = ProblemFinding(
                 "partition", f"`{operation.verb}` on {operation.subject} has acted as in a partition",
-                f"the device was {state}, so what others had written meanwhile may remain",
+                f"the device was {state}, so the operation may have missed what other devices had written meanwhile",
                 "check the value once the device has caught up, and repeat the operation if needed", NOTE,
                 times=self._partitioned.times + 1 if self._partitioned else 1,
             )  # fmt: skip
