@@ -503,10 +503,9 @@ push (GRAFT). The value is that of iroh's second Plumtree timer."""
 TREE_ALIVE_MS: Final = 250
 """A broadcast tree counts as working if it has delivered a short-lived bundle within this time: more than two scans at
 10 Hz. If the next bundle is lost, it is not overdue before this time has passed anyway."""
-TREE_ALIVE_RTTS: Final = 8
-"""A broadcast tree counts as working for this many round trips after a short-lived bundle, if that exceeds
-TREE_ALIVE_MS, unless it carries track reports or commands. Otherwise overloaded devices graft all the time, and the
-duplicates add to their load (`sim/overload.py`)."""
+QUEUEING_FACTOR: Final = 8
+"""TREE_ALIVE_MS and RECONCILE_LATE_MS rise to this multiple of a link's queueing delay. Otherwise overloaded devices
+repair what is only waiting in a queue, and the duplicates add to their load (`sim/overload.py`)."""
 TREE_TRIAL_MS: Final = 10_000
 """Interval at which a working tree with overdue bundles tries another path, which doubles its traffic for a moment. An
 estimate, not measured."""

@@ -10,13 +10,17 @@ from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 pytestmark = pytest.mark.interpreted
 
 
-def starts_ms(difference_at, until_ms, *, logs_can_repair=False):
+def starts_ms(difference_at, until_ms, *, logs_can_repair=False, queueing_ms=0, is_new=False):
     """Compare the maps every 100 ms, and return when reconciliations start. Each ends at once, without success."""
     exchange, starts = MapExchange(0), []
+    exchange.has_converged = not is_new
     for now_ms in range(100, until_ms, 100):
         exchange.update_difference(difference_at(now_ms), now_ms * MS)
         if exchange.difference and exchange.start_if_due(
-            now_ms * MS, logs_can_repair=logs_can_repair, at_once=False
+            now_ms * MS,
+            logs_can_repair=logs_can_repair,
+            at_once=False,
+            queueing_ns=queueing_ms * MS,
         ):
             starts.append(now_ms)
             exchange.ranges_due.clear()
@@ -40,6 +44,16 @@ def test_difference_that_changes_or_that_logs_can_repair_waits_a_second(
     difference_at, logs_can_repair
 ):
     assert starts_ms(difference_at, 2_000, logs_can_repair=logs_can_repair) == [1_100, 1_600]
+
+
+def test_difference_that_changes_waits_for_the_queues_unless_the_link_is_new():
+    assert starts_ms(int, 9_000, queueing_ms=500) == [4_100, 8_100]
+    assert starts_ms(int, 17_000, queueing_ms=60_000) == [16_100]
+    assert starts_ms(int, 2_000, queueing_ms=500, is_new=True) == [1_100, 1_600]
+
+
+def test_constant_difference_does_not_wait_for_the_queues():
+    assert starts_ms(lambda _: 7, 1_000, queueing_ms=500) == [300]
 
 
 @pytest.mark.parametrize(

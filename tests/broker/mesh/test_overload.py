@@ -10,9 +10,9 @@ from sim.overload import Load, LoadedSwarm
 from tests.broker.mesh.slow_links import Radio
 
 
-def expired(swarm):
+def total(swarm, counter):
     return sum(
-        each.running.statistics().counters.get("expired", 0) for each in swarm.devices.values()
+        each.running.statistics().counters.get(counter, 0) for each in swarm.devices.values()
     )
 
 
@@ -22,16 +22,18 @@ def test_cpu_starved_rovers_send_less_than_50_percent_more():
     quick.run(4_000)
     starved.run(10_000)
     assert starved.measure_kb_s(5_000) < 1.5 * quick.measure_kb_s(2_000)
+    # On real processes, each graft costs CPU time and so causes more. Allow two for each rover in each other's tree.
+    assert total(starved, "grafts") < 2 * 10 * 9
 
 
 @pytest.mark.slow
 def test_slow_rovers_work_off_the_backlog_of_their_start():
     swarm = LoadedSwarm(10, Load(frame_ms=8), 1)
     swarm.run(11_000)
-    at_first = expired(swarm)
+    at_first = total(swarm, "expired")
     assert at_first > 1_000
     swarm.run(3_000)
-    assert expired(swarm) - at_first < 30
+    assert total(swarm, "expired") - at_first < 30
 
 
 def test_only_a_neighbour_that_sends_but_does_not_answer_is_backlogged():
@@ -61,13 +63,14 @@ def test_lost_ping_does_not_make_a_quick_link_seem_backlogged():
     assert not peer.is_backlogged
 
 
-def gap_ms(kind):
+def gap_ms(kind, jitter_ms):
     """Return for how long `b` misses the messages of `a` when the slow link to its parent falls silent."""
-    radio = Radio(latency_ms=100, ar=100, rb=100, ad=100, db=100)
+    radio = Radio(latency_ms=100, jitter_ms=jitter_ms, ar=100, rb=100, ad=100, db=100)
     network, reader = radio.network, radio.mesh("b")
     if kind == "scan":
         radio.mesh("a").sample(kind, 1_500)
-        reader.muting.readers.append(lambda _: True)
+    if kind != "reading":
+        reader._state.wishes.add("a", kind, network.now_ns + 60_000 * MS)
 
     def send(seconds):
         for step in range(10 * seconds):
@@ -89,11 +92,10 @@ def gap_ms(kind):
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-@pytest.mark.parametrize("kind", ["scan", "command", "reading"])
-def test_longer_timeout_on_slow_links_delays_readings_but_no_scans_or_commands(kind, monkeypatch):
-    patient_ms = gap_ms(kind)
-    monkeypatch.setattr(tree, "TREE_ALIVE_RTTS", 0)
-    if kind == "reading":
-        assert gap_ms(kind) < patient_ms < 2_500
-    else:
-        assert gap_ms(kind) == patient_ms < 1_600
+@pytest.mark.parametrize(("kind", "jitter_ms"), [("scan", 150), ("command", 150), ("reading", 1)])
+def test_waiting_for_queues_delays_no_robot_and_no_link_without_a_queue(
+    kind, jitter_ms, monkeypatch
+):
+    patient_ms = gap_ms(kind, jitter_ms)
+    monkeypatch.setattr(tree, "QUEUEING_FACTOR", 0)
+    assert gap_ms(kind, jitter_ms) == patient_ms < 2_500

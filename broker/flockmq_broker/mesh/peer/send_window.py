@@ -117,9 +117,9 @@ class SendWindow:
         is_measured = self.is_limiting and self._estimate_bytes + self._earlier_estimate_bytes > 0
         return is_measured and 2 * self.step_bytes < SLOW_BYTES_PER_MS * QUEUE_MS
 
-    def has_overdue_ping(self, at_ns: int) -> bool:
-        """Return whether a ping is unanswered that an empty link would have answered by this time."""
-        return bool(self._pings) and self._pings[0].stamp + self.least_rtt_ns < at_ns
+    def ping_overdue_ns(self, at_ns: int) -> int:
+        """Return how long before `at_ns` an empty link would have answered the oldest unanswered ping, or 0."""
+        return max(at_ns - self._pings[0].stamp - self.least_rtt_ns, 0) if self._pings else 0
 
     def needs_ping(self) -> bool:
         """Return whether a ping must be sent before the next record."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from flockmq_broker.mesh.limits import (
     MS,
+    QUEUEING_FACTOR,
     RANGES_MAX,
     RECALL_WAIT_MS,
     RECONCILE_DUE_MAX,
@@ -164,16 +165,21 @@ class MapExchange:
             self.recheck_ns = now_ns + self._recheck_after_ms * MS
             self._recheck_after_ms = min(2 * self._recheck_after_ms, RECONCILE_LATE_MS)
 
-    def start_if_due(self, now_ns: int, *, logs_can_repair: bool, at_once: bool) -> bool:
+    def start_if_due(
+        self, now_ns: int, *, logs_can_repair: bool, at_once: bool, queueing_ns: int = 0
+    ) -> bool:
         """Start reconciliation if it is due. Returns whether it has started."""
         steady = at_once or (now_ns - self._steady_since_ns >= _STEADY_NS and not logs_can_repair)
-        late = now_ns - self._differs_since_ns >= RECONCILE_LATE_MS * MS
+        # Writes in a queue look like a difference. A new link does not wait for them, since catching up depends on it.
+        wait_ns = QUEUEING_FACTOR * queueing_ns if self.has_converged else 0
+        wait_ns = min(wait_ns, RECONCILE_PAUSE_MAX_MS * MS)
+        late = now_ns - self._differs_since_ns >= max(RECONCILE_LATE_MS * MS, wait_ns)
         new = steady and self.difference != self._started_difference
         after_ns = self._quiet_until_ns if new else self._start_after_ns
         if not (steady or late) or now_ns < after_ns or self._is_sending():
             return False
         self._pause_ms = RECONCILE_PAUSE_MS if new else self._pause_ms
-        self._start_after_ns = now_ns + self._pause_ms * MS
+        self._start_after_ns = now_ns + max(self._pause_ms * MS, wait_ns)
         self._pause_ms = min(2 * self._pause_ms, RECONCILE_PAUSE_MAX_MS)
         self._started_difference = self.difference
         self.ranges_due[_EVERYTHING] = None

@@ -136,9 +136,11 @@ class Reconciler:
             if before:
                 peer.digest_due = True
         elif state.joining or state.device < peer.name:
-            logs_can_repair = self._logs_can_repair(peer)
             if exchange.start_if_due(
-                now_ns, logs_can_repair=logs_can_repair, at_once=state.joining
+                now_ns,
+                logs_can_repair=self._logs_can_repair(peer),
+                at_once=state.joining,
+                queueing_ns=peer.queueing_ns,
             ):
                 state.counters["reconciliations"] += 1
         else:
