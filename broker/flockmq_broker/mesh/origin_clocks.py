@@ -32,16 +32,22 @@ class _NewestStamp(NamedTuple):
     incarnation: int
     clock: int
     arrived_ns: int
+    delay_ms: int
+    """How long the stamp's bundle was in transit, according to the neighbour that sent it."""
     since: int
     """The first stamp after the origin's clock stepped forward; 0 if it never did."""
     before: _NewestStamp | None
     """The newest stamp from before the origin's clock last stepped forward; None if no step is remembered."""
 
-    def age_ms(self, clock: int, now_ns: int) -> int:
-        """Return how long before `now_ns` a bundle with this stamp was published."""
+    def age_ms(self, clock: int, now_ns: int, *, with_delay: bool = False) -> int:
+        """Return how long before `now_ns` a bundle with this stamp was published.
+
+        The age is more exact `with_delay`, but then depends on a statement that no signature covers.
+        """
         if self.before is not None and clock < self.since:
-            return self.before.age_ms(clock, now_ns)
-        return (now_ns - self.arrived_ns) // MS + wall_ms_of(self.clock) - wall_ms_of(clock)
+            return self.before.age_ms(clock, now_ns, with_delay=with_delay)
+        elapsed_ms = (now_ns - self.arrived_ns) // MS + (self.delay_ms if with_delay else 0)
+        return elapsed_ms + wall_ms_of(self.clock) - wall_ms_of(clock)
 
     def with_steps(self, steps: int) -> _NewestStamp:
         """Return a copy that remembers at most this many forward steps."""
@@ -63,7 +69,7 @@ class OriginClocks:
 
     def __init__(self, heard: dict[str, tuple[int, int]], now_ns: int) -> None:
         self._newest = {
-            origin: _NewestStamp(incarnation, clock, now_ns, 0, None)
+            origin: _NewestStamp(incarnation, clock, now_ns, 0, 0, None)
             for origin, (incarnation, clock) in heard.items()
         }
         self._unstored: set[str] = set()
@@ -72,8 +78,10 @@ class OriginClocks:
         self._started_ns = self._last_arrival_ns = now_ns
         self._stored_ns = now_ns - REPLAY_MARGIN_MS * MS
 
-    def observe(self, origin: str, incarnation: int, clock: int, now_ns: int) -> int:
-        """Record a device's stamp, and return its age in ms by that device's clock."""
+    def observe(
+        self, origin: str, incarnation: int, clock: int, now_ns: int, delay_ms: int = 0
+    ) -> int:
+        """Record a device's stamp and its time in transit, and return its age in ms by that device's clock."""
         newest = self._newest.get(origin)
         since, before = 0, None
         if newest is None:
@@ -88,7 +96,7 @@ class OriginClocks:
             since, before = newest.since, newest.before
             if newest.age_ms(clock, now_ns) < -REPLAY_MARGIN_MS:
                 since, before = clock, newest.with_steps(_STEPS_MAX - 1)
-        self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, since, before)
+        self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, delay_ms, since, before)
         self._unstored.add(origin)
         self.has_unstored = True
         self._last_arrival_ns = now_ns
@@ -106,7 +114,7 @@ class OriginClocks:
         newest = self._newest.get(device)
         if newest is None or newest.arrived_ns == self._started_ns:
             return None
-        return newest.age_ms(stamp, now_ns)
+        return newest.age_ms(stamp, now_ns, with_delay=True)
 
     def incarnation(self, origin: str) -> int:
         """Return the latest observed incarnation of a device; 0 for none."""

@@ -122,3 +122,18 @@ def test_stamp_overrules_a_false_or_missing_lifetime(fleet, wait_ms, stated_ms, 
     fleet.reconnect_until_hello()
     fleet.send_control(Proofs([("door", *proof)], stated_ms))
     assert (("door", b"open") in fleet.received()) is is_delivered
+
+
+def test_resent_event_does_not_make_correct_clocks_seem_wrong(fleet):
+    network, payloads = fleet.network, [b"open", b"ajar", b"shut"]
+    send_heartbeats(network)
+    network.partition([("b", "r")])
+    expiry = {"lifetime_ms": 600_000, "properties": with_expiry(600)}
+    network.publish("a", "bell", b"rings", qos=1, **expiry)
+    for payload in payloads:
+        network.run(3_000)
+        network.publish("a", "door", payload, qos=1, retained=True, **expiry)
+    network.run(1_000)
+    network.heal()
+    network.run(5_000)
+    assert [payload for topic, payload in fleet.received() if topic == "door"] == payloads

@@ -4,7 +4,7 @@ The maps are compared by the difference of their hashes. The difference is const
 changes while updates are in transit. Reconciliation starts once the difference has been constant for RECONCILE_SOON_MS.
 If it keeps changing, or a log can still supply the missing entries, reconciliation starts after RECONCILE_LATE_MS. The
 back-off before the next start doubles each time the difference has not settled or has not changed, and is reset when
-the maps agree.
+the maps agree. Once the link has caught up, RECONCILE_LATE_MS and the back-off rise with its queueing delay.
 
 The queues hold ranges, topics and topic hashes, without duplicates and at most RECONCILE_DUE_MAX of each kind. Records
 are built from the map's current content when a frame has space.
