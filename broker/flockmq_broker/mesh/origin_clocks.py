@@ -32,22 +32,16 @@ class _NewestStamp(NamedTuple):
     incarnation: int
     clock: int
     arrived_ns: int
-    delay_ms: int
-    """How long the stamp's bundle was in transit, according to the neighbour that sent it."""
     since: int
     """The first stamp after the origin's clock stepped forward; 0 if it never did."""
     before: _NewestStamp | None
     """The newest stamp from before the origin's clock last stepped forward; None if no step is remembered."""
 
-    def age_ms(self, clock: int, now_ns: int, *, with_delay: bool = False) -> int:
-        """Return how long before `now_ns` a bundle with this stamp was published.
-
-        The age is more exact `with_delay`, but then depends on a statement that no signature covers.
-        """
+    def age_ms(self, clock: int, now_ns: int) -> int:
+        """Return how long before `now_ns` a bundle with this stamp was published."""
         if self.before is not None and clock < self.since:
-            return self.before.age_ms(clock, now_ns, with_delay=with_delay)
-        elapsed_ms = (now_ns - self.arrived_ns) // MS + (self.delay_ms if with_delay else 0)
-        return elapsed_ms + wall_ms_of(self.clock) - wall_ms_of(clock)
+            return self.before.age_ms(clock, now_ns)
+        return (now_ns - self.arrived_ns) // MS + wall_ms_of(self.clock) - wall_ms_of(clock)
 
     def with_steps(self, steps: int) -> _NewestStamp:
         """Return a copy that remembers at most this many forward steps."""
@@ -58,30 +52,21 @@ class _NewestStamp(NamedTuple):
 class OriginClocks:
     """Tracks the newest stamps of other devices."""
 
-    __slots__ = (
-        "_last_arrival_ns",
-        "_newest",
-        "_started_ns",
-        "_stored_ns",
-        "_unstored",
-        "has_unstored",
-    )
+    __slots__ = ("_last_arrival_ns", "_newest", "_stored_ns", "_unstored", "has_unstored")
 
     def __init__(self, heard: dict[str, tuple[int, int]], now_ns: int) -> None:
         self._newest = {
-            origin: _NewestStamp(incarnation, clock, now_ns, 0, 0, None)
+            origin: _NewestStamp(incarnation, clock, now_ns, 0, None)
             for origin, (incarnation, clock) in heard.items()
         }
         self._unstored: set[str] = set()
         self.has_unstored = False
         """Whether there are new stamps to store."""
-        self._started_ns = self._last_arrival_ns = now_ns
+        self._last_arrival_ns = now_ns
         self._stored_ns = now_ns - REPLAY_MARGIN_MS * MS
 
-    def observe(
-        self, origin: str, incarnation: int, clock: int, now_ns: int, delay_ms: int = 0
-    ) -> int:
-        """Record a device's stamp and its time in transit, and return its age in ms by that device's clock."""
+    def observe(self, origin: str, incarnation: int, clock: int, now_ns: int) -> int:
+        """Record a device's stamp, and return its age in ms by that device's clock."""
         newest = self._newest.get(origin)
         since, before = 0, None
         if newest is None:
@@ -96,7 +81,7 @@ class OriginClocks:
             since, before = newest.since, newest.before
             if newest.age_ms(clock, now_ns) < -REPLAY_MARGIN_MS:
                 since, before = clock, newest.with_steps(_STEPS_MAX - 1)
-        self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, delay_ms, since, before)
+        self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, since, before)
         self._unstored.add(origin)
         self.has_unstored = True
         self._last_arrival_ns = now_ns
@@ -108,13 +93,6 @@ class OriginClocks:
         if newest is None or header.clock > newest.clock:
             return 0
         return newest.age_ms(header.clock, now_ns)
-
-    def stamp_age_ms(self, device: str, stamp: int, now_ns: int) -> int | None:
-        """Return the age of a stamp by a device's clock; None if that device was not heard since this one started."""
-        newest = self._newest.get(device)
-        if newest is None or newest.arrived_ns == self._started_ns:
-            return None
-        return newest.age_ms(stamp, now_ns, with_delay=True)
 
     def incarnation(self, origin: str) -> int:
         """Return the latest observed incarnation of a device; 0 for none."""

@@ -1,4 +1,4 @@
-"""A retained value that arrives late expires when it does elsewhere, whatever the clocks show.
+"""A wrong clock does not silently discard a retained value that arrives late.
 
 In a row a - r - b, the device a writes the value while b is cut off.
 """
@@ -55,13 +55,7 @@ def assert_expires_in_40_s(fleet):
 
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("qos", [1, 0])
-@pytest.mark.parametrize(
-    "errors_ms",
-    [{"b": NINE_YEARS_MS}, {"b": 15_000}, {"b": -15_000}, {"a": HOUR_MS}, {"a": -HOUR_MS}, {}],
-    ids=str,
-)
-def test_signed_value_keeps_its_remaining_lifetime(fleet, errors_ms, qos):
-    set_clocks(fleet.network, **errors_ms)
+def test_signed_value_keeps_its_remaining_lifetime(fleet, qos):
     send_heartbeats(fleet.network)
     write_behind_split(fleet.network, qos=qos)
     fleet.network.heal()
@@ -69,8 +63,10 @@ def test_signed_value_keeps_its_remaining_lifetime(fleet, errors_ms, qos):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("strength", list(TagStrength))
-@pytest.mark.parametrize("error_ms", [HOUR_MS, -HOUR_MS])
+@pytest.mark.parametrize(
+    ("strength", "error_ms"),
+    [(TagStrength.MAC, HOUR_MS), (TagStrength.MAC, -HOUR_MS), (TagStrength.SIGNED, 0)],
+)
 def test_requested_large_value_keeps_its_remaining_lifetime(tmp_path, strength, error_ms):
     fleet = TaggedFleet(tmp_path, strength)
     network = fleet.network
@@ -85,20 +81,12 @@ def test_requested_large_value_keeps_its_remaining_lifetime(tmp_path, strength, 
     assert fleet.counter("values_requested")
 
 
-def test_clock_that_is_behind_revives_no_expired_value(fleet):
-    set_clocks(fleet.network, b=-HOUR_MS)
-    write_behind_split(fleet.network, seconds=10)
-    fleet.network.heal()
-    fleet.network.run(5_000)
-    assert ("door", b"open") not in fleet.received()
-    assert fleet.mesh("b").retained.hash == fleet.mesh("r").retained.hash
-
-
 @pytest.mark.slow
-def test_value_that_looks_replayed_is_reported_and_arrives_once_the_clock_is_set(fleet):
+@pytest.mark.parametrize("qos", [1, 0])
+def test_value_that_looks_expired_is_reported_and_arrives_once_the_clock_is_set(fleet, qos):
     network = fleet.network
-    set_clocks(network, b=HOUR_MS)  # and b has never heard the clock of a
-    write_behind_split(network, seconds=600)
+    set_clocks(network, b=NINE_YEARS_MS)
+    write_behind_split(network, seconds=600, qos=qos)
     network.heal()
     network.run(70_000)
     assert holders(fleet) == {"r"}
@@ -111,7 +99,7 @@ def test_value_that_looks_replayed_is_reported_and_arrives_once_the_clock_is_set
 @pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("wait_ms", "stated_ms", "is_delivered"),
-    [(110_000, [60_000], False), (0, [0], True), (0, [], True), (50_000, [], False)],
+    [(45_000, [60_000], False), (0, [0], True), (0, [], True), (50_000, [], False)],
     ids=["replayed", "shortened", "earlier release", "expired at an earlier release"],
 )
 def test_stamp_overrules_a_false_or_missing_lifetime(fleet, wait_ms, stated_ms, is_delivered):
@@ -124,8 +112,10 @@ def test_stamp_overrules_a_false_or_missing_lifetime(fleet, wait_ms, stated_ms, 
     assert (("door", b"open") in fleet.received()) is is_delivered
 
 
-def test_resent_event_does_not_make_correct_clocks_seem_wrong(fleet):
+@pytest.mark.parametrize("error_ms", [0, 3_000, -3_000])
+def test_every_missed_write_arrives_although_clocks_differ_a_little(fleet, error_ms):
     network, payloads = fleet.network, [b"open", b"ajar", b"shut"]
+    set_clocks(network, b=error_ms)
     send_heartbeats(network)
     network.partition([("b", "r")])
     expiry = {"lifetime_ms": 600_000, "properties": with_expiry(600)}

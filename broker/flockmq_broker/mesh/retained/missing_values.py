@@ -190,7 +190,7 @@ class MissingValues:
         made_ns = (
             state.made_ns(value, now_ns, left_ms)
             if proof is None
-            else proven_made_ns(state, decode_header(proof.head), value, left_ms, now_ns)
+            else proven_made_ns(state, value, left_ms, now_ns)
         )
         if made_ns is None or not self._intake.retain(held.origin, value, made_ns, reconciled=True):
             return False

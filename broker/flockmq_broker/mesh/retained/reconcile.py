@@ -321,7 +321,7 @@ class Reconciler:
             if held is not None and guard.is_own_successor(message, held):
                 restamp_above(self._state, topic, held, message.clock, now_ns)
             return
-        made_ns = proven_made_ns(self._state, header, message, left_ms, now_ns)
+        made_ns = proven_made_ns(self._state, message, left_ms, now_ns)
         if made_ns is not None and guard.may_publish(origin, topic, message.payload, message.rank):
             stored = EncodedBundle(header, head, body, None, RESENT)
             self._accept(peer, origin, message, made_ns, now_ns, stored)

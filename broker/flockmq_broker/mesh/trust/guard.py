@@ -275,10 +275,7 @@ class BundleGuard:
         """Return whether a bundle has expired by its origin's stamps, despite its remaining lifetime."""
         if self._authenticator is None or not header.lifetime_ms:
             return False
-        delay_ms = max(header.lifetime_ms - remaining_ms, 0)
-        age_ms = self._clocks.observe(
-            header.origin, header.incarnation, header.clock, now_ns, delay_ms
-        )
+        age_ms = self._clocks.observe(header.origin, header.incarnation, header.clock, now_ns)
         if self._state.joining:
             self._note_heard_on_joining(header.origin, now_ns)
         return remaining_ms > 0 and self._is_old(header, age_ms)
