@@ -69,7 +69,8 @@ class OneDevice:
         self.parts = {}
         caught_up = SimpleNamespace(is_worth_waiting=lambda: False, has_fleet=lambda: False)
         context = SimpleNamespace(
-            here=here, world=self.world, node=self.node, config=SimpleNamespace(floor=None),
+            here=here, world=self.world, node=self.node,
+            config=SimpleNamespace(floor=None, model=None, rule=(), hourly=()),
             tls=object() if is_secured else None,
             parts=SimpleNamespace(emit=self._emit, require=lambda kind: self.parts.get(kind, caught_up)),
             calls=SimpleNamespace(serve=lambda _, serve: setattr(self, "on_call", serve)),

@@ -147,7 +147,7 @@ async def test_old_hall_stays_when_a_wrong_one_arrives_also_after_a_restart():
         for value, options, cause in (
             (crossed, {}, "crosses itself"),
             ({"walls": WALLS}, {"device": "a"}, "for all devices"),
-            ({"walls": WALLS}, {"name": "flockmq-hall-yard"}, "is flockmq-hall-map"),
+            ({"walls": WALLS}, {"name": "flockmq-hall-yard"}, "must be named flockmq-hall-map"),
         ):
             with pytest.raises(SettingError, match=cause):
                 await set_to(a, value, **options)

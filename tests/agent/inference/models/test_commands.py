@@ -212,7 +212,7 @@ def test_version_is_published_replaced_and_rolled_back(here, call):
         )
         assert_one_line(
             call("model", "publish", "models/occupancy-2", "--after", "7", *desk),
-            "not the current counter of occupancy, since version 1 has 1",
+            "not the current counter of occupancy, since version 1 has counter 1",
         )
         known = ("--after", "1", "--json")
         said = json.loads(output_of("model", "publish", "models/occupancy-2", *desk, *known))
@@ -283,14 +283,14 @@ def test_rollback_uploads_files_that_the_device_no_longer_has(here, call):
         kept.write_bytes(b"a disk that takes nothing")
         said = output_of("model", "rollback", "occupancy", "--to", "2", *desk)
         assert "occupancy version 2 is current at site town" in said
-        assert "its files were not uploaded, and devices without them" in said
+        assert "its files were not uploaded, and devices without these files" in said
         assert "lot-1 refuses the version: " in said
         folder = here / "models" / "occupancy-2"
         (folder / "occupancy.tflite").write_bytes(b"decayed")
         for _ in ("damaged", "gone"):
             said = output_of("model", "rollback", "occupancy", "--to", "2", *desk)
             assert "lot-1 and " in said
-            assert " lack some of its files, and devices without them" in said
+            assert " lack some of its files, and devices without these files" in said
             shutil.rmtree(folder, ignore_errors=True)
         assert report(plain)["models"]["occupancy"]["version"] == "1"
 

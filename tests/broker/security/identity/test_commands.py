@@ -105,9 +105,7 @@ def test_doctor_checks_the_identity(here, call, monkeypatch):
     monkeypatch.setattr("flockmq_broker.services.credentials.wall_ms", lambda: renewed_ms)
     _, shown, _ = call("doctor", "--config", config)
     assert "identity: device lot-1 of fleet town, certificate good, 3 days left" in shown
-    assert (
-        "expires in 3 days: run `flockmq fleet renew lot-1 --via HOST` where the authority" in shown
-    )
+    assert "expires in 3 days: run `flockmq fleet renew lot-1 --via HOST` on the authority" in shown
     member_toml(here, "lot-9").write_text(config.read_text().replace('"lot-1"', '"lot-9"'))
     code, shown, _ = call("doctor", "--config", here / "lot-9.toml")
     assert code == 1

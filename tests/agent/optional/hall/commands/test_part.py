@@ -51,7 +51,7 @@ async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start
             status(robot).items()
             >= {"topic": TOPIC, "value": 0.25, "why": "", "fallbacks": 0}.items()
         )
-        assert f"command {TOPIC}: 0.25, on the model's input of " in shown(robot)
+        assert f"command {TOPIC}: 0.25, based on the model's input from " in shown(robot)
         await robot.stop()
         await motor.gets({"v": 0.2})
 
