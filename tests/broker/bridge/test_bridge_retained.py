@@ -245,7 +245,7 @@ async def test_large_value_that_has_not_arrived_yet_is_no_deletion(tmp_path, kin
             assert values == {**old, "out/end": b"x"}
             for topic in old:
                 value = Message(clock, 3, 0, 0, topic, large)
-                assert node._mesh._missing_values._accept(value, time.monotonic_ns())
+                assert node._mesh._missing_values._accept(value, None, time.monotonic_ns())
             node.request_flush()
             await until_both_have(node, broker, {**dict.fromkeys(old, large), "out/end": b"x"})
 

@@ -178,7 +178,8 @@ def test_saved_work_is_listed_at_a_revocation_confirmed_and_restored(here, call)
         poll_until(is_watched, bool)
         said = output_of("fleet", "revoke", "fitter", "--via", f"127.0.0.1:{secured}")
         assert re.search(
-            r"confirm fitter`:\n  flockmq-zones for shop: .*\n.* end, .*\n  speed: 5", said
+            r"confirm fitter`:\n  flockmq-zones for shop: .*\n.* no longer apply, .*\n  speed: 5",
+            said,
         )
         poll_until(is_watched, lambda watched: not watched)
 
