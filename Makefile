@@ -34,7 +34,7 @@ help:
 	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C stops them"
 	@echo "make bench     runs every benchmark and updates the manual's figures; five need root, and four need recordings in DATA"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
-	@echo "make test      lint, types and the tests that are quick; about four minutes on two cores"
+	@echo "make test      lint, types and the tests that are quick"
 	@echo "make test-quick only those tests"
 	@echo "make test-slow the slow tests"
 	@echo "make test-all  both"
