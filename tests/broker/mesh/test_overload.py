@@ -1,4 +1,4 @@
-"""Overload causes little further traffic, and that saving delays nothing that robots wait for."""
+"""Overload causes little further traffic, and that saving does not delay the repair of a robot's own links."""
 
 from itertools import pairwise
 
@@ -92,10 +92,19 @@ def gap_ms(kind, jitter_ms):
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-@pytest.mark.parametrize(("kind", "jitter_ms"), [("scan", 150), ("command", 150), ("reading", 1)])
-def test_waiting_for_queues_delays_no_robot_and_no_link_without_a_queue(
-    kind, jitter_ms, monkeypatch
+@pytest.mark.parametrize(
+    ("kind", "jitter_ms", "gap_max_ms"),
+    [
+        ("scan", 1, 1_600),
+        ("command", 1, 1_600),
+        ("reading", 1, 2_500),
+        ("scan", 150, 2_500),
+        ("command", 150, 2_500),
+    ],
+)
+def test_waiting_for_queues_delays_no_subscriber_and_no_link_without_a_queue(
+    kind, jitter_ms, gap_max_ms, monkeypatch
 ):
     patient_ms = gap_ms(kind, jitter_ms)
     monkeypatch.setattr(tree, "QUEUEING_FACTOR", 0)
-    assert gap_ms(kind, jitter_ms) == patient_ms < 2_500
+    assert gap_ms(kind, jitter_ms) == patient_ms < gap_max_ms
