@@ -46,8 +46,9 @@ class ModelConfig(ConfigTable, frozen=True):
     deadline_ms: Annotated[int, Meta(ge=1, le=3_600_000)] = DEADLINE_MS
     """Maximum age of a reading when the model is ready to run; older readings are skipped."""
     state_age_max_ms: Annotated[int, Meta(ge=1, le=2_678_400_000)] = STATE_AGE_MAX_MS
-    """Maximum age of the input values from other devices; if one is older, the reading is skipped. Up to a month is
-    allowed, since a door may stay closed that long."""
+    """Maximum age of an input value, from this device or another; if one is older, the model gives no result. A
+    function such as `min` leaves that value out instead. Up to a month is allowed, since a door may stay closed that
+    long."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the inference runtime. More than the number of cores minus one slow everything down."""
     edge_tpu: Annotated[str, Meta(pattern=EDGE_TPU_PATTERN)] = "auto"
