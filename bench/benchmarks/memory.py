@@ -5,7 +5,8 @@ the libraries of a device, a second one runs the model, and neither does anythin
 case, since a damaged model may crash the process that runs it. The figure covers all processes, and counts each page
 once.
 
-The complete device also has amqtt's port, the page, an identity and a neighbour, which is not counted.
+The complete device also has amqtt's port, the page, an identity and a neighbour, which is not counted. An idle
+Mosquitto is measured in the same way.
 
 Of the device's private memory, Python with numpy takes 14 MB, other imports 18 MB, and the fork server and the worker
 12 MB more. Most of those 12 MB are copy-on-write pages of Python and numpy, which both sides write to because Python
@@ -20,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 import aiomqtt
 
+from bench.brokers.brokers import start_mosquitto
 from bench.common.memory import Memory, memory_of
 from bench.common.processes import BenchFailed, Processes, free_port, run_flockmq
 from bench.common.procfs import family
@@ -104,7 +106,7 @@ while True:
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure a device without a model, one with it, a complete one, and the bare programs."""
+    """Measure a device without a model, one with it, a complete one, the bare programs, and Mosquitto."""
     del only  # one system
     result = BenchResult("memory")
     found: dict[str, Memory] = {}
@@ -118,6 +120,11 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         found["complete device"] = await _measure_complete(processes, settle_s)
         await processes.clear()
         found["bare programs"] = await _measure_bare(processes)
+        mosquitto = await start_mosquitto(processes)
+        if isinstance(mosquitto, str):
+            result.add("mosquitto", missing=mosquitto)
+        else:
+            found["mosquitto"] = memory_of([mosquitto.pid])
     for name, memory in found.items():
         result.add(name, all_mb=memory.all_mb, own_mb=memory.own_mb, files_mb=memory.files_mb)
     result.ratios["model_mb"] = found["device with a model"].all_mb

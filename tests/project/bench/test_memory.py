@@ -48,6 +48,7 @@ async def test_device_and_bare_programs_are_measured():
         "device with a model",
         "complete device",
         "bare programs",
+        "mosquitto",
     }
     assert (
         found["ratios"]["complete_mb"]
