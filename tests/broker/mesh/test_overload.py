@@ -1,5 +1,6 @@
-"""Overload causes little further traffic, and that saving does not delay the repair of a robot's own links."""
+"""Overload causes little further traffic, and that saving does not delay the repair of a robot's scans and commands."""
 
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -34,6 +35,10 @@ def test_slow_rovers_work_off_the_backlog_of_their_start():
     assert at_first > 1_000
     swarm.run(3_000)
     assert total(swarm, "expired") - at_first < 30
+    swarm.run(4_000)
+    quick = LoadedSwarm(10, Load(), 1)
+    quick.run(5_000)
+    assert swarm.measure_kb_s(4_000) < 1.5 * quick.measure_kb_s(4_000)
 
 
 def test_only_a_neighbour_that_sends_but_does_not_answer_is_backlogged():
@@ -63,10 +68,10 @@ def test_lost_ping_does_not_make_a_quick_link_seem_backlogged():
     assert not peer.is_backlogged
 
 
-def gap_ms(kind, jitter_ms):
-    """Return for how long `b` misses the messages of `a` when the slow link to its parent falls silent."""
-    radio = Radio(latency_ms=100, jitter_ms=jitter_ms, ar=100, rb=100, ad=100, db=100)
-    network, reader = radio.network, radio.mesh("b")
+def gap_ms(kind, jitter_ms, links="ar rb ad db", silent="{parent}b", before_silence=lambda: None):
+    """Return for how long the last device misses the messages of `a` when a slow link before `b` falls silent."""
+    radio = Radio(latency_ms=100, jitter_ms=jitter_ms, **dict.fromkeys(links.split(), 100))
+    network, reader, trees = radio.network, radio.mesh(links[-1]), radio.mesh("b")._tree
     if kind == "scan":
         radio.mesh("a").sample(kind, 1_500)
     if kind != "reading":
@@ -80,13 +85,15 @@ def gap_ms(kind, jitter_ms):
             network.run(100)
 
     send(5)
+    before_silence()
     # The worst case: the tree has just tried another path.
-    reader._tree._timely["a"].next_trial_ns = network.now_ns + 10_000 * MS
-    parent, _ = reader._tree._paths["a"]
-    for ends in ((parent, "b"), ("b", parent)):
+    trees._timely["a"].next_trial_ns = network.now_ns + 10_000 * MS
+    parent, _ = trees._paths["a"]
+    link = silent.format(parent=parent)
+    for ends in (link, link[::-1]):
         network.block(*ends, blocked=True)
-    send(4)
-    times_ms = [at_ms for at_ms, _ in radio.arrivals["b", kind]] + [network.now_ns / MS]
+    send(6)
+    times_ms = [at_ms for at_ms, _ in radio.arrivals[links[-1], kind]] + [network.now_ns / MS]
     return max(later - earlier for earlier, later in pairwise(times_ms))
 
 
@@ -108,3 +115,20 @@ def test_waiting_for_queues_delays_no_subscriber_and_no_link_without_a_queue(
     patient_ms = gap_ms(kind, jitter_ms)
     monkeypatch.setattr(tree, "QUEUEING_FACTOR", 0)
     assert gap_ms(kind, jitter_ms) == patient_ms < gap_max_ms
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.parametrize("kind", ["scan", "command"])
+@pytest.mark.parametrize(
+    ("links", "silent"),
+    [
+        pytest.param("ab ad db bz", "{parent}b", id="between origin and relay"),
+        pytest.param("ar rb ad db bz", "{parent}b", id="between two relays"),
+        pytest.param("ar rb ad db bz", "a{parent}", id="before two relays"),
+    ],
+)
+def test_waiting_for_queues_delays_no_robot_behind_a_relay(kind, links, silent, monkeypatch):
+    patient_ms = gap_ms(kind, 150, links, silent)
+    stop_waiting = partial(monkeypatch.setattr, tree, "QUEUEING_FACTOR", 0)
+    assert patient_ms <= gap_ms(kind, 150, links, silent, stop_waiting) < 5_000

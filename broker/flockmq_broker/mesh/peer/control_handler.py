@@ -17,6 +17,7 @@ from flockmq_broker.mesh.incarnations import (
 )
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
+    DOUBTFUL_TRANSIT_MS,
     INCARNATION_KNOWN_MAX,
     MS,
     ORIGIN_BYTES_MAX,
@@ -236,8 +237,8 @@ class ControlHandler:
             peer.next_stamp_ns = now_ns + PING_INTERVAL_MS * MS
             if sent_ns > now_ns:
                 self.send_hello(peer, now_ns)
-            elif peer.is_backlogged and now_ns < peer.next_ping_ns:
-                return  # the bundle really has waited
+            elif now_ns - sent_ns < DOUBTFUL_TRANSIT_MS * MS + peer.queueing_ns:
+                return  # the known queue explains the delay, and a ping would lengthen it
             elif not peer.steady_bytes:  # such a link is always slow, and has no room to spare
                 peer.send_ping(now_ns)
 
