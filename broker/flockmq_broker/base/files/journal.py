@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 MAGIC: Final = b"flockmq1"
 _HEAD: Final = struct.Struct(">8sI")
 _RECORD: Final = struct.Struct(">II")
+RECORD_HEAD_BYTES: Final = _RECORD.size
 
 SEARCH_BYTES_MAX: Final = 256 * 1024 * 1024
 """Budget of bytes to checksum when searching for the next record after a corrupt length: up to 2 s (measured)."""
@@ -78,7 +79,9 @@ class Journal:
         """The checksum of the last record."""
         self._file_bytes = 0
         """The end of the preallocated space."""
-        self._synced_bytes = self._synced_file_bytes = 0
+        self.synced_bytes = 0
+        """The journal's size when the last successful sync began."""
+        self._synced_file_bytes = 0
         self._syncs = 0
         """Number of syncs since preallocation was last considered."""
         self._due_bytes = 0
@@ -119,7 +122,7 @@ class Journal:
             OSError: The records may not be durable.
         """
         size_bytes = self.size_bytes
-        if size_bytes > self._synced_bytes:
+        if size_bytes > self.synced_bytes:
             _sync(self.begin_sync())
         return self.end_sync(size_bytes)
 
@@ -133,12 +136,12 @@ class Journal:
 
         `size_bytes` is the journal's size when the sync began.
         """
-        if size_bytes <= self._synced_bytes:
+        if size_bytes <= self.synced_bytes:
             return 0
         has_new_zeros = self._file_bytes > self._synced_file_bytes
         end = max(size_bytes, self._file_bytes) if has_new_zeros else size_bytes
-        pages = math.ceil(end / PAGE_BYTES) - self._synced_bytes // PAGE_BYTES
-        self._synced_bytes, self._synced_file_bytes = size_bytes, self._file_bytes
+        pages = math.ceil(end / PAGE_BYTES) - self.synced_bytes // PAGE_BYTES
+        self.synced_bytes, self._synced_file_bytes = size_bytes, self._file_bytes
         return pages * PAGE_BYTES
 
     def close(self) -> None:
@@ -160,8 +163,8 @@ class Journal:
         """Preallocate zeros after the last record, up to a page boundary. On a full disk there are fewer, or none."""
         ahead = min(self._syncs * AHEAD_BYTES_PER_SYNC, AHEAD_BYTES_MAX)
         ahead += -(self.size_bytes + ahead) % PAGE_BYTES
-        # Zeros cause each page to be written twice, which pays only if several syncs share a page.
-        is_useful = self.size_bytes - self._due_bytes < self._syncs * PAGE_BYTES
+        # Zeros cause each page to be written twice, which pays only if there is a sync for every page.
+        is_useful = self.size_bytes // PAGE_BYTES - self._due_bytes // PAGE_BYTES <= self._syncs
         self._file_bytes = self._due_bytes = self.size_bytes
         self._syncs = 0
         if is_useful:

@@ -195,7 +195,8 @@ class Commits:
         if binding:
             self._has_unsynced_own = self._is_sync_requested = False
         # After a failed commit, clients are still waiting for the acknowledgements of earlier turns.
-        self._needs_sync = (binding or was_unstored) and self._durability is Durability.POWER
+        is_acknowledged = binding or was_unstored
+        self._needs_sync = is_acknowledged and self._durability is Durability.POWER
         if self._next_waiters:
             for waiter in self._next_waiters:
                 self._waiters.append((self.turn, waiter))
@@ -205,8 +206,10 @@ class Commits:
         self._changes = changes
         try:
             if not self.uses_thread or self._is_stopping:
-                self._store.commit(changes, sessions)
-            elif not self._writer.run(partial(self._store.commit, changes, sessions)):
+                self._store.commit(changes, sessions, is_acknowledged=is_acknowledged)
+            elif not self._writer.run(
+                partial(self._store.commit, changes, sessions, is_acknowledged=is_acknowledged)
+            ):
                 self.is_stalled, self._stalled_s = True, time.monotonic()
                 self._stall_ended.clear()
                 return True

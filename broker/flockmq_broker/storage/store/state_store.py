@@ -334,8 +334,16 @@ class Store:
 
     # While the device runs.
 
-    def commit(self, changes: MeshChanges | None, sessions: SessionChanges | None = None) -> None:
+    def commit(
+        self,
+        changes: MeshChanges | None,
+        sessions: SessionChanges | None = None,
+        *,
+        is_acknowledged: bool = False,
+    ) -> None:
         """Store what a turn changed in the mesh and in MQTT sessions, all or nothing.
+
+        `is_acknowledged` says that a publisher will be told that these changes are stored.
 
         Raises:
             StoreFailed: Nothing was stored, because the disk is full or has failed.
@@ -346,6 +354,7 @@ class Store:
             raise StoreFailed(self._refused)
         changes = changes or MeshChanges()
         record = encode_record(changes, sessions)
+        changes_tables = bool(changes.retained) and any(map(is_record_topic, changes.retained))
         with self._commit_lock:
             journal = self._journals[-1]
             counted = 0
@@ -355,15 +364,14 @@ class Store:
                 cause = f"the disk is too slow, or {self._path} cannot be written"
                 raise self._refuse(record, f"{journal.path} is full: {cause}")
             try:
-                if changes.retained and any(map(is_record_topic, changes.retained)):
-                    saved = self._compressor.append(record)
-                    journal.saved_bytes += saved if sessions else saved // RECORD_REPETITION
-                else:
-                    journal.append(record)
+                saved = self._compressor.append(
+                    record, changes_tables=changes_tables, is_acknowledged=is_acknowledged
+                )
             except OSError as error:
                 raise self._refuse(
                     record, f"{journal.path} cannot be written: {error.strerror}"
                 ) from None
+            journal.saved_bytes += saved if sessions else saved // RECORD_REPETITION
             if changes.is_linked:
                 self._sync_first_link(journal)
             if sessions is not None or changes.relayed:
