@@ -357,7 +357,7 @@ async def test_device_without_room_refuses_the_client_and_the_session_stays_whol
 
 @pytest.mark.virtual_time
 async def test_device_with_a_full_disk_takes_no_session_away(site):
-    def fail(*_):
+    def fail(*_, **__):
         raise StoreFailed("the disk is full")
 
     await site.boot("ab")

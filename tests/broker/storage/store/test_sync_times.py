@@ -56,7 +56,7 @@ async def test_sync_during_a_stream_covers_turns_that_end_while_it_waits(tmp_pat
 async def test_messages_before_a_failed_commit_are_synced_before_they_are_acknowledged(
     tmp_path, monkeypatch
 ):
-    def fail(*_):
+    def fail(*_, **__):
         raise StoreFailed("the disk is full")
 
     store = Store(tmp_path)
