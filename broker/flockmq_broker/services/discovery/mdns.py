@@ -17,9 +17,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
-import math
 import socket
-import time
 from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -55,9 +53,11 @@ logger = get_logger(__name__)
 SERVICE_TYPE: Final = "_flockmq._tcp.local."
 AGAIN_S: Final = 10.0
 """Time between attempts to open the sockets, and between checks of this machine's addresses."""
-ANSWER_S: Final = 1.0
-"""How long devices in range may take to answer the first query. Most have already answered the three probes for this
-device's name. RFC 6762, 6 lets them multicast a record once a second."""
+ANSWER_S: Final = 0.4
+"""The duration of the first search. zeroconf sends a query within 120 ms, and a probe with the same question within
+250 ms. Devices answer both at once (RFC 6762, 5.4), but an access point may delay a multicast by a beacon of 100 ms."""
+ANSWER_STEPS: Final = 8
+"""The search is timed in steps, so that it does not end while a slow start blocks the event loop."""
 RESOLVE_MS: Final = 2_000
 """Timeout for resolving an announcement that has no address."""
 RESOLVING_MAX: Final = 16
@@ -120,8 +120,8 @@ class Mdns:
         self._addresses: list[str] = []
         self._seen_addresses: dict[str, list[str]] = {}
         """By instance: all addresses of the last INSTANCES_MAX devices that were reported, even if they have left."""
-        self._answers_due_s = math.inf
-        """When all devices in range should have answered."""
+        self._has_searched = False
+        """Whether all devices in range should have answered."""
         self.client_names = clients and ClientNames(service.device, clients, self._site_addresses)
         self.problem = ""
         """Why no device can be found, or what is wrong with an announcement; empty if all is well."""
@@ -133,7 +133,7 @@ class Mdns:
     def has_found_nobody(self) -> bool:
         """Return whether the first search has ended, and no device of the site has ever answered."""
         has_answer = self._seen_addresses or self._resolving
-        return not has_answer and time.monotonic() >= self._answers_due_s
+        return self._has_searched and not has_answer
 
     def set_medium(self, medium: int) -> None:
         """Announce this device's medium from now on."""
@@ -151,7 +151,7 @@ class Mdns:
                 self._report(
                     f"mDNS cannot be used: {str(error) or type(error).__name__}; name seeds instead"
                 )
-                self._answers_due_s = time.monotonic()
+                self._has_searched = True
                 await asyncio.sleep(AGAIN_S)
 
     async def _session(self) -> None:
@@ -160,20 +160,22 @@ class Mdns:
         self._names = {}
         zeroconf = AsyncZeroconf(zc=InterfaceZeroconf(self._addresses))
         try:
-            own = await self._announce(zeroconf)
+            # The search does not wait for the probes of this device's name, which take over a second.
             browser = AsyncServiceBrowser(
                 zeroconf.zeroconf, SERVICE_TYPE, handlers=[self._service_changed]
             )
-            self._answers_due_s = time.monotonic() + ANSWER_S
-            announcing = start_task(self._announce_to_clients(zeroconf, own), "names for clients")
-            updating = start_task(self._announce_new_media(zeroconf, own.name), "new media")
-            asking = start_task(self._keep_asking(zeroconf.zeroconf), "mDNS queries")
+            tasks = [start_task(self._time_search(), "mDNS search")]
             try:
+                own = await self._announce(zeroconf)
+                tasks += (
+                    start_task(self._announce_to_clients(zeroconf, own), "names for clients"),
+                    start_task(self._announce_new_media(zeroconf, own.name), "new media"),
+                    start_task(self._keep_asking(zeroconf.zeroconf), "mDNS queries"),
+                )
                 await self._wait_for_address_change()
             finally:
-                announcing.cancel()
-                updating.cancel()
-                asking.cancel()
+                for task in tasks:
+                    task.cancel()
                 await browser.async_cancel()
         finally:
             resolving = list(self._resolving.values())
@@ -181,6 +183,11 @@ class Mdns:
                 task.cancel()
             await asyncio.gather(*resolving, return_exceptions=True)
             await _close(zeroconf)
+
+    async def _time_search(self) -> None:
+        for _ in range(ANSWER_STEPS):
+            await asyncio.sleep(ANSWER_S / ANSWER_STEPS)
+        self._has_searched = True
 
     async def _keep_asking(self, zeroconf: Zeroconf) -> None:
         on_answer = partial(
