@@ -301,6 +301,7 @@ class Device(Startable):
     async def _stop(self) -> None:
         for close in self._close_on_stop:
             close()
+        await self._parts.require(OperationsPart).finish_held()
         await self._parts.stop()
         await self._context.calls.close()
         try:
@@ -345,6 +346,8 @@ class Device(Startable):
         if not self._is_started and self._stopping is None:
             warn_not_started(self._name, f"the message on {topic}")
         await self.node.publish(topic, payload, qos=qos, retained=retain)
+        if qos:
+            await self._parts.require(OperationsPart).wait_if_held(topic, payload)
 
     async def report_obstacle(
         self,

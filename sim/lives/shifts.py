@@ -73,6 +73,7 @@ class Shift(StateStep):
             rover.device.node.watch_links(lambda *_: client.release())
         self._fleet.heal(rover)
         await self._await_outcome(rover, client, writes, dies=False)
+        await self._await_witness(rover, writes[-1])
 
     def _undo(self, rover: Board, shown: View, counter: str, name: str) -> list[Write]:
         """Record the writes by which the rover undoes what the other board shows."""

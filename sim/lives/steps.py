@@ -97,6 +97,9 @@ ELEMENTS: Final = "jobs/dig", "jobs/dig", "jobs/fetch", "docks/north"
 ID_SHARE: Final = 0.5
 """The share of additions that have an id, and are sent twice."""
 ACKNOWLEDGED_S: Final = 30.0
+HELD_S: Final = 7.0
+"""Longer than an operation may wait for its device to catch up."""
+WITNESS_POLL_S: Final = 0.02
 DEATH_S: Final = 0.0, 0.0005, 0.001, 0.002, 0.005, 0.02
 """How long after an agent has sent its operation the device may die."""
 LEAF_SHARE: Final = 0.35
@@ -291,9 +294,21 @@ class Step:
         before = frozenset(board.read(written_values))
         operations = (f"set/{name}/{verb}", text.encode()), (f"set/{name}/add", witness.encode())
         await self._operate(board, write, *operations, dies=dies)
+        if verb == "remove":
+            await self._await_witness(board, write)
         after = None if dies else frozenset(board.read(written_values))
         operation = SetOperation(element, write.key, verb == "add", before, after)
         history.set_operations[element].append(operation)
+
+    async def _await_witness(self, board: Board, witness: Write) -> None:
+        """Wait for the effect of a removal, which a device that is catching up applies after its acknowledgement.
+
+        The judge, not this wait, finds an acknowledged witness that never appears.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HELD_S):
+                while witness.key not in board.read(written_values):  # noqa: ASYNC110 - the device is another process
+                    await asyncio.sleep(WITNESS_POLL_S)
 
     async def _operate(
         self, board: Board, write: Write, *operations: tuple[str, bytes], dies: bool = False

@@ -35,7 +35,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from flockmq_broker.base.pending_operation import PendingOperation
+    from asyncio import Future
 
 
 class FlockmqError(Exception):
@@ -66,11 +66,11 @@ class Rejected(NotBelieved, ValueError):
 
 
 class Unfinished(FlockmqError):
-    """A client's operation takes several turns. Its acknowledgement must wait for the end of `operation`."""
+    """A client's operation takes several turns. Its acknowledgement must wait for `done`."""
 
-    def __init__(self, operation: PendingOperation) -> None:
-        super().__init__("the operation has been accepted")
-        self.operation = operation
+    def __init__(self, done: Future[None]) -> None:
+        super().__init__("the operation has begun")
+        self.done = done
 
 
 class NotStarted(FlockmqError):

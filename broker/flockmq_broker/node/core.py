@@ -14,6 +14,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING
 
+from flockmq_broker.base.errors import Rejected, StoreFailed
 from flockmq_broker.base.runtime.tasks import loop_defects, start_task
 from flockmq_broker.base.runtime.wall_clock import keep_wall_clock
 from flockmq_broker.base.values.payload import payload_bytes
@@ -239,9 +240,13 @@ class NodeCore:
         """Register `apply` to execute each operation that an agent publishes, during that publish.
 
         What it publishes is stored before the operation is acknowledged. If it raises `Refused` or `Rejected`, so does
-        the publish. If it returns a `PendingOperation`, the acknowledgement waits for that, too.
+        the publish. If it returns a future, the acknowledgement waits for that, too.
         """
         self._publisher.operations.agent = apply
+
+    def report_refusal(self, topic: str, payload: bytes, rejection: Rejected) -> None:
+        """Publish that an operation was refused after its message had been accepted."""
+        self._publisher.operations.report(topic, payload, rejection)
 
     def publish_effect(
         self,
@@ -391,9 +396,10 @@ class NodeCore:
         clock = self.publish_nowait(
             topic, payload, qos=qos, retained=retained, deadline_ms=deadline_ms
         )
-        unfinished = self._publisher.operations.unfinished if operates else None
-        if unfinished is not None and (qos or not unfinished.is_held):
-            await unfinished.wait()
+        if operates and (unfinished := self._publisher.operations.unfinished) is not None:
+            await asyncio.wait([unfinished])
+            if unfinished.cancelled():
+                raise StoreFailed("the device stopped before the operation was complete")
         if (
             self._commits.uses_thread
             and not self.has_stopped

@@ -12,7 +12,6 @@ example, changes nothing if one at QoS 0 had its id.
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
@@ -21,14 +20,14 @@ from flockmq_broker.base.errors import Refused, Rejected
 from flockmq_broker.topics.device_topics import REFUSED_TOPIC
 
 if TYPE_CHECKING:
+    from asyncio import Future
     from collections.abc import Callable
 
-    from flockmq_broker.base.pending_operation import PendingOperation
     from flockmq_broker.node.problems import NodeProblems
 
-ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], PendingOperation | None]"
+ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], Future[None] | None]"
 """A function that executes an operation, given its topic, its payload, and whether it will be acknowledged. It returns
-a `PendingOperation`, or None if the operation has already finished."""
+a future if the acknowledgement must wait for later turns."""
 
 ECHOED_MAX: Final = 1_024
 """The maximum length of the topic and of the payload that a refusal quotes. Typical operations fit in full."""
@@ -50,7 +49,7 @@ class Operations:
         self._problems = problems
         self.agent: ApplyOperation = self._refuse_without_agent
         """The function that executes operations, set by `BrokerNode.serve_operations`. The default refuses them all."""
-        self.unfinished: PendingOperation | None = None
+        self.unfinished: Future[None] | None = None
         """The most recent operation, if it did not finish during its publish; otherwise None."""
         self._request_sync = request_sync
         self._has_unsynced = False
@@ -78,23 +77,10 @@ class Operations:
         except Rejected as rejection:
             self.report(topic, payload, rejection)
             raise
-        if self.unfinished is not None:  # this listener precedes that of the acknowledgement
-            self.unfinished.listeners.append(
-                partial(self._on_end, self.unfinished, topic, payload, is_awaited=is_awaited)
-            )
-        elif is_awaited:
+        if is_awaited:
             self.secure()
-
-    def _on_end(
-        self, operation: PendingOperation, topic: str, payload: bytes, *, is_awaited: bool
-    ) -> None:
-        error = operation.error
-        if isinstance(error, Rejected):
-            self.report(topic, payload, error)
-        elif is_awaited:
-            self.secure()
-        elif isinstance(error, Refused):
-            self.report(topic, payload, Rejected(str(error), "send it again, at QoS 1"))
+            if self.unfinished is not None:  # this callback precedes that of the acknowledgement
+                self.unfinished.add_done_callback(lambda _: self.secure())
 
     def report(self, topic: str, payload: bytes, rejection: Rejected) -> None:
         """Publish that an operation was refused."""

@@ -126,6 +126,9 @@ class FleetCounters(StateWriter):
     def listens(self) -> Listeners:
         return {"count": self._on_share, CountEvent: self._on_count}
 
+    def others_have_written(self, name: str) -> bool:
+        return any(each != self._here.device for each in self._world.counts.shares(id_for(name)))
+
     def _on_count(self, counted: CountEvent) -> None:
         for name, amount in () if counted.is_published else counted.counts:
             self._add_pending(name, amount)

@@ -1,31 +1,38 @@
-"""The queue of the operations that wait while the device catches up.
+"""The stored queues of the operations that wait while the device catches up.
 
 An operation that undoes other writes, such as `clear`, acts on what its device has seen, so it waits for the missed
-ones. Later operations on the same name wait behind it. All others pass, also if they come from the same client.
+ones. Later operations on the same name wait behind it, and all others pass.
 
-The queue is in memory, since none of its operations has been acknowledged. An operation stays in it when its client
-disconnects. If the device is stopped, it applies those at QoS 0, which no client would send again.
+A waiting operation is stored in the turn of its message, which is then acknowledged like any other. So it does not
+occupy its client's in-flight window. It is deleted in the same commit as its effect, so a kill cannot repeat it. A
+power cut can erase that commit after neighbours have received the effect. Additions to a counter therefore share one
+commit with the `set` before them, whose repetition replaces their first effect.
+
+A device that is stopped first applies all operations, since earlier releases do not read these queues.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, deque
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections import deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
-from flockmq_broker.api.errors import FlockmqError, Refused, StoreFailed
-from flockmq_broker.api.node import PendingOperation
+from flockmq_agent.world.kinds.registry import read_operation
+from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import get_logger, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.contract.operations import Operation
+    from flockmq_broker.api.node import BrokerNode
 
 logger = get_logger(__name__)
 
@@ -38,104 +45,171 @@ POLL_S: Final = 0.02
 SLICE_OPERATIONS: Final = 8
 SLICE_PAUSE_S: Final = 0.001
 """Obstacles pass between two slices, as they do while a table is cleared."""
-STOPPED: Final = "the device stopped before the operation was complete"
+COUNTER_SLICE_OPERATIONS: Final = 1_024
+"""The operations on one counter that share a commit: 170 a second for the whole wait."""
+RESUME_S: Final = 120.0
+"""The age up to which a stored operation waits again after a restart; enough for a reboot. An older one is applied
+before the device catches up, so that yesterday's `clear` does not remove today's records."""
+_STORED: Final = "held "
+"""The prefix of the names of stored values. The name ends with the operation's serial number."""
 
 
-class _Held(NamedTuple):
+class _StoredOperation(msgspec.Struct, array_like=True):
+    topic: str
+    payload: bytes
+    by: str
+    accepted_s: float
+    """The time of the wall clock."""
+
+
+@dataclass(slots=True)
+class _Held:
+    number: int
     operation: Operation
-    pending: PendingOperation
-    size_bytes: int
+    payload: bytes
     until_s: float
-    """When it stops waiting, even if the device has begun to catch up anew."""
+    """When it stops waiting, even if the device has begun to catch up anew. 0 if it is older than RESUME_S."""
+    outcome: asyncio.Future[None] | None = None
+    """Set if a Python program waits for the effect."""
 
 
 class HeldOperations:
-    """The waiting operations of one device. They are passed to `apply` in order, once `must_wait` is false."""
+    """The waiting operations of one device. They are passed to `apply` once `must_wait` is false."""
 
     def __init__(
-        self, apply: Callable[[Operation], PendingOperation | None], must_wait: Callable[[], bool]
+        self,
+        node: BrokerNode,
+        apply: Callable[[Operation], asyncio.Future[None] | None],
+        must_wait: Callable[[], bool],
     ) -> None:
-        self._apply, self._must_wait = apply, must_wait
-        self._queue: deque[_Held] = deque()
-        self._subjects: Counter[str] = Counter()
-        self._size_bytes = 0
-        self._applied_s = 0.0
-        """When the mesh last had room for an operation."""
+        self._node, self._apply, self._must_wait = node, apply, must_wait
+        self._queues: dict[str, deque[_Held]] = {}
+        """By the subject of their operations."""
+        self._number = self._size_bytes = 0
+        self._is_stopping = False
         self._task: asyncio.Task[None] | None = None
         """Runs while operations wait. A program may send one before the parts have started."""
+        self._restore()
+
+    def __bool__(self) -> bool:
+        """Return whether any operation is waiting."""
+        return bool(self._queues)
 
     def must_hold(self, operation: Operation) -> bool:
         """Return whether an operation must wait, for the device or for an earlier operation on its name."""
-        if self._queue and operation.subject in self._subjects:
+        if self._queues and operation.subject in self._queues:
             return True
-        return operation.undoes and self._must_wait()
+        return operation.undoes and not self._is_stopping and self._must_wait()
 
-    def hold(self, operation: Operation, payload_bytes: int) -> PendingOperation:
-        """Queue an operation.
+    def hold(self, operation: Operation, payload: bytes) -> None:
+        """Queue an operation, and store it with this turn.
 
         Raises:
-            Refused: The queue is full, and the sender can wait.
-            OperationRefused: The queue is full, and the operation has QoS 0.
+            Refused: The queues are full, and the sender can wait.
+            OperationRefused: The queues are full, and the operation has QoS 0.
         """
-        size_bytes = ENTRY_BYTES + payload_bytes
-        if self._size_bytes + size_bytes > HELD_BYTES_MAX:
-            reason = f"{len(self._queue):,} operations are waiting for the device to catch up"
+        if self._size_bytes + ENTRY_BYTES + len(payload) > HELD_BYTES_MAX:
+            reason = "too many operations are waiting for the device to catch up"
             if operation.is_awaited:
                 raise Refused(reason)
             raise OperationRefused(reason, "send them at QoS 1, or once the device has caught up")
-        pending = PendingOperation(is_held=True)
-        self._queue.append(_Held(operation, pending, size_bytes, time.monotonic() + CATCH_UP_S))
-        self._subjects[operation.subject] += 1
-        self._size_bytes += size_bytes
-        if self._task is None or self._task.done():
-            self._task = start_task(self._apply_all(), "held operations")
-        return pending
+        self._number += 1
+        stored = _StoredOperation(operation.topic, payload, operation.by, time.time())
+        self._node.operation_values.set(f"{_STORED}{self._number}", msgspec.msgpack.encode(stored))
+        self._append(_Held(self._number, operation, payload, time.monotonic() + CATCH_UP_S))
+        self.start()
 
-    def close(self) -> None:
-        """Apply the operations at QoS 0, and let the others fail."""
+    def outcome_of(self, operation: Operation) -> asyncio.Future[None] | None:
+        """Return a future for the effect or refusal of an operation; None unless the operation is waiting."""
+        for held in reversed(self._queues.get(operation.subject, ())):
+            if held.operation == operation and held.outcome is None:
+                held.outcome = asyncio.get_running_loop().create_future()
+                if self._task is None or self._task.done():  # the device has stopped
+                    held.outcome.cancel()
+                return held.outcome
+        return None
+
+    def start(self) -> None:
+        """Apply the operations when they are due, including those from before a restart."""
+        if self._queues and not self._is_stopping and (self._task is None or self._task.done()):
+            self._task = start_task(self._apply_all(), "held operations")
+
+    async def finish(self) -> None:
+        """Apply the operations now. Those that are left after OPERATION_S stay stored for the next start."""
+        self._is_stopping = True
+        if self._task is not None and self._queues:
+            await asyncio.wait([self._task], timeout=OPERATION_S)
         if self._task is not None:
             self._task.cancel()
-        while self._queue:
-            operation = self._queue[0].operation
-            if not operation.is_awaited:
-                with suppress(Refused, OperationRefused):
-                    self._apply(operation)
-            self._end_first(StoreFailed(STOPPED))
+        for queue in self._queues.values():
+            for held in queue:
+                if held.outcome is not None:
+                    held.outcome.cancel()
+
+    def _restore(self) -> None:
+        values = self._node.operation_values.restored(_STORED)
+        for number in sorted(map(int, filter(str.isdecimal, values))):
+            self._number = number
+            try:
+                stored = msgspec.msgpack.decode(values[str(number)], type=_StoredOperation)
+                operation = read_operation(stored.topic, stored.payload, stored.by)
+            except (msgspec.DecodeError, ValueError) as error:
+                logger.error("%s: a stored operation is damaged: %s", self._node.device, error)
+                continue
+            is_recent = (
+                abs(time.time() - stored.accepted_s) < RESUME_S and not self._node.clock_may_lag
+            )
+            until_s = time.monotonic() + CATCH_UP_S if is_recent else 0
+            self._append(_Held(number, operation, stored.payload, until_s))
+
+    def _append(self, held: _Held) -> None:
+        self._queues.setdefault(held.operation.subject, deque()).append(held)
+        self._size_bytes += ENTRY_BYTES + len(held.payload)
 
     async def _apply_all(self) -> None:
-        applied = 0
-        while self._queue:
-            try:
-                await self._apply_when_due(self._queue[0])
-            except Exception as error:
-                if not isinstance(error, FlockmqError):
-                    logger.exception("an operation has failed because of a bug")
-                self._end_first(error)
-            else:
-                self._end_first()
-            applied += 1
-            if applied % SLICE_OPERATIONS == 0:
-                await asyncio.sleep(SLICE_PAUSE_S)
+        await self._node.delivered()  # an operation needs the restored state
+        while self._queues:
+            for queue in list(self._queues.values()):
+                while not self._is_due(queue[0]):  # noqa: ASYNC110 - the wait also ends by time
+                    await asyncio.sleep(POLL_S)
+                is_old = not queue[0].until_s
+                try:
+                    await self._apply_slice(queue)
+                except Refused:  # the mesh is full, but an acknowledged operation is never given up
+                    await asyncio.sleep(POLL_S)
+                if not is_old:  # old operations should act before the first link is up
+                    await asyncio.sleep(SLICE_PAUSE_S)
 
-    async def _apply_when_due(self, held: _Held) -> None:
-        while self._must_wait() and time.monotonic() < held.until_s:  # noqa: ASYNC110 - both conditions end by time
-            await asyncio.sleep(POLL_S)
-        while True:
+    def _is_due(self, held: _Held) -> bool:
+        return self._is_stopping or time.monotonic() >= held.until_s or not self._must_wait()
+
+    async def _apply_slice(self, queue: deque[_Held]) -> None:
+        limit = COUNTER_SLICE_OPERATIONS if queue[0].operation.kind == "count" else SLICE_OPERATIONS
+        for _ in range(min(limit, len(queue))):
             try:
-                running = self._apply(held.operation)
-                break
+                if (unfinished := self._apply(queue[0].operation)) is not None:
+                    await asyncio.shield(unfinished)
+            except OperationRefused as refusal:
+                self._end_first(queue, refusal)
             except Refused:
-                if time.monotonic() > max(held.until_s, self._applied_s) + OPERATION_S:
-                    raise
-            await asyncio.sleep(POLL_S)
-        self._applied_s = time.monotonic()
-        if running is not None:
-            await running.wait()
+                raise
+            except Exception as error:
+                logger.exception("an operation has failed because of a bug")
+                self._end_first(queue, OperationRefused(repr(error), "report this bug"))
+            else:
+                self._end_first(queue)
 
-    def _end_first(self, error: Exception | None = None) -> None:
-        held = self._queue.popleft()
-        self._size_bytes -= held.size_bytes
-        self._subjects[held.operation.subject] -= 1
-        if not self._subjects[held.operation.subject]:
-            del self._subjects[held.operation.subject]
-        held.pending.end(error)
+    def _end_first(self, queue: deque[_Held], refusal: OperationRefused | None = None) -> None:
+        held = queue.popleft()
+        if not queue:
+            del self._queues[held.operation.subject]
+        self._size_bytes -= ENTRY_BYTES + len(held.payload)
+        # This requests a sync, which keeps the time short in which a power cut would repeat the operation.
+        self._node.stored_values.set(f"{_STORED}{held.number}", None)
+        if held.outcome is not None and not held.outcome.done():
+            if refusal is None:
+                held.outcome.set_result(None)
+            else:
+                held.outcome.set_exception(refusal)
+        if refusal is not None:
+            self._node.report_refusal(held.operation.topic, held.payload, refusal)

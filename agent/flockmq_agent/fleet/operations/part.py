@@ -2,8 +2,8 @@
 
 The node calls it while it publishes the agent's message, so the effect is part of the same turn and the same commit.
 The acknowledgement follows that commit, and at QoS 2 the session's record of the message is in it, too. While the mesh
-is full, the node holds the client back as for any other message. While the device catches up, some operations wait
-(`held.py`).
+is full, the node holds the client back as for any other message. While the device catches up, some operations are
+stored and applied later (`held.py`). A Python program waits for their effect, so that it reads its own writes.
 
 An invalid operation changes nothing, and raises `OperationRefused`. The node passes that on to the client, and
 publishes it on `REFUSED_TOPIC`. Since a client may ignore both, the latest of these messages are problems, too.
@@ -20,22 +20,23 @@ from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 import msgspec
 
-from flockmq_agent.contract.catch_up import ALONE, CAUGHT_UP
+from flockmq_agent.contract.catch_up import CAUGHT_UP
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.operations import OperationMessage
-from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import CatchUpEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.catch_up.part import CatchUpPart
 from flockmq_agent.fleet.operations.earlier_devices import older_device_problems
 from flockmq_agent.fleet.operations.held import HeldOperations
 from flockmq_agent.fleet.operations.input_warnings import InputWarnings
+from flockmq_agent.fleet.operations.partition_notes import PartitionNotes
 from flockmq_agent.world.kinds.registry import read_operation
-from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.node import PendingOperation, seconds_to_tick
-from flockmq_broker.api.runtime import get_logger
-from flockmq_broker.api.topics import OPERATION_SERVICE, REFUSED_TOPIC
+from flockmq_broker.api.errors import Refused, StoreFailed
+from flockmq_broker.api.node import seconds_to_tick
+from flockmq_broker.api.runtime import get_logger, payload_bytes
+from flockmq_broker.api.topics import OPERATION_SERVICE, REFUSED_TOPIC, is_operation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.world.kinds.base import SharedKind
     from flockmq_broker.api.node import Request
+    from flockmq_broker.api.runtime import Payload
     from flockmq_broker.api.topics import Delivered
 
 logger = get_logger(__name__)
@@ -55,8 +57,8 @@ RETRY_S: Final = 0.05
 """The pause before a program's operation is tried again, while the mesh is full."""
 REFUSALS_MAX: Final = 8
 """Maximum topics whose refused operations are listed as problems; the latest stay. An estimate."""
-Unfinished: TypeAlias = PendingOperation | None
-"""None if an operation has ended."""
+Unfinished: TypeAlias = asyncio.Future[None] | None
+"""The end of an operation that takes further turns. It is cancelled if the device stops first."""
 
 
 class HarmlessRefusal(OperationRefused):
@@ -80,6 +82,10 @@ class StateWriter(Part):
     def apply(self, operation: Operation) -> Unfinished:
         """Call the method of an operation's verb."""
         return cast("Unfinished", getattr(self, operation.verb)(*operation.arguments))
+
+    def others_have_written(self, name: str) -> bool:  # noqa: ARG002 - subclasses use it
+        """Return whether the world may have writes of other devices to this name."""
+        return True
 
     def check(self) -> None:
         """Do what is due without an operation. This is called once a second."""
@@ -106,15 +112,13 @@ class OperationsPart(Part):
         self._refused = 0
         self._warnings = context.parts.require(InputWarnings)
         self._catch_up = context.parts.require(CatchUpPart)
-        self._held = HeldOperations(self._apply, self._catch_up.is_worth_waiting)
-        self._partitioned: ProblemFinding | None = None
-        """The latest operation that has undone writes before the device had caught up. It is a problem only in a
-        fleet, so a new board lists it once it learns of another device."""
+        self._held = HeldOperations(self._node, self._apply, self._catch_up.is_worth_waiting)
+        self._partitions = PartitionNotes(self._node.operation_values)
         self._node.serve_operations(self._on_message)
         context.calls.serve(OPERATION_SERVICE, self._on_call)
 
     async def perform(self, message: OperationMessage, by: str = "") -> None:
-        """Apply the operation of a Python program, and return once it is stored.
+        """Apply the operation of a Python program, and return once its effect is stored.
 
         Args:
             message: The operation.
@@ -140,24 +144,44 @@ class OperationsPart(Part):
                 if time.monotonic() > deadline_s:
                     raise
             await asyncio.sleep(RETRY_S)
-        if unfinished is not None:
-            await unfinished.wait()
-        await self._node.effects_stored()
+        await self._effect_stored(unfinished or self._held.outcome_of(operation))
+
+    async def wait_if_held(self, topic: str, payload: Payload) -> None:
+        """Wait for the effect of a message that a Python program has published, if it is a held operation."""
+        if self._held and is_operation(topic):
+            operation = read_operation(topic, payload_bytes(payload), self._node.device)
+            await self._effect_stored(self._held.outcome_of(operation))
+
+    async def finish_held(self) -> None:
+        """Apply the held operations. Call this before the parts stop, since clearing a table needs their tasks."""
+        before = self._partitions.problem
+        await self._held.finish()
+        if self._partitions.problem is not before:
+            self._partitions.keep_for_next_start()
 
     def listens(self) -> Listeners:
-        return {"local": self._on_local}
+        return {"local": self._on_local, CatchUpEvent: self._on_catch_up}
+
+    async def start(self) -> None:
+        self._partitions.restore()
+        self._held.start()
 
     def runs(self) -> PartTasks:
         return {"operations": self._keep_checking}
 
-    async def stop(self) -> None:
-        self._held.close()
-
     def problems(self) -> Iterator[ProblemFinding]:
         yield from self._refusals.values()
-        if self._partitioned is not None and self._catch_up.has_fleet():
-            yield self._partitioned
+        if self._partitions.problem is not None:
+            yield self._partitions.problem
         yield from older_device_problems(self._world)
+
+    async def _effect_stored(self, unfinished: Unfinished) -> None:
+        if unfinished is not None:
+            await asyncio.wait([unfinished])
+            if unfinished.cancelled():
+                raise StoreFailed("the device stopped before the operation was complete")
+            unfinished.result()
+        await self._node.effects_stored()
 
     def _accept(self, operation: Operation, payload: bytes) -> Unfinished:
         if not self._node.has_restored:
@@ -165,20 +189,21 @@ class OperationsPart(Part):
         if operation.warning is not None:
             self._warnings.warn(operation.topic, operation.warning)
         if self._held.must_hold(operation):
-            return self._held.hold(operation, len(payload))
+            self._held.hold(operation, payload)
+            return None
         return self._apply(operation)
 
     def _apply(self, operation: Operation) -> Unfinished:
         unfinished = self.writers[operation.kind].apply(operation)
         if operation.undoes and self._world.catch_up != CAUGHT_UP:
-            state = "alone" if self._world.catch_up == ALONE else "still catching up"
-            self._partitioned = ProblemFinding(
-                "partition", f"`{operation.verb}` on {operation.subject} has acted as in a partition",
-                f"the device was {state}, so the operation may have missed what other devices had written meanwhile",
-                "check the value once the device has caught up, and repeat the operation if needed", NOTE,
-                times=self._partitioned.times + 1 if self._partitioned else 1,
-            )  # fmt: skip
+            self._partitions.note(operation, has_fleet=self._catch_up.has_fleet())
         return unfinished
+
+    def _on_catch_up(self, _: CatchUpEvent) -> None:
+        if self._world.catch_up == CAUGHT_UP:
+            self._partitions.review(
+                lambda each: self.writers[each.kind].others_have_written(each.arguments[0])
+            )
 
     def _on_message(self, topic: str, payload: bytes, is_awaited: bool, /) -> Unfinished:  # noqa: FBT001 - the node passes it by position
         operation = read_operation(topic, payload, self._node.device, is_awaited=is_awaited)

@@ -72,6 +72,10 @@ class SharedSets(StateWriter):
     def listens(self) -> Listeners:
         return {"task": self._on_replica}
 
+    def others_have_written(self, name: str) -> bool:
+        own = self._sets.replicas.replica(key := id_for(name), self._here.device)
+        return any(each is not own for each in self._sets.replicas.replicas(key))
+
     def add(self, name: str, element: str) -> None:
         """Add an element. It gets a new dot even if it is present, which is what beats a concurrent removal."""
         joined = self._joined(name)

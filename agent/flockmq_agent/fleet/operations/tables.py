@@ -18,17 +18,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.core.parts.events import RecordsChangedEvent
-from flockmq_agent.fleet.operations.held import STOPPED
 from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.world.kinds.tables import KIND
-from flockmq_broker.api.errors import Refused, StoreFailed
-from flockmq_broker.api.node import (
-    RETAINED_RECORDS_BYTES_MAX,
-    RETAINED_RECORDS_MAX,
-    PendingOperation,
-    with_expiry,
-)
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import RETAINED_RECORDS_BYTES_MAX, RETAINED_RECORDS_MAX, with_expiry
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
@@ -48,7 +42,7 @@ class _Clearing(NamedTuple):
     table: str
     left: dict[str, StoredRecord]
     """The records that are still to be removed, as they were at the start."""
-    done: PendingOperation
+    done: asyncio.Future[None]
 
 
 class SharedTables(StateWriter):
@@ -70,6 +64,11 @@ class SharedTables(StateWriter):
     def runs(self) -> PartTasks:
         return {"clearing tables": self._keep_clearing}
 
+    def others_have_written(self, name: str) -> bool:
+        topics = (self._topic(name, key) for key in self._tables.records(name))
+        entries = map(self._node.retained_entry, topics)
+        return any(each.origin != self._here.device for each in entries if each)
+
     def put(self, table: str, key: str, given: tuple[bytes, float | None]) -> None:
         """Write a record, which is given with its lifetime."""
         topic, (record, ttl_s) = self._topic(table, key), given
@@ -86,11 +85,11 @@ class SharedTables(StateWriter):
         """Remove a record."""
         self._write(self._topic(table, key), b"")
 
-    def clear(self, table: str) -> PendingOperation | None:
+    def clear(self, table: str) -> asyncio.Future[None] | None:
         """Remove the known records of a table. Return None unless that takes further turns."""
         if len(self._clearings) >= CLEARINGS_MAX:
             raise Refused(f"{CLEARINGS_MAX} tables are already being cleared")
-        done = PendingOperation(is_held=False)
+        done = asyncio.get_running_loop().create_future()
         clearing = _Clearing(table, dict(self._tables.records(table)), done)
         self._clear_slice(clearing)
         if not clearing.left:
@@ -106,13 +105,13 @@ class SharedTables(StateWriter):
                 await asyncio.sleep(SLICE_PAUSE_S)
                 self._clear_slice(self._clearings[0])
                 if not self._clearings[0].left:
-                    self._clearings.popleft().done.end()
+                    self._clearings.popleft().done.set_result(None)
                 if not self._clearings:
                     self._has_clearings.clear()
         finally:
             self._has_clearings.clear()
             while self._clearings:
-                self._clearings.pop().done.end(StoreFailed(STOPPED))
+                self._clearings.pop().done.cancel()
 
     def _clear_slice(self, clearing: _Clearing) -> None:
         with suppress(Refused):  # the next slice tries again

@@ -1,6 +1,7 @@
 """`set`, `clear` and removals wait until their device has caught up, and nothing else waits for them."""
 
 import asyncio
+import shutil
 import time
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
@@ -12,7 +13,8 @@ from flockmq.testing import network, until
 from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.operations import held
-from flockmq_broker.api.errors import StoreFailed
+from flockmq_agent.fleet.operations.counters import FleetCounters
+from flockmq_broker.api.errors import Refused
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.properties import SESSION_EXPIRY
 from flockmq_broker.services.discovery import mdns
@@ -27,6 +29,7 @@ NEW_SHIFT = [
     ("set/tasks/remove", b"dig"),
     ("table/doors/gate/remove", b""),
 ]
+ADDITIONS = [("count/deliveries/add", b'{"amount": 1, "id": "%d"}' % each) for each in range(30)]
 
 
 async def work(store):
@@ -62,6 +65,14 @@ def agent_of(fleet, **options):
 def publish_all(client, operations, qos):
     for number, (topic, payload) in enumerate(operations, 1):
         client.send(publish5(LOCAL + topic, payload, qos, packet_id=number))
+
+
+async def acknowledged(fleet, operations):
+    """Send operations as an agent that awaits each acknowledgement, and is in a hurry."""
+    async with asyncio.timeout(CATCH_UP_S / 2), agent_of(fleet) as client:
+        for operation in operations:
+            publish_all(client, [operation], 1)
+            assert await client.expect(packets.PUBACK) == b"\0\1"
 
 
 def notes(fleet):
@@ -118,7 +129,7 @@ async def test_other_operations_of_the_same_client_take_effect_at_once(qos):
         assert await merged(fleet, "robot", "agents") == {"robot/driver": "up"}
         assert len(await merged(fleet, "robot", "obstacles")) == 1
         assert await merged(fleet, "robot", "count/other") == 1
-        assert [body[1] for _, _, body in await client.rest()] == [5, 6, 7] * bool(qos)
+        assert [body[1] for _, _, body in await client.rest()] == [*range(1, 8)] * bool(qos)
 
 
 async def test_without_a_link_operations_act_as_in_a_partition_and_the_status_says_so():
@@ -152,6 +163,8 @@ def config_with_mdns(tmp_path, monkeypatch):
     ):
         monkeypatch.setattr(mdns, name, Mock(return_value=AsyncMock(state="")))
     monkeypatch.setattr(mdns, "_close", AsyncMock())
+    probing_s = 1.2
+    mdns.AsyncZeroconf.return_value.async_register_service = lambda _: asyncio.sleep(probing_s)
     return {
         "device": "robot",
         "state": str(tmp_path),
@@ -204,16 +217,23 @@ async def test_device_waits_for_earlier_neighbours_although_mdns_finds_nobody(co
         assert await wait_of_a_reset_s(robot) == pytest.approx(CATCH_UP_S, abs=0.2)
 
 
-async def test_new_board_reports_the_partition_once_it_meets_its_fleet():
+@pytest.mark.parametrize("has_worked", [False, True])
+@pytest.mark.parametrize("operation", NEW_SHIFT)
+async def test_new_board_reports_a_partition_if_it_has_missed_writes(operation, has_worked):
     async with swarm("store") as fleet:
-        await work(fleet.device("store"))
+        if has_worked:
+            await fleet.device("store").put_record("doors", "back")
+            await work(fleet.device("store"))
         await fleet.kill("store")
         await fleet.add_device({"device": "robot"})
-        await fleet.device("robot").set_count("deliveries", 0)
+        await send(fleet, "robot", *operation)
+        await send(fleet, "robot", "count/unused/set", "0")
+        await fleet.device("robot").put_record("jobs", "own")
+        await fleet.device("robot").add_to_set("tasks", "own")
         assert not notes(fleet)
         await fleet.restart("store")
-        assert await merged(fleet, "robot", "count/deliveries") == 7
-        assert notes(fleet) == ["`set` on count/deliveries has acted as in a partition"]
+        await asyncio.sleep(1)
+        assert [operation[0].split("/")[1] in each for each in notes(fleet)] == [True] * has_worked
 
 
 @pytest.mark.filterwarnings("ignore:robot has not started")
@@ -234,11 +254,11 @@ async def test_held_addition_at_qos_2_counts_once_if_it_is_resent(is_still_held)
         await send(fleet, "robot", "count/deliveries/set", "0", qos=0)
         async with agent_of(fleet, **session) as client:
             publish_all(client, addition, 2)
-            await client.quiet()
+            await client.expect(packets.PUBREC)
         if not is_still_held:
             await fleet.heal()
             await asyncio.sleep(0.1)
-            await fleet.restart("robot")
+        await fleet.restart("robot")
         async with agent_of(fleet, **session) as client:
             publish_all(client, addition, 2)
             await asyncio.sleep(0.1)
@@ -247,14 +267,24 @@ async def test_held_addition_at_qos_2_counts_once_if_it_is_resent(is_still_held)
         assert await merged(fleet, "store", "count/deliveries") == 2
 
 
-async def test_held_operation_that_turns_out_to_be_refused_is_no_success():
-    async with robot_that_has_just_started() as fleet, agent_of(fleet) as client:
-        publish_all(client, [("count/obstacles/set", b"0"), ("count/obstacles/add", b"1")], 1)
-        await client.quiet()
+async def test_refusal_after_the_acknowledgement_is_in_the_status():
+    async with robot_that_has_just_started() as fleet:
+        await acknowledged(fleet, [("count/obstacles/set", b"0"), ("count/obstacles/add", b"1")])
         await fleet.heal()
-        await client.expect(packets.PUBACK)
-        assert (await client.expect(packets.PUBACK))[:3] == b"\0\2\x83"
         await until(lambda: problems(fleet, "robot"), "the refusal in the status")
+
+
+async def test_method_raises_a_late_refusal():
+    async with robot_that_has_just_started() as fleet:
+        await send(fleet, "robot", "count/obstacles/set", "0", qos=0)
+        with pytest.raises(ValueError, match="flockmq itself counts"):
+            await fleet.device("robot").add_to_count("obstacles")
+
+
+async def test_program_reads_what_it_has_published():
+    async with robot_that_has_just_started() as fleet:
+        await send(fleet, "robot", "count/deliveries/set", "3")
+        assert fleet.device("robot").world.snapshot().counts["deliveries"] == 3
 
 
 async def test_full_queue_refuses_qos_0_and_makes_other_senders_wait(monkeypatch):
@@ -267,13 +297,70 @@ async def test_full_queue_refuses_qos_0_and_makes_other_senders_wait(monkeypatch
         assert await merged(fleet, "store", "count/deliveries") == 2
 
 
-async def test_stop_applies_qos_0_and_fails_what_would_be_acknowledged():
+async def test_acknowledged_operations_survive_kills_and_act_once():
     async with robot_that_has_just_started() as fleet:
-        robot = fleet.device("robot")
-        waiting = asyncio.create_task(robot.set_count("awaited", 5))
-        await send(fleet, "robot", "count/unawaited/set", "3", qos=0)
-        await robot.stop()
-        with pytest.raises(StoreFailed):
-            await waiting
+        for operations in NEW_SHIFT + ADDITIONS[:20], ADDITIONS[10:]:
+            await acknowledged(fleet, operations)
+            await fleet.restart("robot")
+        await fleet.heal()
+        assert await left_at_the_store(fleet) == (30, [], [], [])
+        await fleet.device("store").add_to_count("deliveries", 5)
         await fleet.restart("robot")
-        assert fleet.device("robot").world.snapshot().counts == {"unawaited": 3}
+        assert await merged(fleet, "store", "count/deliveries") == 35
+
+
+async def test_additions_count_once_if_a_power_cut_erases_effects_that_were_sent(tmp_path):
+    async with robot_that_has_just_started() as fleet:
+        await acknowledged(fleet, NEW_SHIFT + ADDITIONS)
+        await fleet.kill("robot")
+        synced = shutil.copytree(state := fleet._state("robot"), tmp_path / "synced")
+        await fleet.restart("robot")
+        robot, totals = fleet.device("robot"), set()
+        robot.node.subscribe(lambda _: totals.add(robot.world.snapshot().counts.get("deliveries")))
+        await fleet.heal()
+        assert await merged(fleet, "store", "count/deliveries") == 30
+        assert totals - {None, 7} == {30}, "a commit has only some of the additions"
+        await fleet.kill("robot")
+        shutil.rmtree(state)
+        shutil.copytree(synced, state)
+        await fleet.restart("robot")
+        await asyncio.sleep(3)
+        assert await left_at_the_store(fleet) == (30, [], [], [])
+
+
+async def test_operations_from_long_ago_do_not_undo_what_was_written_since():
+    async with robot_that_has_just_started() as fleet:
+        await acknowledged(fleet, [("table/later/clear", b"")])
+        await fleet.kill("robot")
+        await asyncio.sleep(held.RESUME_S + 1)
+        await fleet.device("store").put_record("later", "a")
+        await fleet.restart("robot")
+        await asyncio.sleep(0.05)
+        await fleet.heal()
+        await asyncio.sleep(1)
+        assert list(fleet.device("store").records("later")) == ["a"]
+        assert notes(fleet)
+
+
+async def test_acknowledged_operation_outlasts_a_full_mesh(monkeypatch):
+    async with robot_that_has_just_started() as fleet:
+        await acknowledged(fleet, NEW_SHIFT)
+        with monkeypatch.context() as patch:
+            patch.setattr(FleetCounters, "set", Mock(side_effect=Refused("the mesh is full")))
+            await fleet.heal()
+            await asyncio.sleep(30)
+        assert await left_at_the_store(fleet) == (0, [], [], [])
+
+
+async def test_stop_applies_all_operations_and_the_next_start_reports_the_partition():
+    puts = [(f"table/own/{key}/put", b"1") for key in range(20)]
+    async with robot_that_has_just_started() as fleet:
+        await acknowledged(fleet, [*puts, ("table/own/clear", b""), puts[3], ("count/a/set", b"3")])
+        await fleet.device("robot").stop()
+        await fleet.restart("robot")
+        robot = fleet.device("robot")
+        assert not robot.node.stored_values.restored("held ")
+        assert (robot.world.snapshot().counts, list(robot.records("own"))) == ({"a": 3}, ["3"])
+        assert notes(fleet)
+        await fleet.restart("robot")
+        assert not notes(fleet)

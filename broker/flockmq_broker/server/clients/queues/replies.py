@@ -9,7 +9,7 @@ turns that could not be stored. The node stores these turns as soon as it can, a
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from flockmq_broker.mqtt.packets import PUBCOMP, PUBREC, encode_ack
 from flockmq_broker.storage.store.session_journal import SessionJournal
@@ -22,8 +22,6 @@ class ReplyQueue:
         self._client_id = client_id
         self._journal = journal
         self.incoming: set[int] = set()  # QoS 2 packet ids that the client has not released
-        # By packet id: the operations at QoS 2 that have not ended, each with what answers it on the newest connection.
-        self.pending: dict[int, Callable[[Exception | None], None]] = {}
         self._inherited: frozenset[int] = frozenset()  # see `free_if_inherited`
         self.rejected: dict[int, str] = {}  # reasons by QoS 2 packet id: see `note_rejected`
         self.ready: list[bytes] = []  # for the next write
@@ -56,12 +54,7 @@ class ReplyQueue:
         """Acknowledge a PUBLISH with PUBACK or PUBREC once it is durable."""
         self._uncommitted_acks.append(encode_ack(packet_type, packet_id))
         self.is_waiting = True
-        if packet_type == PUBREC:
-            self.take(packet_id)
-
-    def take(self, packet_id: int) -> None:
-        """Record that the QoS 2 message with this packet id has had its effect."""
-        if packet_id not in self.incoming:
+        if packet_type == PUBREC and packet_id not in self.incoming:
             self.rejected.pop(packet_id, None)
             self.incoming.add(packet_id)
             if self._journal is not None:
