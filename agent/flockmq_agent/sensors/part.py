@@ -75,6 +75,7 @@ class SensorsPart(Part, ReadsClientTopics):
         self._device = context.config.device
         self._parts = context.parts
         self._context = context
+        self._first_incarnation = context.node.incarnation
         is_wanted = context.config.model.program_readings if context.config.model else False
         self._program_readings = ProgramReadings(
             context.here, context.parts.emit, lambda: not is_wanted and bool(self._sensors)
@@ -254,8 +255,13 @@ class SensorsPart(Part, ReadsClientTopics):
         )
 
     def _resume(self, message: Delivered, _: object) -> None:
-        """Resume tracking an obstacle of this device from before its restart; see `ObstacleTracker.remember`."""
-        if not message.rebuild or message.origin != self._device:
+        """Resume tracking an obstacle of this device from before its restart; see `ObstacleTracker.remember`.
+
+        An event that was sent but not stored can return from a neighbour as a new message, without `rebuild`.
+        """
+        if message.origin != self._device:
+            return
+        if not (message.rebuild or message.incarnation < self._first_incarnation):
             return
         try:
             event = decode("obstacle", message.payload)

@@ -95,6 +95,7 @@ class ReportedObstacles(StateWriter):
         self._reported: dict[str, _Reported] = {}
         """By the id in the topic."""
         self._age_readers = context.parts.require(AgeReaders)
+        self._first_incarnation = context.node.incarnation
         self._forgotten_version = 0
         """The highest version of a removal that has given up its place. Other devices may still have it."""
         self._deferred: dict[str, tuple[Obstacle, int]] = {}
@@ -181,8 +182,13 @@ class ReportedObstacles(StateWriter):
         return x_m, y_m, frame
 
     def resume(self, message: Delivered, _: object) -> None:
-        """Take over an obstacle from before this device's start, after the world has applied its event."""
-        if not (message.rebuild and message.origin == self._here.device):
+        """Take over an obstacle from before this device's start, after the world has applied its event.
+
+        An event that was sent but not stored can return from a neighbour as a new message, without `rebuild`.
+        """
+        if message.origin != self._here.device:
+            return
+        if not (message.rebuild or message.incarnation < self._first_incarnation):
             return
         held = self._world.obstacle_event(message.topic)
         obstacle = message.topic.rpartition("/")[2]
