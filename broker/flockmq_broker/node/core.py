@@ -248,6 +248,19 @@ class NodeCore:
         """Publish that an operation was refused after its message had been accepted."""
         self._publisher.operations.report(topic, payload, rejection)
 
+    def withhold_values(self, is_outdated: Callable[[str], bool]) -> None:
+        """Keep the retained values of some topics from new MQTT subscriptions, until `release_values`."""
+        self._broker.router.is_outdated = is_outdated
+
+    def release_values(self) -> None:
+        """Stop withholding values, and send those that are still current."""
+        self._broker.router.release_values()
+
+    def sync_before_sending(self) -> None:
+        """Make this turn survive a power cut before neighbours get its effects. The sync delays the turn's output."""
+        self._mesh.store_before_sending()
+        self._commits.sync_with_next_write()
+
     def publish_effect(
         self,
         topic: str,

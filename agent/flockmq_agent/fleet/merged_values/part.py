@@ -5,7 +5,7 @@ built only while a client subscribes to it. The part also copies each retained v
 world.
 
 A value that becomes empty is published, but does not stay retained, so finished names do not accumulate. A subscriber
-that names it gets the empty value from `current`.
+that names it gets the empty value from `current`. A value is not published while operations on its name are held.
 
 Some values change without a message: a device falls silent, or a lifetime ends. So all are compared once a second, too.
 """
@@ -25,7 +25,12 @@ import orjson
 from flockmq_agent.contract.local_topics import AGENTS_TOPIC, OBSTACLES_TOPIC
 from flockmq_agent.contract.typed_names import id_for, read_name
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import RecordsChangedEvent, ValuesChangedEvent
+from flockmq_agent.core.parts.events import (
+    HeldOperationsAppliedEvent,
+    RecordsChangedEvent,
+    ValuesChangedEvent,
+)
+from flockmq_agent.fleet.operations.part import OperationsPart
 from flockmq_agent.world.kinds.obstacles import obstacle_list
 from flockmq_agent.world.kinds.registry import MERGED_KINDS, PREFIX
 from flockmq_broker.api.errors import Refused
@@ -54,6 +59,7 @@ class MergedValuesPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         self._node, self._world, self._emit = context.node, context.world, context.parts.emit
+        self._is_outdated = context.parts.require(OperationsPart).is_outdated
         self._is_due = self._is_running = False
         self._published: dict[str, dict[str, Any]] = {parent: {} for parent in _KINDS}
         """By the parent of their topics, and by name: the last published values of the names that the world has."""
@@ -74,6 +80,7 @@ class MergedValuesPart(Part):
             "resources": self._on_resources,
             "obstacle": self._on_obstacle,
             RecordsChangedEvent: self._on_records,
+            HeldOperationsAppliedEvent: self._on_held_applied,
         }
 
     async def start(self) -> None:
@@ -104,6 +111,10 @@ class MergedValuesPart(Part):
     def _on_records(self, _: RecordsChangedEvent) -> None:
         if self._world.tables.is_watched:
             self._compare_soon()
+
+    def _on_held_applied(self, _: HeldOperationsAppliedEvent) -> None:
+        self._values = ()  # an earlier comparison may have seen the value without publishing it
+        self._compare()
 
     def _on_resources(self, message: Delivered, _: object) -> None:
         device = message.topic.rpartition("/")[2]
@@ -153,6 +164,8 @@ class MergedValuesPart(Part):
         for parent, kind in _KINDS.items():
             published, values = self._published[parent], getattr(world, kind.field).copy()
             for name in sorted({name for name, _ in published.items() ^ values.items()}):
+                if self._is_outdated(f"{parent}/{name}"):
+                    continue
                 if name not in kind.unlisted and (name in values or published[name]):
                     self._publish(f"{parent}/{name}", values.get(name, kind.empty))
                 if name in values:

@@ -4,9 +4,10 @@ An operation that undoes other writes, such as `clear`, acts on what its device 
 ones. Later operations on the same name wait behind it, and all others pass.
 
 A waiting operation is stored in the turn of its message, which is then acknowledged like any other. So it does not
-occupy its client's in-flight window. It is deleted in the same commit as its effect, so a kill cannot repeat it. A
-power cut can erase that commit after neighbours have received the effect. Additions to a counter therefore share one
-commit with the `set` before them, whose repetition replaces their first effect.
+occupy its client's in-flight window. It is deleted in the same commit as its effect, and that commit is synced before
+neighbours get the effect. Otherwise a power cut could make the device repeat the operation, whatever its QoS.
+
+Until then, new MQTT subscribers are not sent the values of its name, so a client still reads its own writes.
 
 A device that is stopped first applies all operations, since earlier releases do not read these queues.
 """
@@ -24,7 +25,8 @@ import msgspec
 from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
-from flockmq_agent.world.kinds.registry import read_operation
+from flockmq_agent.core.parts.events import HeldOperationsAppliedEvent
+from flockmq_agent.world.kinds.registry import PREFIX, read_operation
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import get_logger, start_task
 
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.contract.operations import Operation
-    from flockmq_broker.api.node import BrokerNode
+    from flockmq_agent.core.parts.context import PartContext
 
 logger = get_logger(__name__)
 
@@ -42,11 +44,9 @@ ENTRY_BYTES: Final = 1_024
 """The memory of a waiting operation without its payload. An estimate."""
 POLL_S: Final = 0.02
 """The interval at which the first operation checks whether the device has caught up, or the mesh has room again."""
-SLICE_OPERATIONS: Final = 8
+SLICE_OPERATIONS: Final = 64
 SLICE_PAUSE_S: Final = 0.001
-"""Obstacles pass between two slices, as they do while a table is cleared."""
-COUNTER_SLICE_OPERATIONS: Final = 1_024
-"""The operations on one counter that share a commit: 170 a second for the whole wait."""
+"""Obstacles pass between two slices. Each slice costs a sync, so slices are larger than those of a clearing."""
 RESUME_S: Final = 120.0
 """The age up to which a stored operation waits again after a restart; enough for a reboot. An older one is applied
 before the device catches up, so that yesterday's `clear` does not remove today's records."""
@@ -78,11 +78,16 @@ class HeldOperations:
 
     def __init__(
         self,
-        node: BrokerNode,
+        context: PartContext,
         apply: Callable[[Operation], asyncio.Future[None] | None],
         must_wait: Callable[[], bool],
     ) -> None:
-        self._node, self._apply, self._must_wait = node, apply, must_wait
+        self._node, self._apply, self._must_wait = context.node, apply, must_wait
+        self._emit, self._site_prefix = context.parts.emit, f"flock/v1/{context.world.site}/"
+        self._outdated: set[str] = set()
+        """The subjects of the operations whose effects are not in the world yet."""
+        self._damaged: list[int] = []
+        """The numbers of the stored operations that cannot be read. `start` deletes them."""
         self._queues: dict[str, deque[_Held]] = {}
         """By the subject of their operations."""
         self._number = self._size_bytes = 0
@@ -100,6 +105,12 @@ class HeldOperations:
         if self._queues and operation.subject in self._queues:
             return True
         return operation.undoes and not self._is_stopping and self._must_wait()
+
+    def is_outdated(self, topic: str) -> bool:
+        """Return whether a topic has a merged value or a record that a waiting operation may yet change."""
+        if topic.startswith(f"{self._site_prefix}table/"):
+            return topic.removeprefix(self._site_prefix).rpartition("/")[0] in self._outdated
+        return topic.startswith(PREFIX) and topic.removeprefix(PREFIX) in self._outdated
 
     def hold(self, operation: Operation, payload: bytes) -> None:
         """Queue an operation, and store it with this turn.
@@ -131,6 +142,8 @@ class HeldOperations:
 
     def start(self) -> None:
         """Apply the operations when they are due, including those from before a restart."""
+        while self._damaged:
+            self._node.operation_values.set(f"{_STORED}{self._damaged.pop()}", None)
         if self._queues and not self._is_stopping and (self._task is None or self._task.done()):
             self._task = start_task(self._apply_all(), "held operations")
 
@@ -155,6 +168,7 @@ class HeldOperations:
                 operation = read_operation(stored.topic, stored.payload, stored.by)
             except (msgspec.DecodeError, ValueError) as error:
                 logger.error("%s: a stored operation is damaged: %s", self._node.device, error)
+                self._damaged.append(number)
                 continue
             is_recent = (
                 abs(time.time() - stored.accepted_s) < RESUME_S and not self._node.clock_may_lag
@@ -164,12 +178,15 @@ class HeldOperations:
 
     def _append(self, held: _Held) -> None:
         self._queues.setdefault(held.operation.subject, deque()).append(held)
+        self._outdated.add(held.operation.subject)
+        self._node.withhold_values(self.is_outdated)
         self._size_bytes += ENTRY_BYTES + len(held.payload)
 
     async def _apply_all(self) -> None:
         await self._node.delivered()  # an operation needs the restored state
+        applied: list[str] = []
         while self._queues:
-            for queue in list(self._queues.values()):
+            for subject, queue in list(self._queues.items()):
                 while not self._is_due(queue[0]):  # noqa: ASYNC110 - the wait also ends by time
                     await asyncio.sleep(POLL_S)
                 is_old = not queue[0].until_s
@@ -177,15 +194,26 @@ class HeldOperations:
                     await self._apply_slice(queue)
                 except Refused:  # the mesh is full, but an acknowledged operation is never given up
                     await asyncio.sleep(POLL_S)
-                if not is_old:  # old operations should act before the first link is up
+                applied.append(subject)
+                # Old operations should act before the first link is up, so they do not pause.
+                if not (is_old and self._queues):
+                    await self._show_effects(applied)
+                    applied.clear()
                     await asyncio.sleep(SLICE_PAUSE_S)
+        self._node.release_values()
+
+    async def _show_effects(self, subjects: list[str]) -> None:
+        """Have the values of these subjects published, unless further operations are waiting on them."""
+        await self._node.delivered()
+        if finished := {each for each in subjects if each not in self._queues}:
+            self._outdated -= finished
+            self._emit(HeldOperationsAppliedEvent())
 
     def _is_due(self, held: _Held) -> bool:
         return self._is_stopping or time.monotonic() >= held.until_s or not self._must_wait()
 
     async def _apply_slice(self, queue: deque[_Held]) -> None:
-        limit = COUNTER_SLICE_OPERATIONS if queue[0].operation.kind == "count" else SLICE_OPERATIONS
-        for _ in range(min(limit, len(queue))):
+        for _ in range(min(SLICE_OPERATIONS, len(queue))):
             try:
                 if (unfinished := self._apply(queue[0].operation)) is not None:
                     await asyncio.shield(unfinished)
@@ -204,8 +232,8 @@ class HeldOperations:
         if not queue:
             del self._queues[held.operation.subject]
         self._size_bytes -= ENTRY_BYTES + len(held.payload)
-        # This requests a sync, which keeps the time short in which a power cut would repeat the operation.
-        self._node.stored_values.set(f"{_STORED}{held.number}", None)
+        self._node.operation_values.set(f"{_STORED}{held.number}", None)
+        self._node.sync_before_sending()
         if held.outcome is not None and not held.outcome.done():
             if refusal is None:
                 held.outcome.set_result(None)

@@ -112,7 +112,7 @@ class OperationsPart(Part):
         self._refused = 0
         self._warnings = context.parts.require(InputWarnings)
         self._catch_up = context.parts.require(CatchUpPart)
-        self._held = HeldOperations(self._node, self._apply, self._catch_up.is_worth_waiting)
+        self._held = HeldOperations(context, self._apply, self._catch_up.is_worth_waiting)
         self._partitions = PartitionNotes(self._node.operation_values)
         self._node.serve_operations(self._on_message)
         context.calls.serve(OPERATION_SERVICE, self._on_call)
@@ -151,6 +151,10 @@ class OperationsPart(Part):
         if self._held and is_operation(topic):
             operation = read_operation(topic, payload_bytes(payload), self._node.device)
             await self._effect_stored(self._held.outcome_of(operation))
+
+    def is_outdated(self, topic: str) -> bool:
+        """Return whether a waiting operation may yet change the value on a topic."""
+        return self._held.is_outdated(topic)
 
     async def finish_held(self) -> None:
         """Apply the held operations. Call this before the parts stop, since clearing a table needs their tasks."""

@@ -119,6 +119,7 @@ class Commits:
         """Whether the turn that is being written needs a sync before it is acknowledged."""
         self._has_unsynced_own = self._is_sync_requested = False
         """Whether own bundles were committed since the last turn that needed a sync, and see `request_sync`."""
+        self._syncs_with_write = False
         self._is_syncing = False
         """Whether a sync runs or is scheduled."""
         self._scheduled: asyncio.Handle | None = None
@@ -164,6 +165,10 @@ class Commits:
         """Let the next commit need a sync, even if it stores nothing: its acknowledgements rest on earlier ones."""
         self._is_sync_requested = True
 
+    def sync_with_next_write(self) -> None:
+        """Make a sync part of the next write, so that all output that waits for the write also waits for the sync."""
+        self._syncs_with_write = True
+
     def commit(
         self,
         changes: MeshChanges | None,
@@ -204,11 +209,13 @@ class Commits:
         if changes is None and sessions is None:
             return self._end_commit()
         self._changes = changes
+        commit = self._store.commit_and_sync if self._syncs_with_write else self._store.commit
+        self._syncs_with_write = False
         try:
             if not self.uses_thread or self._is_stopping:
-                self._store.commit(changes, sessions, is_acknowledged=is_acknowledged)
+                commit(changes, sessions, is_acknowledged=is_acknowledged)
             elif not self._writer.run(
-                partial(self._store.commit, changes, sessions, is_acknowledged=is_acknowledged)
+                partial(commit, changes, sessions, is_acknowledged=is_acknowledged)
             ):
                 self.is_stalled, self._stalled_s = True, time.monotonic()
                 self._stall_ended.clear()

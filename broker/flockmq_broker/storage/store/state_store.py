@@ -373,7 +373,8 @@ class Store:
                 ) from None
             journal.saved_bytes += saved if sessions else saved // RECORD_REPETITION
             if changes.is_linked:
-                self._sync_first_link(journal)
+                # If a power cut undid this commit, sent messages would get new positions.
+                self._sync_commit()
             if sessions is not None or changes.relayed:
                 self._journal_age_max_s = SESSIONS_CHECKPOINT_S
             self._pending.merge(changes)
@@ -385,10 +386,23 @@ class Store:
                     journal.saved_bytes += max(0, sum(map(len, sessions.log.batches)) - len(record))
             self.crowded = journal.size_bytes + journal.saved_bytes > JOURNAL_BYTES_MIN
 
-    def _sync_first_link(self, journal: Journal) -> None:
-        """Sync before anything is sent. If a power cut undid this commit, sent messages would get new positions."""
+    def commit_and_sync(
+        self,
+        changes: MeshChanges | None,
+        sessions: SessionChanges | None = None,
+        *,
+        is_acknowledged: bool = False,
+    ) -> None:
+        """Store a turn as `commit` does, and block until it would survive a power cut."""
+        self.commit(changes, sessions, is_acknowledged=is_acknowledged)
+        with self._commit_lock:
+            self._sync_commit()
+
+    def _sync_commit(self) -> None:
+        """Sync before anything is sent. `sync` could deadlock, since only the event loop ends an asynchronous sync."""
         try:
-            journal.sync()
+            for journal in self._journals:
+                self.meter.journal_bytes += journal.sync()
         except OSError as error:
             self._not_synced(error)  # the next sync makes a checkpoint instead
 

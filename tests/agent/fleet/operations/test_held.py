@@ -309,23 +309,91 @@ async def test_acknowledged_operations_survive_kills_and_act_once():
         assert await merged(fleet, "store", "count/deliveries") == 35
 
 
-async def test_additions_count_once_if_a_power_cut_erases_effects_that_were_sent(tmp_path):
+async def test_power_cut_repeats_no_operation_whose_effect_was_sent(tmp_path, monkeypatch):
     async with robot_that_has_just_started() as fleet:
-        await acknowledged(fleet, NEW_SHIFT + ADDITIONS)
+        await acknowledged(fleet, NEW_SHIFT[:1] + [("count/deliveries/add", b"1")] * 100)
+        state, store = fleet._state("robot"), fleet.device("store")
+        commits, synced = fleet.device("robot").node._commits, []
+
+        def sync():
+            synced.append(shutil.copytree(state, tmp_path / str(len(synced))))
+            return 0
+
+        sync()
+        with monkeypatch.context() as patch:
+            patch.setattr(commits._store._journals[-1], "sync", sync)
+            patch.setattr(commits, "_begin_sync", Mock())  # no background sync precedes the cut
+            await fleet.heal()
+            assert await merged(fleet, "store", "count/deliveries") == 100
         await fleet.kill("robot")
-        synced = shutil.copytree(state := fleet._state("robot"), tmp_path / "synced")
-        await fleet.restart("robot")
-        robot, totals = fleet.device("robot"), set()
-        robot.node.subscribe(lambda _: totals.add(robot.world.snapshot().counts.get("deliveries")))
-        await fleet.heal()
-        assert await merged(fleet, "store", "count/deliveries") == 30
-        assert totals - {None, 7} == {30}, "a commit has only some of the additions"
-        await fleet.kill("robot")
+        await store.add_to_count("deliveries", 5)
         shutil.rmtree(state)
-        shutil.copytree(synced, state)
+        shutil.copytree(synced[-1], state)
         await fleet.restart("robot")
         await asyncio.sleep(3)
-        assert await left_at_the_store(fleet) == (30, [], [], [])
+        assert await merged(fleet, "store", "count/deliveries") == 105
+
+
+@pytest.mark.parametrize(
+    ("operations", "topic_filter", "expected"),
+    [
+        ([("count/deliveries/set", b"3")], LOCAL + "count/deliveries", [b"3"]),
+        ([("count/deliveries/set", b"0")], LOCAL + "count/deliveries", [b"0", b"0"]),
+        ([("count/Own/add", b"2"), ("count/Own/set", b"0")], LOCAL + "count/Own", [b"0"]),
+        ([("count/own/add", b"2"), ("count/own/set", b"2")], LOCAL + "count/own", [b"2"]),
+        (NEW_SHIFT + [("count/deliveries/add", b"1")] * 100, LOCAL + "count/#", [b"100"]),
+        ([("set/tasks/add", b"a"), ("set/tasks/remove", b"a")], LOCAL + "set/+", [b'["dig"]']),
+        (
+            [("table/own/a/put", b"1"), ("table/own/b/put", b"2"), ("table/own/a/remove", b"")],
+            "flock/v1/+/table/own/#",
+            [b"", b"2"],
+        ),
+    ],
+)
+async def test_new_subscriber_gets_no_value_from_before_an_acknowledged_operation(
+    operations, topic_filter, expected
+):
+    async with robot_that_has_just_started() as fleet:
+        await acknowledged(fleet, operations)
+        async with agent_of(fleet) as client:
+            await client.subscribe((topic_filter, 0))
+            assert not await client.messages()
+            await fleet.heal()
+            await asyncio.sleep(0.5)
+            payloads = [each[2] for each in await client.messages()]
+            assert payloads == expected
+
+
+async def test_new_subscriber_gets_other_names_at_once_and_nothing_after_its_disconnect():
+    async with robot_that_has_just_started() as fleet:
+        additions = [("count/a/add", b"1"), ("count/b/add", b"2")]
+        await acknowledged(fleet, [*additions, ("count/b/set", b"2")])
+        async with agent_of(fleet) as client:
+            await client.subscribe((LOCAL + "count/#", 0))
+            assert [each[2] for each in await client.messages()] == [b"1"]
+        async with agent_of(fleet) as client:
+            await asyncio.sleep(CATCH_UP_S + 1)
+            assert not await client.messages()
+
+
+async def test_damaged_stored_operation_is_reported_once_and_deleted(caplog):
+    async with swarm("robot") as fleet:
+        fleet.device("robot").node.stored_values.set("held 1", b"\xc1")
+        for _ in range(2):
+            await asyncio.sleep(0.1)
+            await fleet.restart("robot")
+        assert caplog.text.count("a stored operation is damaged") == 1
+        caplog.clear()
+
+
+async def test_stop_before_the_start_keeps_stored_operations():
+    async with robot_that_has_just_started() as fleet:
+        await acknowledged(fleet, NEW_SHIFT)
+        await fleet.kill("robot")
+        await Device({"device": "robot", "state": str(fleet._state("robot"))}).stop()
+        await fleet.restart("robot")
+        await fleet.heal()
+        assert await left_at_the_store(fleet) == (0, [], [], [])
 
 
 async def test_operations_from_long_ago_do_not_undo_what_was_written_since():

@@ -1,8 +1,12 @@
-"""Sends a session the retained messages that match a filter."""
+"""Sends a session the retained messages that match a filter.
+
+A value is withheld while an acknowledged operation has yet to change it, so that a client reads its own writes. If the
+value then changes, the subscriber gets that message like any other. Otherwise it gets the withheld value.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from flockmq_broker.mqtt.client_packets import (
     QOS_MASK,
@@ -16,6 +20,8 @@ from flockmq_broker.server.clients.queues.routed_message import with_properties
 from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
     from flockmq_broker.server.clients.sessions.session import Session
@@ -23,19 +29,53 @@ if TYPE_CHECKING:
     from flockmq_broker.server.ingress import Ingress
 
 
+class ValueSources(Protocol):
+    """What a replay needs of the `Router`."""
+
+    ingress: Ingress
+    sys_topics: SysTopics
+    crossing: CrossingHooks | None
+    is_outdated: Callable[[str], bool] | None
+
+
 def replay_retained(
-    ingress: Ingress,
-    sys_topics: SysTopics,
-    crossing: CrossingHooks | None,
-    session: Session,
-    topic_filter: str,
-    options: int,
+    router: ValueSources, session: Session, topic_filter: str, options: int
 ) -> None:
     """Queue the mesh's and the broker's own retained messages, as a subscription with these options gets them."""
-    found = (*ingress.retained_matching(topic_filter), *sys_topics.matching(topic_filter))
+    values = _initial_values(router, session, topic_filter, options)
+    is_outdated = router.is_outdated
+    if is_outdated is not None and topic_filter in session.subscriptions:
+        withheld = {each.topic: each.payload for each in values if is_outdated(each.topic)}
+        session.withheld[topic_filter] = withheld
+        values = [each for each in values if each.topic not in withheld]
+    _queue(router.ingress, session, values, options)
+
+
+def replay_withheld(router: ValueSources, session: Session) -> None:
+    """Queue a session's withheld values, except those that a newer message has replaced."""
+    while session.withheld:
+        topic_filter, withheld = session.withheld.popitem()
+        options = session.subscriptions.get(topic_filter)
+        if withheld and options is not None:
+            values = _initial_values(router, session, topic_filter, options)
+            unchanged = [each for each in values if withheld.get(each.topic) == each.payload]
+            _queue(router.ingress, session, unchanged, options)
+
+
+def _initial_values(
+    router: ValueSources, session: Session, topic_filter: str, options: int
+) -> list[InitialValue]:
+    found = (
+        *router.ingress.retained_matching(topic_filter),
+        *router.sys_topics.matching(topic_filter),
+    )
     values = [InitialValue(*each) for each in found]
-    if crossing is not None:
-        values = crossing.initial_values(session, topic_filter, options, values)
+    if router.crossing is None:
+        return values
+    return router.crossing.initial_values(session, topic_filter, options, values)
+
+
+def _queue(ingress: Ingress, session: Session, values: list[InitialValue], options: int) -> None:
     qos = options & QOS_MASK
     retained: list[SessionMessage] = []
     for topic, payload, published, own in values:

@@ -50,7 +50,7 @@ from flockmq_broker.server.clients.sessions.migration_interface import (
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.queue_limit import limit_queues
 from flockmq_broker.server.clients.sessions.records import SessionRecords
-from flockmq_broker.server.clients.sessions.retained_replay import replay_retained
+from flockmq_broker.server.clients.sessions.retained_replay import replay_retained, replay_withheld
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry
 from flockmq_broker.server.clients.sessions.trie import Targets, Trie
@@ -128,6 +128,7 @@ class Router:
         self.limits = limits
         self.counters = Counters()
         self.sessions: dict[str, Session] = {}  # by name
+        self.is_outdated: Callable[[str], bool] | None = None  # see `retained_replay.py`
         self.log = DeliveryLog(
             log,
             device,
@@ -145,7 +146,8 @@ class Router:
         self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = Trie(
             ingress.review_interest
         )
-        self.sys_topics, self.duplicate_ids = SysTopics(self), DuplicateIdDetector(self.counters)
+        self.sys_topics: SysTopics = SysTopics(self)
+        self.duplicate_ids = DuplicateIdDetector(self.counters)
         self.connected = self.connected_max = 0  # connected sessions: current and peak
         self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
         self.backlogs = Backlogs(self.log, ingress, self.trie.match, self.flush_session)
@@ -401,9 +403,14 @@ class Router:
 
     def replay(self, session: Session, topic_filter: str, options: int) -> None:
         """Queue the retained messages that a subscription with these options gets."""
-        replay_retained(
-            self.ingress, self.sys_topics, self.crossing, session, topic_filter, options
-        )
+        replay_retained(self, session, topic_filter, options)
+
+    def release_values(self) -> None:
+        """Stop withholding retained values, and send those that are still current."""
+        self.is_outdated = None
+        for session in [each for each in self.sessions.values() if each.withheld]:
+            replay_withheld(self, session)
+            self.flush_session(session)
 
     def flush_session(self, session: Session) -> None:
         """Write a session at the end of this turn, and read more of its backlog."""

@@ -114,6 +114,8 @@ class Session:
         self.late_topics: set[bytes] = set()
         self.remark = ""  # for the next answer: why an operation or filter is refused, or shortened
         self.subscriptions: dict[str, int] = {}
+        # By filter and topic: the outdated retained values that the client has not been sent.
+        self.withheld: dict[str, dict[str, bytes]] = {}
         self.filter_levels = 0  # total levels of all its filters
         self.replies = ReplyQueue(client_id, journal)
         self._limits = limits

@@ -119,6 +119,7 @@ def unsubscribe(router: Router, session: Session, topic_filter: str) -> bool:
     if session.subscriptions.pop(topic_filter, None) is None:
         return False
     session.end_past(topic_filter)
+    session.withheld.pop(topic_filter, None)
     session.filter_levels -= topic_filter.count("/") + 1
     if not session.clean:
         router.journal.record("unsubscribe", session.client_id, topic_filter)
