@@ -281,6 +281,10 @@ class NodeCore:
             topic, payload, retained=retained, properties=properties, is_update=is_update
         )
 
+    def note_partial_effect(self) -> None:
+        """Store this turn like an acknowledged one, but without a sync, since its operation may end in a later turn."""
+        self._commits.is_acknowledged_later = True
+
     async def effects_stored(self) -> None:
         """Wait until the effects of all operations so far are stored. Raises `StoreFailed` if that fails."""
         self._publisher.operations.secure()

@@ -114,6 +114,7 @@ class SharedTables(StateWriter):
                 self._clearings.pop().done.cancel()
 
     def _clear_slice(self, clearing: _Clearing) -> None:
+        self._node.note_partial_effect()
         with suppress(Refused):  # the next slice tries again
             for _ in range(min(SLICE_RECORDS, len(clearing.left))):
                 key, record = next(reversed(clearing.left.items()))

@@ -108,7 +108,7 @@ class Commits:
         self._writer = WriteThread(flush)
         self.uses_thread = False
         """Whether commits are written in a thread."""
-        self._is_stopping = False
+        self._is_stopping = self._closing = False
         self.is_stalled = False
         """Whether the write of `turn` has not been seen to end."""
         self._stalled_s = 0.0
@@ -120,6 +120,8 @@ class Commits:
         self._has_unsynced_own = self._is_sync_requested = False
         """Whether own bundles were committed since the last turn that needed a sync, and see `request_sync`."""
         self._syncs_with_write = False
+        self.is_acknowledged_later = False
+        """Whether a later turn's acknowledgement will cover the next commit, which thus needs no sync of its own."""
         self._is_syncing = False
         """Whether a sync runs or is scheduled."""
         self._scheduled: asyncio.Handle | None = None
@@ -143,7 +145,6 @@ class Commits:
         """Whether a sync has failed since the last commit."""
         self.is_unsafe = False
         """Whether a sync has failed, and no later one has succeeded."""
-        self._closing = False
         self._checkpoint_due = asyncio.Event()
         self._checkpoint_failed = False
         """Whether the last checkpoint has failed. Commits may still fit into the journal for a while."""
@@ -202,6 +203,8 @@ class Commits:
         # After a failed commit, clients are still waiting for the acknowledgements of earlier turns.
         is_acknowledged = binding or was_unstored
         self._needs_sync = is_acknowledged and self._durability is Durability.POWER
+        if self.is_acknowledged_later:
+            is_acknowledged, self.is_acknowledged_later = True, False
         if self._next_waiters:
             for waiter in self._next_waiters:
                 self._waiters.append((self.turn, waiter))

@@ -5,8 +5,11 @@ import asyncio
 import pytest
 
 from flockmq_agent.fleet.operations import tables
+from flockmq_broker.base.files.journal import PAGE_BYTES
 from flockmq_broker.mesh.retained import quotas
+from flockmq_broker.storage.store.replay import replay
 from tests.agent.fleet.operations.swarm import send, swarm
+from tests.broker.storage.store.state import journals
 
 pytestmark = pytest.mark.virtual_time
 
@@ -99,6 +102,21 @@ async def test_clear_returns_once_all_is_stored_and_keeps_a_record_that_is_put_m
         await clearing
         await fleet.restart("a")
         assert await records(fleet, "a") == [{"0": "again"}]
+
+
+@pytest.mark.slow
+async def test_bad_page_costs_few_removals_of_an_acknowledged_clear(tmp_path):
+    async with swarm("a") as fleet:
+        await fill(fleet.device("a"), 400)
+        await fleet.device("a").clear_table("cells")
+        data = journals(fleet._state("a"))[-1].read_bytes()
+    copy = tmp_path / "journal"
+    for at in range(0, len(data), PAGE_BYTES):
+        copy.write_bytes(data[:at] + bytes(PAGE_BYTES) + data[at + PAGE_BYTES :])
+        restored = replay([copy]).changes.retained
+        removed = sum("/cells/" in topic and not each.payload for topic, each in restored.items())
+        # Without compression, a page touches six slices, and the next one cannot be verified.
+        assert 400 - removed <= 7 * tables.SLICE_RECORDS
 
 
 @pytest.mark.slow
