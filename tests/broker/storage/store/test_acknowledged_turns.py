@@ -12,7 +12,7 @@ from flockmq_broker.storage.store.records import encode_record
 from flockmq_broker.storage.store.replay import replay
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.storage.store.state import journals, written
-from tests.broker.storage.store.test_compression import CLOCK, turn
+from tests.broker.storage.store.table_turns import CLOCK, turn
 from tests.support.power import SECTOR_BYTES, FullDisk
 
 WORKLOADS = {

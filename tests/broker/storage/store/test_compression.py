@@ -4,27 +4,16 @@ import errno
 import os
 from contextlib import closing
 from itertools import pairwise
-from random import Random
 
 import pytest
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files.journal import PAGE_BYTES, Journal
-from flockmq_broker.mesh.events import MeshChanges
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.storage.store.replay import replay
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.storage.store.state import boot, journals
+from tests.broker.storage.store.table_turns import CLOCK, turn
 from tests.support.power import FullDisk
-
-CLOCK = 1_800_000_000_000 << 16
-
-
-def turn(number):
-    topic = f"flock/v1/home/table/{Random(number).randbytes(16).hex()}/receiver"
-    record = b'{"distance_m": %d, "rssi": -71.5, "variance": 0.31}' % number
-    entry = RetainedEntry(0, CLOCK + number, "a", record, 1, b"\2\0\0\0\3")
-    return MeshChanges(retained={topic: entry}, retained_expiries={topic: CLOCK + 9 + number})
 
 
 def numbers_in(state):
