@@ -74,9 +74,11 @@ class ReturnJudge:
             self._fleet.history.passing_findings.append(Finding(verdict, key, [rover], text))
 
     def _picture(self, device: Device) -> Picture:
-        obstacles = device.world.snapshot().obstacles.values()
+        """Return where a device shows this step's obstacles. The next check judges those of earlier steps."""
         return {
-            each.obstacle: each.event.y_m for each in obstacles if each.device == self._truth.origin
+            each.obstacle: each.event.y_m
+            for each in device.world.snapshot().obstacles.values()
+            if each.device == self._truth.origin and each.obstacle in self._truth.places
         }
 
     def _on_events(self, batch: list[Delivered]) -> None:
