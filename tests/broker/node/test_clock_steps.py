@@ -115,6 +115,24 @@ async def test_forward_step_before_a_restart_changes_no_lifetime(tmp_path, step_
 
 
 @pytest.mark.virtual_time
+async def test_clock_that_booted_ahead_may_be_corrected_while_no_process_runs(tmp_path):
+    """Expiry times from before the boot are true dates, so they must not follow this backward step."""
+    with machine_in(tmp_path) as machine:
+        await (await machine.start_with_messages()).stop()
+        await asyncio.sleep(190)
+        machine.skew_s = LIFETIME_S // 2
+        machine.reboot(UPTIME_S)
+        node = await machine.start()
+        node.publish_nowait("later", b"x", qos=1)  # its commit stores the clock's offset
+        await asyncio.sleep(10)
+        await node.stop()
+        machine.skew_s = 0
+        left_s = await machine.lifetimes_s()
+        for place in "own bundle", "relayed bundle", "retained value":
+            assert left_s[place] == pytest.approx(LIFETIME_S - 200, abs=3)
+
+
+@pytest.mark.virtual_time
 async def test_backward_step_shortens_no_lifetime(tmp_path):
     with machine_in(tmp_path) as machine:
         await (await machine.start_with_messages()).stop()
