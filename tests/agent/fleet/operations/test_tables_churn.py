@@ -174,8 +174,13 @@ def test_way_back_after_a_kill_is_reported_and_a_neighbour_restores_the_records(
         await put(board, "removed")
         await board.end("stop")
         await board.start()
-        await remove(board, "removed")
-        await put(board, "stays")
+        await fleet.wait(5)
+        # A neighbour's records are compressed, once they have filled the page with the board's own last write.
+        for _ in range(40):
+            await put(other, "removed")
+            await fleet.wait(0.01)
+        await remove(other, "removed")
+        await put(other, "stays")
         await fleet.wait(5)
         await other.end("stop")
         await board.end("kill")
