@@ -256,7 +256,7 @@ class Processes:
         self, command: list[str], log: Path, stdin: int, *, compiled: bool = False
     ) -> asyncio.subprocess.Process:
         with log.open("ab") as errors:
-            process = await asyncio.create_subprocess_exec(
+            start = asyncio.create_subprocess_exec(
                 *command,
                 stdin=stdin,
                 stdout=asyncio.subprocess.PIPE if stdin == subprocess.PIPE else errors,
@@ -265,5 +265,9 @@ class Processes:
                 limit=LINE_BYTES_MAX,
                 env=_environment(compiled=compiled),
             )
-        self._processes.append(process)
-        return process
+            # If the start itself were cancelled, uvloop would kill the process without waiting for its end.
+            starting = asyncio.create_task(start)
+            try:
+                return await asyncio.shield(starting)
+            finally:
+                self._processes.append(await starting)

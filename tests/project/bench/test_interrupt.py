@@ -1,5 +1,6 @@
 """An interrupted benchmark leaves no process and no directory behind."""
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -7,7 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
+import uvloop
 
+from bench.common.processes import Processes
 from tests.agent.inference.engine.processes import children, wait_until
 from tests.support.waiting import DEADLINE_S
 
@@ -25,6 +28,20 @@ def processes_in(directory):
             if os.fsencode(directory) in data and state != "Z":
                 found.append(int(entry.name))
     return found
+
+
+def test_process_whose_start_is_interrupted_is_awaited():
+    async def interrupt():
+        before = set(children(os.getpid()))
+        async with Processes() as processes:
+            starting = asyncio.create_task(processes.start_program("sleep", ["sleep", "60"], 0))
+            while not (started := set(children(os.getpid())) - before):
+                await asyncio.sleep(0)
+            starting.cancel()
+            await asyncio.wait([starting])
+        assert not [each for each in started if os.access(f"/proc/{each}", os.F_OK)]
+
+    uvloop.run(interrupt())
 
 
 @pytest.mark.slow
