@@ -307,7 +307,7 @@ class Step:
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(HELD_S):
-                while witness.key not in board.read(written_values):  # noqa: ASYNC110 - the device is another process
+                while witness.key not in board.read(written_values):  # noqa: ASYNC110 - a board has no event for this
                     await asyncio.sleep(WITNESS_POLL_S)
 
     async def _operate(
