@@ -127,7 +127,7 @@ def test_requests_for_a_total_back_off(asks, pauses):
 
 def test_announced_bundle_gets_time_to_arrive_before_it_is_requested():
     peer = neighbour("b", upto=6)
-    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer})
+    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer}, {})
     repair.note_announced(peer, STREAM, (1, 5), 0, resent=False)
     assert not repair.due(GRAFT_TIMEOUT_MS * MS - 1).ranges
     assert repair.due(GRAFT_TIMEOUT_MS * MS).ranges == {"b": [(*STREAM, 1, 5, 1, 6)]}
@@ -135,7 +135,7 @@ def test_announced_bundle_gets_time_to_arrive_before_it_is_requested():
 
 def test_gap_revealed_by_repeated_digests_is_counted_once():
     peer = neighbour("b", upto=6)
-    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer})
+    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer}, {})
     for _ in range(2):
         repair.on_digest_rows(peer, [STREAM], 0, at_once=False)
         assert repair.found == 1
@@ -143,7 +143,7 @@ def test_gap_revealed_by_repeated_digests_is_counted_once():
 
 def test_stream_moves_past_a_gap_about_which_nobody_could_be_asked():
     peer = neighbour("b", after=8, upto=9)
-    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer})
+    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer}, {})
     repair.on_digest_rows(peer, [STREAM], 0, at_once=True)
     peer.hello = None
     assert not repair.due(0).searches
@@ -153,7 +153,7 @@ def test_stream_moves_past_a_gap_about_which_nobody_could_be_asked():
 @pytest.mark.parametrize(("resent", "moves_on"), [(8, False), (12, True)])
 def test_only_a_bundle_that_narrows_a_gap_prolongs_the_wait_for_it(resent, moves_on):
     peer, stream = neighbour("b", after=11, upto=12), ReliableStream((1, 5))
-    repair = GapRepair({STREAM: stream}, {"b": peer})
+    repair = GapRepair({STREAM: stream}, {"b": peer}, {})
     repair.on_digest_rows(peer, [STREAM], 0, at_once=True)
     for now_ms, sequence in (0, 9), (GAP_TIMEOUT_AWAY_MS // 2, resent):
         stream.waiting[1, sequence] = Mock(header=Mock(previous=(1, sequence - 1)))

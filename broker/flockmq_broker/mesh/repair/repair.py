@@ -62,6 +62,7 @@ class GapRepair:
     """Tracks the gaps of all streams."""
 
     __slots__ = (
+        "_branch_ends",
         "_gaps",
         "_peers",
         "_streams",
@@ -69,9 +70,15 @@ class GapRepair:
         "wants",
     )
 
-    def __init__(self, streams: dict[Stream, ReliableStream], peers: dict[str, Peer]) -> None:
+    def __init__(
+        self,
+        streams: dict[Stream, ReliableStream],
+        peers: dict[str, Peer],
+        branch_ends: dict[Stream, dict[int, Position]],
+    ) -> None:
         self._streams = streams
         self._peers = peers
+        self._branch_ends = branch_ends
         self._gaps: dict[Stream, OpenGap] = {}
         self.wants = 0
         self.found = 0
@@ -246,7 +253,8 @@ class GapRepair:
         upto = search.ahead[peer.name][0] if peer.name in search.ahead else position
         if gap.unfillable_since_ns is not None:
             upto = max([upto, *(reached for reached, _ in search.ahead.values())])
-        gaps = mine.gaps(upto, REQUEST_GAPS_MAX) if mine else [(START, upto)]
+        branch_ends = self._branch_ends.get(stream, {})
+        gaps = mine.gaps(upto, REQUEST_GAPS_MAX, branch_ends) if mine else [(START, upto)]
         rows = [(max(a, after), b) for a, b in gaps if b > after]
         if after > position:
             rows += _within(gaps, START, resent_upto)

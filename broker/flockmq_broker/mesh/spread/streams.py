@@ -131,15 +131,21 @@ class ReliableStream:
         """Return the first bundle after the nearest gap."""
         return self.waiting[min(self.waiting)] if self.waiting else None
 
-    def gaps(self, upto: Position, at_most: int) -> list[tuple[Position, Position]]:
+    def gaps(self, upto: Position, at_most: int, branch_ends: dict[int, Position]) -> list[Span]:
         """Return the gaps up to a position, as (after, up to), the nearest first.
+
+        `branch_ends` has, by incarnation, the last bundle that the origin had sent before it, but lost from its disk
+        (`repair/forks.py`). The gap before an incarnation includes such bundles, although its header bypasses them.
 
         If the reorder buffer is full, the gap behind its last bundle is left out, since what fills it could not be
         stored.
         """
         if len(self.waiting) >= WAITING_BUNDLES_MAX:
             upto = min(upto, max(self.waiting))
-        chain = ((self.waiting[p].header.previous, p) for p in sorted(self.waiting))
+        chain = (
+            (max(self.waiting[p].header.previous, branch_ends.get(p[0], START)), p)
+            for p in sorted(self.waiting)
+        )
         return gaps_between(chain, self.position, upto)[:at_most]
 
     def jump(self, to: Position) -> Position:
