@@ -133,6 +133,24 @@ async def test_clock_that_booted_ahead_may_be_corrected_while_no_process_runs(tm
 
 
 @pytest.mark.virtual_time
+async def test_clock_that_was_set_back_while_stopped_may_be_corrected_by_a_reboot(tmp_path):
+    """If expiry times had followed the backward step, its correction would count as time without power."""
+    with machine_in(tmp_path) as machine:
+        await (await machine.start_with_messages()).stop()
+        machine.skew_s, machine.is_synchronised = -HOUR_S, False
+        node = await machine.start()
+        node.publish_nowait("later", b"x", qos=1)
+        await asyncio.sleep(10)
+        await node.stop()
+        await asyncio.sleep(90)
+        machine.skew_s, machine.is_synchronised = 0, True
+        machine.reboot()
+        left_s = await machine.lifetimes_s()
+        for place in "own bundle", "relayed bundle", "retained value":
+            assert left_s[place] == pytest.approx(LIFETIME_S - 100, abs=3)
+
+
+@pytest.mark.virtual_time
 async def test_backward_step_shortens_no_lifetime(tmp_path):
     with machine_in(tmp_path) as machine:
         await (await machine.start_with_messages()).stop()
