@@ -87,6 +87,18 @@ def test_full_reliable_stream_prefers_the_nearest_bundles():
     assert (1, WAITING_BUNDLES_MAX + 2) not in stream.waiting
 
 
+@pytest.mark.parametrize(
+    ("branch_ends", "upto"),
+    [({}, (1, 3)), ({5: (1, 9)}, (1, 9)), ({5: (1, 2)}, (1, 3)), ({5: (2, 9)}, (1, 3))],
+    ids=["no fork", "lost writes", "false fork", "perhaps renumbered"],
+)
+def test_gap_includes_only_a_branch_of_the_closed_incarnation(branch_ends, upto):
+    stream = ReliableStream((1, 1))
+    stream.accept(stored(5, 1, closes=(1, 3)))
+    stream.accept(stored(5, 2))
+    assert stream.gaps((5, 2), 16, branch_ends) == [((1, 1), upto)]
+
+
 def test_jump_stops_before_waiting_bundles():
     stream = ReliableStream((1, 1))
     stream.accept(stored(1, 5))

@@ -253,7 +253,8 @@ class GapRepair:
         upto = search.ahead[peer.name][0] if peer.name in search.ahead else position
         if gap.unfillable_since_ns is not None:
             upto = max([upto, *(reached for reached, _ in search.ahead.values())])
-        branch_ends = self._branch_ends.get(stream, {})
+        # A revoked origin's branch would be refused again at each retry.
+        branch_ends = {} if search.is_revoked else self._branch_ends.get(stream, {})
         gaps = mine.gaps(upto, REQUEST_GAPS_MAX, branch_ends) if mine else [(START, upto)]
         rows = [(max(a, after), b) for a, b in gaps if b > after]
         if after > position:

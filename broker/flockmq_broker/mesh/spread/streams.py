@@ -26,7 +26,7 @@ from flockmq_broker.mesh.wire.bundle import START
 if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.spread.repeats import RepeatFilter
-    from flockmq_broker.mesh.wire.bundle import Position, Span
+    from flockmq_broker.mesh.wire.bundle import Header, Position, Span
 
 _MASK: Final = (1 << DUPLICATE_WINDOW) - 1
 
@@ -143,8 +143,7 @@ class ReliableStream:
         if len(self.waiting) >= WAITING_BUNDLES_MAX:
             upto = min(upto, max(self.waiting))
         chain = (
-            (max(self.waiting[p].header.previous, branch_ends.get(p[0], START)), p)
-            for p in sorted(self.waiting)
+            (_sent_before(self.waiting[p].header, branch_ends), p) for p in sorted(self.waiting)
         )
         return gaps_between(chain, self.position, upto)[:at_most]
 
@@ -186,6 +185,15 @@ class ReliableStream:
         if header.closes is not None and not header.closes_lost and header.closes > self.position:
             return None
         return first
+
+
+def _sent_before(header: Header, branch_ends: dict[int, Position]) -> Position:
+    """Return the last position that the origin had sent before a bundle, in the incarnation that the bundle follows.
+
+    A branch in another incarnation may have been renumbered. It is left to a hole, which recognises such copies.
+    """
+    previous, end = header.previous, branch_ends.get(header.incarnation, START)
+    return max(previous, end) if end[0] == previous[0] else previous
 
 
 class SequenceWindow:
