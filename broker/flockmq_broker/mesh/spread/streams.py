@@ -134,8 +134,8 @@ class ReliableStream:
     def gaps(self, upto: Position, at_most: int, branch_ends: dict[int, Position]) -> list[Span]:
         """Return the gaps up to a position, as (after, up to), the nearest first.
 
-        `branch_ends` has, by incarnation, the last bundle that the origin had sent before it, but lost from its disk
-        (`repair/forks.py`). The gap before an incarnation includes such bundles, although its header bypasses them.
+        An origin can lose bundles from its disk after sending them, so that its next incarnation bypasses them
+        (`repair/forks.py`). `branch_ends` maps that incarnation to the last lost position, where its gap then ends.
 
         If the reorder buffer is full, the gap behind its last bundle is left out, since what fills it could not be
         stored.
@@ -190,7 +190,8 @@ class ReliableStream:
 def _sent_before(header: Header, branch_ends: dict[int, Position]) -> Position:
     """Return the last position that the origin had sent before a bundle, in the incarnation that the bundle follows.
 
-    A branch in another incarnation may have been renumbered. It is left to a hole, which recognises such copies.
+    A branch in another incarnation is ignored, since its bundles may have been sent again with new numbers. The search
+    for holes fetches it later, and such duplicates are then dropped (`delivered_copies.py`).
     """
     previous, end = header.previous, branch_ends.get(header.incarnation, START)
     return max(previous, end) if end[0] == previous[0] else previous
