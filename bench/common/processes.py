@@ -26,6 +26,7 @@ from typing import Any, Final, Self
 from bench.common.checkouts import import_path
 from bench.common.compiled import COMPILED
 from bench.common.procfs import cpu_s, family
+from flockmq_broker.base.runtime.completion import run_to_completion
 
 __all__ = ["BenchFailed", "Processes", "RoleProcess", "free_port", "program", "run_flockmq"]
 
@@ -163,8 +164,8 @@ class Processes:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.clear()
-        self._directory.cleanup()
+        with self._directory:
+            await self.clear()
 
     def directory(self, name: str) -> Path:
         """Create a directory for one process."""
@@ -237,7 +238,11 @@ class Processes:
         return cpu_s(set().union(*family(pids).values())) or 0.0
 
     async def clear(self) -> None:
-        """End all processes, the last one first."""
+        """End all processes, the last one first, even if the caller is cancelled."""
+        # This needs its own task: in a cancelled one, Python 3.11.2 turns a time-out into CancelledError.
+        await run_to_completion(self._end_all())
+
+    async def _end_all(self) -> None:
         processes, self._processes = self._processes[::-1], []
         for process in processes:
             if process.stdin is not None:
@@ -266,8 +271,6 @@ class Processes:
                 env=_environment(compiled=compiled),
             )
             # If the start itself were cancelled, uvloop would kill the process without waiting for its end.
-            starting = asyncio.create_task(start)
-            try:
-                return await asyncio.shield(starting)
-            finally:
-                self._processes.append(await starting)
+            process = await run_to_completion(start, discard=self._processes.append)
+        self._processes.append(process)
+        return process

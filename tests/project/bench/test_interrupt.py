@@ -11,8 +11,14 @@ import pytest
 import uvloop
 
 from bench.common.processes import Processes
+from bench.common.role import BenchRole
 from tests.agent.inference.engine.processes import children, wait_until
 from tests.support.waiting import DEADLINE_S
+
+
+class IdleRole(BenchRole):
+    async def open(self):
+        pass
 
 
 def processes_in(directory):
@@ -42,6 +48,29 @@ def test_process_whose_start_is_interrupted_is_awaited():
         assert not [each for each in started if os.access(f"/proc/{each}", os.F_OK)]
 
     uvloop.run(interrupt())
+
+
+@pytest.mark.parametrize("moment", ["while measuring", "while ending"])
+async def test_interrupted_benchmark_kills_a_process_that_does_not_end(monkeypatch, moment):
+    monkeypatch.setattr("bench.common.processes.STOP_S", 0.01)
+    processes, started = Processes(), []
+
+    async def benchmark():
+        async with processes:
+            role = await processes.start_role("stuck", f"{__name__}:{IdleRole.__name__}")
+            started.append(role.pid)
+            os.kill(role.pid, signal.SIGSTOP)
+            asyncio.current_task().cancel()  # takes effect at the next wait
+            if moment == "while measuring":
+                await asyncio.Event().wait()
+
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.create_task(benchmark())
+    left = set(started) & set(children())
+    for pid in left:
+        os.kill(pid, signal.SIGKILL)
+    assert not left
+    assert not processes.path.exists()
 
 
 @pytest.mark.slow
