@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
@@ -18,7 +17,7 @@ from flockmq_agent.world.kinds.obstacles import report_payload
 from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.kinds.tables import record_payload
 from flockmq_agent.world.values.newest_readings import NewestReadings
-from flockmq_broker.api.runtime import timeout_ms
+from flockmq_broker.api.runtime import time_limit, timeout_ms
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -287,7 +286,7 @@ class BlockingStream(Generic[T_co]):
 
     async def _next(self) -> T_co | None:
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with time_limit(self._timeout_s):
                 return await anext(self._stream, None)
         except TimeoutError:
             return None

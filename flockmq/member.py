@@ -36,7 +36,7 @@ from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import CallFailed, NotBelieved
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
 from flockmq_broker.api.node import COMMANDS_PREFIX, Neighbour, RpcEndpoint, ask_ports
-from flockmq_broker.api.runtime import payload_bytes
+from flockmq_broker.api.runtime import payload_bytes, time_limit
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import (
     OPERATION_SERVICE,
@@ -288,7 +288,7 @@ async def _fetch_world_report(
             password=None,
         )
         try:
-            async with asyncio.timeout(max(left_s, RETRY_S)), client:
+            async with time_limit(max(left_s, RETRY_S)), client:
                 await client.subscribe(WORLD_TOPIC)
                 report: dict[str, Any] = orjson.loads((await anext(client)).payload)
                 return report, port

@@ -20,6 +20,7 @@ from unittest.mock import patch
 
 from flockmq.testing.repeatable import Seed
 from flockmq_broker.api.node import WriteThread, background_sync, read_delay
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -156,9 +157,8 @@ def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | Non
 
 
 async def _within(main: Coroutine[Any, Any, T], timeout_s: float) -> T:
-    limit = asyncio.timeout(timeout_s)
     try:
-        async with limit:
+        async with time_limit(timeout_s) as limit:
             return await main
     except TimeoutError as error:
         if limit.expired():

@@ -6,6 +6,8 @@ import asyncio
 import inspect
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.api.runtime import time_limit
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -35,7 +37,7 @@ async def until(
     if not callable(given) or inspect.iscoroutinefunction(given):
         raise TypeError(f"the condition is {condition!r}; pass a plain function: `lambda: ...`")
     try:
-        async with asyncio.timeout(timeout):
+        async with time_limit(timeout):
             pause_s = _PAUSE_S
             while not condition():
                 await asyncio.sleep(pause_s)

@@ -17,6 +17,7 @@ from flockmq_agent.core.interfaces.http_limits import (
     BODY_S,
     LARGE_BODIES_BYTES_MAX,
 )
+from flockmq_broker.api.runtime import time_limit
 
 BODY: Final = web.RequestKey("flockmq-body", bytes)
 
@@ -46,7 +47,7 @@ class BodyReader:
             reserved = self._reserve(0, request.content_length or 0, bytes_max)
             loop = asyncio.get_running_loop()
             started_s, body = loop.time(), bytearray()
-            async with asyncio.timeout(BODY_S) as deadline:
+            async with time_limit(BODY_S) as deadline:
                 while not request.content.at_eof():
                     if body:
                         deadline.reschedule(started_s + BODY_S + len(body) / BODY_BYTES_PER_S_MIN)

@@ -16,6 +16,7 @@ from weakref import WeakSet
 from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.snapshot import Heard, Seen
 from flockmq_agent.world.values.newest_readings import fields_of
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -104,7 +105,7 @@ class ChangeStream:
             if self._waiting:
                 return self._waiting.popleft()
             try:
-                async with asyncio.timeout(self._wait_s()):
+                async with time_limit(self._wait_s()):
                     await self._changed.wait()
             except TimeoutError:
                 continue

@@ -26,6 +26,7 @@ import msgspec
 from flockmq_broker.base.errors import IdentityUnusable, Refused, SecretUnusable
 from flockmq_broker.base.files.background_writes import BackgroundWrites, RunWrite
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.security.identity.limits import DAY_MS
@@ -187,7 +188,7 @@ class CredentialUpdater:
             if self._authenticator is not None:
                 await self._republish_documents()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S):
+                async with time_limit(CHECK_S):
                     await self._republish_needed.wait()
                     await asyncio.sleep(self._republish_delay_s)
 
@@ -197,7 +198,7 @@ class CredentialUpdater:
             self._signer_added.clear()
             await self._save_signers(self._authenticator.signers)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S):
+                async with time_limit(CHECK_S):
                     await self._signer_added.wait()
 
     def reload(self) -> None:

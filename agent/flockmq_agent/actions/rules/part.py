@@ -33,7 +33,7 @@ from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import NotBelieved, Refused
 from flockmq_broker.api.mqtt import read_mark
-from flockmq_broker.api.runtime import TokenBucket, get_logger
+from flockmq_broker.api.runtime import TokenBucket, get_logger, time_limit
 from flockmq_broker.api.topics import classify, topic_names
 
 if TYPE_CHECKING:
@@ -180,7 +180,7 @@ class RulesPart(Part):
             next_s = time.monotonic() + FLOOD_S
             self._spend(EVALUATION_CHECKS)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._wait_s()):
+                async with time_limit(self._wait_s()):
                     await self._woken.wait()
             if self._is_flooded:
                 await asyncio.sleep(next_s - time.monotonic())

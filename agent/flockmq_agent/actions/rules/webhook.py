@@ -19,7 +19,7 @@ import aiohttp
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.alert import alert_number
 from flockmq_broker.api.mqtt import explain
-from flockmq_broker.api.runtime import error_text
+from flockmq_broker.api.runtime import error_text, time_limit
 
 if TYPE_CHECKING:
     import ssl
@@ -92,7 +92,7 @@ class Webhook:
                         next_s = time.monotonic() + pause_s
                         pause_s = min(2 * pause_s, RETRY_S_MAX)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_S):
+                    async with time_limit(POLL_S):
                         await self._woken.wait()
 
     def _note_new_alerts(self) -> bool:

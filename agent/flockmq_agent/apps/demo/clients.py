@@ -13,6 +13,7 @@ import aiomqtt
 
 from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.demo.process import run_until_one_ends
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -52,7 +53,7 @@ async def keep_connected(
             HOST, port, identifier=name, timeout=math.inf, socket_options=[no_delay], logger=_SILENT
         )
         with contextlib.suppress(aiomqtt.MqttError, TimeoutError):
-            async with asyncio.timeout(CONNECT_S) as connecting, client:
+            async with time_limit(CONNECT_S) as connecting, client:
                 connecting.reschedule(None)
                 await run_until_one_ends(*(use(client) for use in uses))
         await asyncio.sleep(RECONNECT_S)

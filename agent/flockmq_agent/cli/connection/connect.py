@@ -23,7 +23,7 @@ from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedErro
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_broker.api.mqtt import FAILURE, reason_text
 from flockmq_broker.api.node import COMMANDS_PREFIX
-from flockmq_broker.api.runtime import error_text
+from flockmq_broker.api.runtime import error_text, time_limit
 from flockmq_broker.api.security import explain
 
 if TYPE_CHECKING:
@@ -307,7 +307,7 @@ async def first_payload(target: Target, topics: Sequence[str], wait_s: float) ->
         await client.subscribe(*topics, _VERSION_TOPIC)
         name = ""
         with suppress(TimeoutError), waiting(f"waiting for the report of {target}"):
-            async with asyncio.timeout(min(wait_s, UNIDENTIFIED_WAIT_S)) as limit:
+            async with time_limit(min(wait_s, UNIDENTIFIED_WAIT_S)) as limit:
                 async for message in client.messages:
                     if message.topic != _VERSION_TOPIC:
                         return message.payload

@@ -32,7 +32,7 @@ from flockmq_broker.api.mqtt import (
     reason_text,
     take_block,
 )
-from flockmq_broker.api.runtime import HostLookup
+from flockmq_broker.api.runtime import HostLookup, time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -141,7 +141,7 @@ class DeviceClient(PacketConnection):
         context = None if self._tls is None else self._tls.context
         named = self._tls is not None and self._tls.sends_host
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with time_limit(self._timeout_s):
                 await self._lookup.connect(lambda: self, context, named=named)
                 await self.ready
         except TimeoutError:

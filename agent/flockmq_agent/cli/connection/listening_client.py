@@ -6,7 +6,6 @@ These commands run for a long time, so the import of aiomqtt does not matter. Th
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -17,6 +16,7 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEndedError
 from flockmq_broker.api.mqtt import FAILURE, reason_text
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -141,7 +141,7 @@ class ListeningClient(aiomqtt.Client):
         The command would then run on after Ctrl-C.
         """
         try:
-            async with asyncio.timeout(timeout or self.timeout):
+            async with time_limit(timeout or self.timeout):
                 return await fut
         except TimeoutError:
             raise aiomqtt.MqttError("Operation timed out") from None

@@ -8,6 +8,8 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from flockmq_broker.api.runtime import time_limit
+
 
 @asynccontextmanager
 async def until_output_closes() -> AsyncIterator[None]:
@@ -16,14 +18,14 @@ async def until_output_closes() -> AsyncIterator[None]:
     if pipe is None:
         yield
         return
-    loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+    loop = asyncio.get_running_loop()
 
     def on_closed() -> None:
         loop.remove_reader(pipe)
         limit.reschedule(loop.time())
 
     try:
-        async with limit:
+        async with time_limit(None) as limit:
             # The writing end of a pipe counts as readable only once it has no reader.
             loop.add_reader(pipe, on_closed)
             yield

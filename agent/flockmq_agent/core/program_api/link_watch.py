@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.program_api.arguments import check_name
-from flockmq_broker.api.runtime import timeout_ms
+from flockmq_broker.api.runtime import time_limit, timeout_ms
 
 if TYPE_CHECKING:
     from flockmq_broker.api.node import BrokerNode
@@ -33,7 +33,7 @@ class LinkWatch:
         if neighbour == device:
             raise ConfigError(f"{device} is this device itself; name a neighbour")
         try:
-            async with asyncio.timeout(None if timeout is None else timeout_ms(timeout) / 1000):
+            async with time_limit(None if timeout is None else timeout_ms(timeout) / 1000):
                 while not self._is_closed and neighbour not in links:
                     self._changed.clear()
                     await self._changed.wait()

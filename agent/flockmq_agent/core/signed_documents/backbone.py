@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
 from flockmq_broker.api.errors import IdentityUnusable
-from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.runtime import time_limit, wall_ms
 from flockmq_broker.api.security import DAY_MS, read_operator
 from flockmq_broker.api.topics import is_id
 
@@ -215,7 +215,7 @@ async def _drain(client: Connection, *filters: str) -> list[ReceivedMessage]:
     await client.publish(_MARKER_TOPIC, marker)  # a marker, echoed after the retained values
     received: list[ReceivedMessage] = []
     try:
-        async with asyncio.timeout(WAIT_S):
+        async with time_limit(WAIT_S):
             async for message in client.messages:
                 if message.payload == marker:
                     break

@@ -14,6 +14,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import is_of_other_site, parse
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ async def fetch_retained(access: FleetAccess, filters: Sequence[str]) -> FleetSn
             suppress(TimeoutError, ValueError, RecursionError),
             access.progress(lambda: (f"waiting for the report of {access}", None)),
         ):
-            async with asyncio.timeout(WAIT_S):
+            async with time_limit(WAIT_S):
                 async for message in client.messages:
                     if message.topic == STATUS_TOPIC:
                         report = msgspec.json.decode(message.payload, type=_Report)
@@ -112,7 +113,7 @@ async def publish_retained(
         await client.subscribe(topic)
         await client.publish(topic, payload, retained=True)
         try:
-            async with asyncio.timeout(WAIT_S) as limit:
+            async with time_limit(WAIT_S) as limit:
                 async for message in client.messages:
                     if message.payload != payload:
                         others.append(message.payload)

@@ -31,6 +31,7 @@ from flockmq_agent.core.parts.protocols import CatchesUp
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_broker.api.node import PROGRAM_PREFIX
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -134,7 +135,7 @@ class CatchUpPart(Part, CatchesUp):
                     self._links.update(dict.fromkeys(matching, True))
             self._update()
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._pause_s()):
+                async with time_limit(self._pause_s()):
                     await self._links_changed.wait()
 
     def _pause_s(self) -> float | None:

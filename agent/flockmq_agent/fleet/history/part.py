@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -17,7 +16,7 @@ from flockmq_agent.core.parts.events import (
 )
 from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.world.outcomes import Outcome
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import get_logger, time_limit
 from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
@@ -81,7 +80,7 @@ class HistoryPart(Part):
         """Load the events of earlier runs."""
         assert self.recorder is not None, "only called with one"
         try:
-            async with asyncio.timeout(LOAD_S):
+            async with time_limit(LOAD_S):
                 events = await self.recorder.start()
         except TimeoutError:
             logger.warning("%s: the disk is too slow to load the events", self._world.device)

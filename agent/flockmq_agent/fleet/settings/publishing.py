@@ -32,7 +32,7 @@ from flockmq_agent.fleet.settings.setting import (
     encode_value,
     read_setting,
 )
-from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.runtime import time_limit, wall_ms
 from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import classify, parse, setting_topic
 
@@ -219,7 +219,7 @@ async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
         await client.subscribe(topic_filter)
         await client.publish(interest_topic, msgspec.json.encode({"filters": [topic_filter]}))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(ANSWER_S) as limit:
+            async with time_limit(ANSWER_S) as limit:
                 async for message in client.messages:
                     statuses[message.topic] = message.payload
                     limit.reschedule(asyncio.get_running_loop().time() + PAUSE_S)

@@ -30,7 +30,7 @@ from flockmq_agent.optional.sites.messages import (
 )
 from flockmq_broker.api.errors import NotBelieved, Refused
 from flockmq_broker.api.node import SITE_LEVELS, is_announcement_due
-from flockmq_broker.api.runtime import get_logger, start_task
+from flockmq_broker.api.runtime import get_logger, start_task, time_limit
 from flockmq_broker.api.topics import is_publishable, wanted_topic
 
 if TYPE_CHECKING:
@@ -153,7 +153,7 @@ class RemoteSites:
             if self._filters == () and not self._is_gateway:
                 return
             with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_S):
+                async with time_limit(POLL_S):
                     await self._has_changed.wait()
 
     def _update(self) -> None:

@@ -39,6 +39,7 @@ from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE, ScanFaults
 from flockmq_agent.sensors.floor.sightings import EXAMPLE, kind_of, read_sighting
 from flockmq_agent.world.floor.geometry import from_pose, opened
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping
@@ -93,7 +94,7 @@ class ScanSensor:
         """Yield each scan, until the program signs off or has been silent for long."""
         while True:
             try:
-                async with asyncio.timeout(self._patience_s):
+                async with time_limit(self._patience_s):
                     await self._arrived.wait()
             except TimeoutError:
                 return

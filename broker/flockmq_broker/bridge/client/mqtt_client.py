@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
 from flockmq_broker.base.runtime.read_delay import ReadDelay
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.bridge.client.tls import explain
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import Connack, read_connack, read_disconnect
@@ -414,7 +415,7 @@ async def connect(
     """
     client, is_reached = Client(connect_packet, handler, timers), False
     try:
-        async with asyncio.timeout(timers.connect_s):
+        async with time_limit(timers.connect_s):
             try:
                 await lookup.connect(lambda: client, tls, named=True)
             except OSError as error:

@@ -21,6 +21,7 @@ import asyncio
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.bridge.client.subscriptions import PACKET_IDS, in_packets
 from flockmq_broker.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.mqtt import packets
@@ -177,6 +178,6 @@ async def _wait_for_replies(client: Client) -> float:
     """Wait until the broker has handled everything that was sent, and return how many seconds that took."""
     loop = asyncio.get_running_loop()
     started_s = loop.time()
-    async with asyncio.timeout(ANSWER_S_MAX):
+    async with time_limit(ANSWER_S_MAX):
         await client.wait_for_replies()
     return loop.time() - started_s

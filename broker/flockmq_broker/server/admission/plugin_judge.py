@@ -8,12 +8,12 @@ Assumes: the node's event loop; the plugins have their own. On failure: `PluginF
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Any
 
 from amqtt.contexts import Action
 
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.base.values.redaction import root_reason
 from flockmq_broker.server.admission.topic_access import PluginFailedError
 
@@ -92,7 +92,7 @@ class PluginJudge:
     ) -> list[object]:
         """Return the plugins' answers: true, false, or None where a plugin does not decide."""
         try:
-            async with asyncio.timeout(timeout_s) as deadline:
+            async with time_limit(timeout_s) as deadline:
                 return list((await self._call(request)).values())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             is_late = deadline.expired()

@@ -24,6 +24,7 @@ from amqtt.utils import import_string
 from flockmq_broker.base.errors import PluginError
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.loop_thread import LoopThread
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.base.values.redaction import hide_secrets, root_reason
 from flockmq_broker.mqtt.client_packets import Connect
 from flockmq_broker.server.admission.plugin_judge import PluginJudge
@@ -159,7 +160,7 @@ class Plugins:
             await manager.close()
 
         try:
-            async with asyncio.timeout(self._answer_s):
+            async with time_limit(self._answer_s):
                 await self._thread.call(stop())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             logger.warning("amqtt's plugins did not stop cleanly: %s", root_reason(error))

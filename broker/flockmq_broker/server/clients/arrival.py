@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.mqtt.reason_codes import SUCCESS
 from flockmq_broker.server.admission.topic_access import PluginFailedError
@@ -19,6 +19,8 @@ from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, Sl
 from flockmq_broker.server.transport.sockets import is_local, peer_address
 
 if TYPE_CHECKING:
+    import asyncio
+
     from flockmq_broker.mqtt.client_packets import Connect, ConnectOptions
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.router import Router
@@ -55,7 +57,7 @@ class Arrival:
         previous = self._router.sessions.get(self.name)
         if previous is not None and previous.output is not None:
             with suppress(TimeoutError):  # the old connection may be stuck on a stalled peer
-                async with asyncio.timeout(self._limits.refused_stall_s):
+                async with time_limit(self._limits.refused_stall_s):
                     await previous.output.finish()
         self.address = "" if is_local(self._transport) else peer_address(self._transport)
         if self.migration is None or not self.address:

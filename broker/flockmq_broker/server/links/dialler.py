@@ -26,6 +26,7 @@ from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.security.identity.tls import DISCONNECT_ERRORS, PORTS_MIXED_UP_HINT, explain
 from flockmq_broker.server.links.link import DialledPipe, DuplicateNodeIdError, Unwelcome
 from flockmq_broker.server.links.port_notice import ask_ports
@@ -187,7 +188,7 @@ class Dialler:
                     attempts.add(task)
                     task.add_done_callback(attempts.discard)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._interval_s()):
+                    async with time_limit(self._interval_s()):
                         await self._wake_up.wait()
                 self._wake_up.clear()
                 if results:
@@ -223,7 +224,7 @@ class Dialler:
             limit.reschedule(self._loop.time() + self._timeout_s)
 
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S) as limit:
+            async with time_limit(CONNECT_TIMEOUT_S) as limit:
                 if self.neighbour.name in self._fault_switch.silenced:
                     await asyncio.sleep(CONNECT_TIMEOUT_S + 1)
                 if context is None:
@@ -269,7 +270,7 @@ class Dialler:
 
     async def _introduced(self, pipe: DialledPipe) -> None:
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with time_limit(self._timeout_s):
                 pipe.introduce()
                 await pipe.ready
         except TimeoutError:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from flockmq_broker.base.runtime.host_lookup import HostLookup
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
 
@@ -52,7 +53,7 @@ async def ask_ports(host: str, port: int, timeout_s: float) -> PortNotice | None
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     with suppress(OSError, ValueError, EOFError):  # including TimeoutError
-        async with asyncio.timeout(timeout_s):
+        async with time_limit(timeout_s):
             transport = await HostLookup(host, port).connect(lambda: protocol)
             try:
                 here, there = map(transport.get_extra_info, ("sockname", "peername"))

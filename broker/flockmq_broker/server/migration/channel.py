@@ -19,6 +19,7 @@ import msgspec
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.multipart import BodyAssembler, divide
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.server.migration.host import MigrationDeclinedError, MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, POLL_S, REQUESTS_MAX
 from flockmq_broker.server.migration.wire import CutRequest, Envelope, MigrationRequest, ReadRequest
@@ -66,7 +67,7 @@ class MigrationChannel:
         if isinstance(request, CutRequest | ReadRequest):
             self._transfers.add((to, request_id))
         try:
-            async with asyncio.timeout(seconds):
+            async with time_limit(seconds):
                 request_envelope = Envelope(is_answer=False, content=msgspec.Raw(_encode(request)))
                 await self._send(to, request_id, request_envelope, seconds)
                 envelope = await answer
@@ -115,7 +116,7 @@ class MigrationChannel:
             answer = Envelope(
                 is_answer=True, content=msgspec.Raw(_encode(content)), problem=problem
             )
-            async with asyncio.timeout(CALL_S):
+            async with time_limit(CALL_S):
                 await self._send(sender, request_id, answer, CALL_S)
         except (TimeoutError, ValueError) as error:
             logger.warning("cannot send a session migration response to %s: %r", sender, error)

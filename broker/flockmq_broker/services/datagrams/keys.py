@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.base.runtime.host_lookup import HostLookup
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.datagrams.channel import Channel
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.trust import KEYS_ALPN
@@ -88,7 +89,7 @@ async def fetch_keys(
         ValueError: The host name is invalid.
     """
     reader = asyncio.StreamReader()
-    async with asyncio.timeout(EXCHANGE_S):
+    async with time_limit(EXCHANGE_S):
         transport = await HostLookup(host, port).connect(asyncio.Protocol)
         try:
             address = transport.get_extra_info("peername")

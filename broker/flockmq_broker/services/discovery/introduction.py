@@ -20,6 +20,7 @@ import msgspec
 
 from flockmq_broker.base.errors import MalformedPacket, NotAdmitted
 from flockmq_broker.base.files.os_errors import error_text
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED
@@ -93,7 +94,7 @@ async def identify_device_of_any_site(lookup: HostLookup, trust: Trust | None) -
         IntroductionError: No device of this protocol, or of this fleet, answers.
     """
     try:
-        async with asyncio.timeout(ASK_TIMEOUT_S):
+        async with time_limit(ASK_TIMEOUT_S):
             answer = await _ask(lookup, trust)
     except ssl.SSLError as error:
         raise IntroductionError(explain(error)) from None

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.events import DeliveryEvent, Event
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
 from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
@@ -254,7 +255,7 @@ class Neighbourhood:
                 self._choose()
             await asyncio.sleep(CHOOSE_S_MIN)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHOOSE_S):
+                async with time_limit(CHOOSE_S):
                     await self._changed.wait()
             self._changed.clear()
 

@@ -36,6 +36,7 @@ from flockmq_broker.base.multipart import (
     is_binary,
     is_first,
 )
+from flockmq_broker.base.runtime.time_limits import time_limit, time_limit_at
 from flockmq_broker.base.values.json_text import write_json
 from flockmq_broker.base.values.payload import is_bytes_or_text, json_value, payload_bytes
 from flockmq_broker.base.values.seconds import timeout_ms
@@ -249,7 +250,7 @@ class RpcEndpoint:
         answer: asyncio.Future[bytes] = loop.create_future()
         left_ms, due_s = deadline_ms, loop.time() + deadline_ms / 1000
         try:
-            async with asyncio.timeout_at(due_s + grace_s):
+            async with time_limit_at(due_s + grace_s):
                 if repeatable and binary and self._send_direct(to, service, call, body):
                     self._waiting[call] = _Waiting(to, service, binary, answer, direct=True)
                     try:
@@ -475,7 +476,7 @@ class RpcEndpoint:
         self, service: str, request: Request, answering: Coroutine[Any, Any, object]
     ) -> None:
         try:
-            async with asyncio.timeout(HANDLER_S_MAX):
+            async with time_limit(HANDLER_S_MAX):
                 payload = await answering
         except Exception as error:  # noqa: BLE001 - any exception of a service is reported to its caller
             self._fail(request, "failed", _text(error))
@@ -522,7 +523,7 @@ class RpcEndpoint:
     ) -> None:
         """Publish all parts of a body but the first, with back pressure, until the deadline or the answer."""
         try:
-            async with asyncio.timeout(deadline_ms / 1000):
+            async with time_limit(deadline_ms / 1000):
                 for part in parts[1:]:
                     while answer is None or not answer.done():
                         try:

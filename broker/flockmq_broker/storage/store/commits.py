@@ -33,6 +33,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.store.background_sync import BackgroundSync
 from flockmq_broker.storage.store.write_thread import WriteThread
@@ -341,7 +342,7 @@ class Commits:
         """Sync every SYNC_S, or earlier if a checkpoint is due, until cancelled."""
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SYNC_S):
+                async with time_limit(SYNC_S):
                     await self._checkpoint_due.wait()
             syncs_failed = self.syncs_failed
             try:

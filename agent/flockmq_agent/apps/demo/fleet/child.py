@@ -37,7 +37,7 @@ from flockmq_agent.apps.demo.device_messages import (
 from flockmq_agent.apps.demo.fleet.reporter import Reporter
 from flockmq_agent.contract.errors import AgentError
 from flockmq_broker.api.errors import FlockmqError
-from flockmq_broker.api.runtime import get_logger, loop_factory, tune_gc
+from flockmq_broker.api.runtime import get_logger, loop_factory, time_limit, tune_gc
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -116,7 +116,7 @@ async def serve(make: Callable[[Observer], Device], commands: int, records: int)
             break
         reporter.add(await _carry_out(command, device))
     try:
-        async with asyncio.timeout(STOP_S):
+        async with time_limit(STOP_S):
             await device.stop()
     except TimeoutError:
         logger.warning("did not stop within %s s", STOP_S)

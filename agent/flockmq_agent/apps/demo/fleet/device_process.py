@@ -25,6 +25,7 @@ from flockmq_agent.apps.demo.device_messages import (
     write_command,
 )
 from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -142,7 +143,7 @@ class DeviceProcess:
         answer = asyncio.get_running_loop().create_future()
         self._answers[number] = answer
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with time_limit(ANSWER_S):
                 done: CommandResult = await answer
         except TimeoutError:
             raise DeviceCommandError(
@@ -180,7 +181,7 @@ class DeviceProcess:
     async def wait_stopped(self) -> None:
         """Wait up to STOP_S for the process to exit, then kill its process group."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(STOP_S):
+            async with time_limit(STOP_S):
                 while self._process.poll() is None:
                     self.drain()  # a full pipe would block the device
                     await asyncio.sleep(0.01)

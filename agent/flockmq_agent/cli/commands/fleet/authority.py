@@ -35,7 +35,7 @@ from flockmq_broker.api.node import (
     IntroductionError,
     identify_device_of_any_site,
 )
-from flockmq_broker.api.runtime import HostLookup, wall_ms, write_file
+from flockmq_broker.api.runtime import HostLookup, time_limit, wall_ms, write_file
 from flockmq_broker.api.security import (
     AUTHORITY_FILE,
     CERTIFICATE_FILE,
@@ -307,7 +307,7 @@ def _member(authority: Authority, name: str) -> IssuedCertificate | None:
 
 async def _settings_report(directory: Path, host: str, port: int) -> bytes | None:
     """Return a device's report of its settings; None if its release has none."""
-    async with _as_operator(directory, host, port) as (client, _), asyncio.timeout(WAIT_S):
+    async with _as_operator(directory, host, port) as (client, _), time_limit(WAIT_S):
         return (await _retained(client, SETTINGS_TOPIC)).get(SETTINGS_TOPIC)
 
 

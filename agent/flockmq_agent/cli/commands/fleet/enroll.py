@@ -26,7 +26,7 @@ from flockmq_agent.contract.text.typed_values import exists
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
 from flockmq_broker.api.errors import EnrolmentFailed, IdentityUnusable
-from flockmq_broker.api.runtime import error_text
+from flockmq_broker.api.runtime import error_text, time_limit
 from flockmq_broker.api.security import (
     ENROLMENT_PORT,
     EXCHANGE_S,
@@ -96,17 +96,14 @@ async def _join(code: EnrolmentCode, host: str, port: int, identity: Path, confi
     stored = False
     for attempt in range(1, ATTEMPTS + 1):
         try:
-            async with asyncio.timeout(EXCHANGE_S):
-                async with _connect(code, host, port) as (reader, writer):
-                    writer.write(question)
-                    line = await reader.readuntil(b"\n")
-                    _store(_read_answer(line), certificates.key_bytes(key), identity, config)
-                    stored = True
-                    writer.write(b"stored\n")
-                    await (
-                        reader.read()
-                    )  # wait until the authority has read the confirmation and closes
-                    return
+            async with time_limit(EXCHANGE_S), _connect(code, host, port) as (reader, writer):
+                writer.write(question)
+                line = await reader.readuntil(b"\n")
+                _store(_read_answer(line), certificates.key_bytes(key), identity, config)
+                stored = True
+                writer.write(b"stored\n")
+                await reader.read()  # wait until the authority has read the confirmation and closes
+                return
         except (OSError, EOFError, TimeoutError, ValueError, asyncio.LimitOverrunError) as error:
             if stored:
                 return

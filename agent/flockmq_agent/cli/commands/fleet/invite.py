@@ -31,7 +31,7 @@ from flockmq_agent.core.config.addresses import Address, AddressError, is_loopba
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_broker.api.errors import AuthorityUnusable, EnrolmentFailed, SecretUnusable
 from flockmq_broker.api.node import listen_on, own_addresses
-from flockmq_broker.api.runtime import error_text, wall_ms, write_file
+from flockmq_broker.api.runtime import error_text, time_limit, time_limit_at, wall_ms, write_file
 from flockmq_broker.api.security import (
     CERTIFICATE_FILE,
     EXCHANGE_S,
@@ -204,7 +204,7 @@ async def _wait_for(
 ) -> None:
     """Wait until the device has joined, and print a confirmation."""
     try:
-        async with asyncio.timeout_at(invitation.until_s):
+        async with time_limit_at(invitation.until_s):
             await enrolment.done
         await enrolment.finish_connections()
     except TimeoutError:
@@ -283,7 +283,7 @@ class _EnrolmentServer:
     ) -> None:
         """Answer one request. An error caused by the client only closes this connection."""
         try:
-            async with asyncio.timeout(EXCHANGE_S):
+            async with time_limit(EXCHANGE_S):
                 request = msgspec.json.decode(await reader.readuntil(b"\n"), type=EnrolmentRequest)
                 local_address, peer_address = (
                     _address(writer, end) for end in ("sockname", "peername")
@@ -373,7 +373,7 @@ async def _close(writer: asyncio.StreamWriter) -> None:
     """Close a connection once all data is sent; abort it after CLOSE_S."""
     writer.close()
     try:
-        async with asyncio.timeout(CLOSE_S):
+        async with time_limit(CLOSE_S):
             await writer.wait_closed()
     except OSError:
         pass  # closed by the other side, or timed out: TimeoutError is an OSError

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +16,7 @@ from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_broker.api.mqtt import FAILURE
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ async def _request_removal(target: Target, name: str) -> RemovalAnswer:
                 "--user or --identity"
             )
         with suppress(TimeoutError, ValueError), waiting(f"waiting for {target}"):
-            async with asyncio.timeout(WAIT_S):
+            async with time_limit(WAIT_S):
                 async for message in client.messages:
                     if message.retained:
                         continue  # the answer to an earlier request

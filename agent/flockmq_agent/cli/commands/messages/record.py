@@ -17,6 +17,7 @@ from flockmq_agent.cli.connection.connect import listen
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import NotAcceptedError, RecordingError
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -73,7 +74,7 @@ async def _save(
     with _created(path) as file:
         try:
             with waiting(lambda: f"saved {count_of(saved, 'message')}"):
-                async with asyncio.timeout(seconds):
+                async with time_limit(seconds):
                     async for message in client.received():
                         at_ms = (start_ns + time.monotonic_ns()) // 1_000_000
                         file.write(line_of(message, at_ms) + b"\n")

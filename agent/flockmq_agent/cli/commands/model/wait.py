@@ -26,6 +26,7 @@ from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resourc
 from flockmq_agent.contract.payloads.problem import READER
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
+from flockmq_broker.api.runtime import time_limit_at
 from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
@@ -180,7 +181,7 @@ async def wait_for_version(
             with progress(lambda: rollout.describe(name, devices)):
                 clock = asyncio.get_running_loop().time
                 until_s = clock() + wait_s
-                async with asyncio.timeout_at(until_s) as limit:
+                async with time_limit_at(until_s) as limit:
                     async for message in client.messages:
                         rollout.update(message.topic, message.payload)
                         if len(rollout.running()) >= devices:

@@ -6,7 +6,6 @@ run with the same client id receives them again.
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, NamedTuple
@@ -17,6 +16,7 @@ from flockmq_agent.cli.connection.session import CLEAN_SESSION, CommandSession
 from flockmq_agent.cli.output.pipe import until_output_closes
 from flockmq_agent.contract.errors import NotAcceptedError
 from flockmq_broker.api.mqtt import FAILURE, reason_text
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ async def sub(
         if client.suback_reason:
             sys.stderr.write(f"flockmq: the broker on {target} says {client.suback_reason!r}\n")
         with suppress(TimeoutError):
-            async with asyncio.timeout(selection.seconds), until_output_closes():
+            async with time_limit(selection.seconds), until_output_closes():
                 await _print_messages(client, selection, printer(form), deletes)
             return True
     return selection.messages_max is None

@@ -7,7 +7,6 @@ before 0.4.0 do not answer; their neighbours' answers show whether they are up.
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 import time
 from contextlib import suppress
@@ -28,6 +27,7 @@ from flockmq_broker.api.node import (
     TraceAnswer,
     TraceRequest,
 )
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import CALL, SERVICE, call_topic, parse
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class _Tracer:
         """Learn the connected device's id and the list of devices. Return False if the broker is not a device."""
         await self._client.subscribe(STATUSES, DEVICE_TOPIC)
         with suppress(TimeoutError, ValueError):
-            async with asyncio.timeout(WAIT_S):
+            async with time_limit(WAIT_S):
                 async for message in self._client.messages:
                     if message.topic == DEVICE_TOPIC:
                         own = msgspec.json.decode(message.payload, type=Introduction)
@@ -106,7 +106,7 @@ class _Tracer:
             await self._ask(device)
         with suppress(TimeoutError):
             while self._calls:
-                async with asyncio.timeout(ANSWER_S):
+                async with time_limit(ANSWER_S):
                     message = await anext(self._client.messages)
                 await self._on_message(message)
         if self._results[self._device].answer is None:

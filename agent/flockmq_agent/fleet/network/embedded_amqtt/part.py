@@ -23,7 +23,7 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.network.embedded_amqtt.logs import PluginLog
 from flockmq_agent.fleet.network.embedded_amqtt.settings import bypasses_guards, read_settings
 from flockmq_broker.api.node import AmqttPort, CrossingFilter, CrossingRules
-from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason
+from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason, time_limit
 from flockmq_broker.api.security import Anonymous
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class AmqttPart(Part):
             return
         await self._thread.start()
         try:
-            async with asyncio.timeout(START_S):
+            async with time_limit(START_S):
                 broker = await self._thread.call(self._load(asyncio.get_running_loop()))
                 await self._port.examine(broker)
                 self._check_public_listeners()
@@ -121,7 +121,7 @@ class AmqttPart(Part):
             return
         await self._port.close()  # the node has done so, unless it never started
         try:
-            async with asyncio.timeout(STOP_S):
+            async with time_limit(STOP_S):
                 await self._thread.call(broker.shutdown())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             logger.warning("amqtt did not stop cleanly: %s", root_reason(error))

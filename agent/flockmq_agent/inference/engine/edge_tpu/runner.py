@@ -35,7 +35,7 @@ from flockmq_agent.inference.engine.runtimes.edgetpu import (
     explain_crash,
 )
 from flockmq_agent.inference.engine.tensors.compiled_order import InterfaceMismatchError
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import get_logger, time_limit_at
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -245,7 +245,7 @@ class EdgeTpuRunner:
             else:
                 deadline = None
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline):
+                async with time_limit_at(deadline):
                     await self._changed.wait()
 
     async def _attempt(self, version: LoadedVersion) -> None:

@@ -8,7 +8,6 @@ PROBE_S altogether.
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -20,6 +19,7 @@ from flockmq_agent.contract.messages import PayloadInvalid, Status, decode
 from flockmq_agent.contract.text.printable import printable
 from flockmq_agent.inference.models.transfer.chunks import SERVICE as CHUNKS
 from flockmq_agent.inference.models.transfer.chunks import ChunkQuery, encode_bitmap
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import call_topic, classify, parse
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class DeviceCalls:
         """
         call = await self._send(to, service, payload)
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with time_limit(ANSWER_S):
                 async for message in self._client.messages:
                     if parse(message.topic).get("id") == call:
                         return _decode_reply(to, message.payload, answer_type, self._failure)
@@ -126,7 +126,7 @@ class DeviceCalls:
         answered: set[str] = set()
         what = "looking for a device that stores models"
         with suppress(TimeoutError), self._access.progress(lambda: (what, None)):
-            async with asyncio.timeout(PROBE_S):
+            async with time_limit(PROBE_S):
                 while calls:
                     message = await anext(self._client.messages)
                     device = calls.pop(parse(message.topic).get("id", ""), None)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.inference.models.limits import CONNECTION_MESSAGES_MAX
 from flockmq_broker.api.errors import NotBelieved, Refused, StoreFailed
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
@@ -114,7 +115,7 @@ class _NodeConnection:
         """
         limit_s = timeout_s or PUBLISH_S
         try:
-            async with asyncio.timeout(limit_s):
+            async with time_limit(limit_s):
                 await self._node.publish(topic, payload, qos=1, retained=retained)
         except TimeoutError:
             raise NoDevice(

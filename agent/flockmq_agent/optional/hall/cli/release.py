@@ -17,6 +17,7 @@ from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedErro
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC, RELEASED_TOPIC
 from flockmq_agent.contract.payloads.release import ReleaseAnswer
 from flockmq_broker.api.mqtt import FAILURE
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import as_id, is_id
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ async def release_robot(target: Target, robot: str, *, is_everywhere: bool = Fal
     async with connect(target, client_id=client_id) as client:
         await client.subscribe(RELEASED_TOPIC)
         with suppress(TimeoutError), waiting(f"waiting for {robot}"):
-            async with asyncio.timeout(WAIT_S):
+            async with time_limit(WAIT_S):
                 answer = await _ask(client, robot, "all" if is_everywhere else "now")
     if answer is None:
         last = "0.7.0" if is_everywhere else "0.6.0"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final
@@ -16,6 +15,7 @@ from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedErro
 from flockmq_agent.contract.local_topics import EXPLAIN_TOPIC, EXPLAINED_TOPIC
 from flockmq_agent.optional.hall.stops.records import COUNT_MAX, StopsAnswer, StopsQuery
 from flockmq_broker.api.mqtt import FAILURE
+from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ async def _ask(target: Target, query: StopsQuery) -> list[StopRecord]:
                 f"the device on {target} refuses {EXPLAIN_TOPIC}; use an operator's --user or --identity, or the page"
             )
         with suppress(TimeoutError), waiting(f"waiting for {query.device}"):
-            async with asyncio.timeout(WAIT_S):
+            async with time_limit(WAIT_S):
                 async for message in client.messages:
                     try:
                         answer = msgspec.json.decode(message.payload, type=StopsAnswer)

@@ -19,6 +19,7 @@ from flockmq_agent.optional.junctions.demo.measure.usage import Usage
 from flockmq_agent.optional.junctions.demo.plan import DEVICES, LINKS, WATCHED
 from flockmq_agent.optional.junctions.demo.table import EVENTS, TableData, watch_command
 from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -202,7 +203,7 @@ class DemoRun:
         outcome.rss_mb, outcome.cpu_percent = self._usage.rss_mb, self._usage.cpu_percent()
         self._screen.print_event(f"{self._elapsed_s():5.1f} s  the sensors have stopped")
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_S):
+            async with time_limit(SETTLE_S):
                 await self._wait_for_agreement()
         if not outcome.converged(DEVICES):
             outcome.digests = await self._fleet.digests()
@@ -243,7 +244,7 @@ class DemoRun:
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         try:
-            async with asyncio.timeout(LINK_S):
+            async with time_limit(LINK_S):
                 while not condition():  # noqa: ASYNC110 - some conditions depend on timers only
                     await asyncio.sleep(CHECK_INTERVAL_S)
         except TimeoutError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 import uuid
 from contextlib import suppress
@@ -19,6 +18,7 @@ from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, NotTaught
 from flockmq_agent.contract.local_topics import LABELS_TOPIC, TAUGHT_TOPIC, TEACH_TOPIC
 from flockmq_broker.api.mqtt import FAILURE
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -66,7 +66,7 @@ async def labels(target: Target, *, as_json: bool) -> None:
     async with connect(target) as client:
         await client.subscribe(LABELS_TOPIC)
         with suppress(TimeoutError), waiting(f"waiting for {target}"):
-            async with asyncio.timeout(WAIT_S):
+            async with time_limit(WAIT_S):
                 async for message in client.messages:
                     report = msgspec.json.decode(message.payload)
                     break
@@ -122,7 +122,7 @@ async def _ask(target: Target, request: dict[str, Any]) -> dict[str, Any]:
         # Use QoS 0: a device with a full disk acknowledges nothing, but still answers.
         await client.send(TEACH_TOPIC, msgspec.json.encode(request), 0, retained=False)
         with suppress(TimeoutError), waiting(f"waiting for {target}"):
-            async with asyncio.timeout(WAIT_S):
+            async with time_limit(WAIT_S):
                 async for message in client.messages:
                     answer: dict[str, Any] = msgspec.json.decode(message.payload)
                     if message.retained or answer.get("id", request["id"]) != request["id"]:

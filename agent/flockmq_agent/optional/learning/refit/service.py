@@ -30,7 +30,7 @@ from flockmq_agent.optional.learning.refit.messages import (
     Reply,
     Verify,
 )
-from flockmq_broker.api.runtime import get_logger, run_to_completion
+from flockmq_broker.api.runtime import get_logger, run_to_completion, time_limit
 from flockmq_broker.api.security import manifest_in, read_envelope
 
 if TYPE_CHECKING:
@@ -157,7 +157,7 @@ class RefitService:
             self._requested.set()
             return Reply()
         with suppress(TimeoutError):
-            async with asyncio.timeout(POLL_S):
+            async with time_limit(POLL_S):
                 await session.is_done.wait()
         if session.is_done.is_set() or self._process is None:
             return session.reply
@@ -190,7 +190,7 @@ class RefitService:
                 if reply.refused or isinstance(job, Verify):
                     return
             try:
-                async with asyncio.timeout(IDLE_S):
+                async with time_limit(IDLE_S):
                     await self._requested.wait()
             except TimeoutError:
                 return

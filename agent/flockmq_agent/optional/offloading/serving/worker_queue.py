@@ -9,6 +9,7 @@ from collections import deque
 from typing import NamedTuple
 
 from flockmq_agent.optional.offloading.limits import OWN_WAITING_MAX
+from flockmq_broker.api.runtime import time_limit
 
 
 class WorkerQueueFullError(Exception):
@@ -65,7 +66,7 @@ class WorkerQueue:
         waiter = _Waiter(asyncio.get_running_loop().create_future(), due_s)
         queue.append(waiter)
         try:
-            async with asyncio.timeout(left_s):
+            async with time_limit(left_s):
                 await waiter.turn
         except (asyncio.CancelledError, TimeoutError) as error:
             turn = waiter.turn

@@ -16,6 +16,7 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.optional.sites.messages import ALL_SUMMARIES, SiteSummary, decode_summary
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -61,7 +62,7 @@ async def _read(target: Target) -> dict[str, SiteSummary]:
         await client.subscribe(ALL_SUMMARIES)
         loop = asyncio.get_running_loop()
         with suppress(TimeoutError), waiting("waiting for the gateway"):
-            async with asyncio.timeout(WAIT_S) as limit:
+            async with time_limit(WAIT_S) as limit:
                 async for message in client.messages:
                     summary = decode_summary(message.payload)
                     if summary is not None:

@@ -24,7 +24,7 @@ from flockmq_agent.inference.models.publishing.signing import topics_of
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_agent.inference.models.publishing.upload import upload
 from flockmq_broker.api.errors import FlockmqError
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import get_logger, time_limit
 from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
@@ -123,10 +123,10 @@ class VersionImporter:
         topic_filter = f"{FILES_PREFIX}{content.sha256}/+"
         self._listen(topic_filter, True)  # noqa: FBT003 - the callback is called by position
         try:
-            async with asyncio.timeout(FILE_S_MAX):
+            async with time_limit(FILE_S_MAX):
                 while not all(chunks.values()):
                     self._arrived.clear()
-                    async with asyncio.timeout(RETRY_S):
+                    async with time_limit(RETRY_S):
                         await self._arrived.wait()
         except TimeoutError:
             received = sum(map(bool, chunks.values()))

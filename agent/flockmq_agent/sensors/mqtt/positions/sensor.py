@@ -33,7 +33,7 @@ from flockmq_agent.sensors.mqtt.positions.mappers import (
 )
 from flockmq_agent.sensors.mqtt.positions.options import ScanOptions, read_position_options
 from flockmq_agent.sensors.mqtt.positions.results import ResultReader
-from flockmq_broker.api.runtime import get_logger, without_secrets, worker_thread
+from flockmq_broker.api.runtime import get_logger, time_limit, without_secrets, worker_thread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
@@ -138,7 +138,7 @@ class PositionSensor:
         holds = isinstance(self._mapper, HoldingMapper)
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(REPEAT_S if holds else None):
+                async with time_limit(REPEAT_S if holds else None):
                     await self._arrived.wait()
             if holds and self._arrived.is_set():
                 await asyncio.sleep(GATHER_S)

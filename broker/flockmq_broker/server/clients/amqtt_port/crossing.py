@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq_broker.base.errors import NotBelieved, Refused, Rejected
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.wire.expiry import without_lease
 from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, TOPIC_BYTES_MAX
@@ -474,7 +475,7 @@ class Crossing(MessageTap):
 
     async def _drain(self, *, is_stored: bool) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(_FIRST_SUBSCRIBER_S if is_stored else 0):
+            async with time_limit(_FIRST_SUBSCRIBER_S if is_stored else 0):
                 await self._has_subscriber.wait()
         for reader in self._backlog.readers:
             self._spawn(self._backlog.drain(reader, self._deliver_logged))

@@ -18,6 +18,7 @@ import math
 import time
 from typing import TYPE_CHECKING
 
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.migration.host import MigrationError, wait_until
 from flockmq_broker.server.migration.limits import (
@@ -139,9 +140,7 @@ class ProgressReporter:
                 self._send_replies(held)
             pause_s = POLL_S if self._deferred_replies else TICK_S
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(
-                    pause_s if has_sessions() and self._host.linked else None
-                ):
+                async with time_limit(pause_s if has_sessions() and self._host.linked else None):
                     await self._woken.wait()
             self._woken.clear()
             if not has_sessions() or not self._host.linked:

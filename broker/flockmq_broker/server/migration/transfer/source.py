@@ -11,6 +11,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.server.migration.host import MigrationError, wait_until
 from flockmq_broker.server.migration.limits import (
     CALL_S,
@@ -142,7 +143,7 @@ class TransferSource:
         """Handle what a client has sent before it closed its connection."""
         if (output := held.session.output) is not None:
             with suppress(TimeoutError):
-                async with asyncio.timeout(DRAIN_S):
+                async with time_limit(DRAIN_S):
                     await output.finish()
 
     async def _close_when_idle(self, destination: str, transfer: SessionTransfer) -> None:

@@ -14,6 +14,7 @@ from flockmq_agent.cli.commands.status.world import read_world
 from flockmq_agent.cli.connection.connect import listen
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import NODE_TOPIC, STATUS_TOPIC, WORLD_TOPIC
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,7 +53,7 @@ async def follow(
         feed.topics_problem = await client.subscribe_all(["#"], 0, live_only=True)
         clock = asyncio.get_running_loop().time
         try:
-            async with asyncio.timeout(SILENCE_S) as limit:
+            async with time_limit(SILENCE_S) as limit:
                 async for message in client.received():
                     topic, payload = str(message.topic), bytes(message.payload)
                     if topic != WORLD_TOPIC:
