@@ -23,6 +23,12 @@ from flockmq_agent.cli.start import main
 main()
 """
 """The same program as a script, in which passwords are cheap to check, like those with the fixture `quick_hashes`."""
+OWN_CPU_SHARE = {"start_new_session": True}
+"""Options for a process that simulates hardware in real time, as the hall's demo does.
+
+Linux divides the CPU among sessions first (autogroup). In a user's terminal, a demo has its own session, like each of
+its devices. In the session of all test workers, it can fall so far behind that the steps of its story time out.
+"""
 
 
 class Result(NamedTuple):

@@ -17,7 +17,7 @@ from flockmq_agent.apps.demo.ports import HTTP_PORT_OFFSET, TLS_PORT_OFFSET
 from flockmq_agent.optional.junctions.demo.plan import DEVICES, KILLED, LINKS
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
-from tests.support.program import poll_until, started
+from tests.support.program import OWN_CPU_SHARE, poll_until, started
 from tests.support.waiting import DEADLINE_S
 
 playwright = pytest.importorskip(
@@ -43,7 +43,7 @@ def running(folder, *demo):
     command = [sys.executable, "-m", "flockmq_agent.cli", "demo", *demo]
     if not os.environ.get("README_PICTURE"):  # the picture shows the README's port
         command.append(f"--port={free_ports(2 * HTTP_PORT_OFFSET, beside=TLS_PORT_OFFSET)}")
-    with started(command, env={**os.environ, "TMPDIR": str(folder)}) as process:
+    with started(command, env={**os.environ, "TMPDIR": str(folder)}, **OWN_CPU_SHARE) as process:
         addresses = (re.search(r"http://127\.0\.0\.1:(\d+)", line) for line in process.stdout)
         found = next(filter(None, addresses))
         with socket.socket() as probe:

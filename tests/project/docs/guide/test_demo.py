@@ -13,7 +13,7 @@ from flockmq_agent.apps.demo.ports import AMQTT_PORT_OFFSET, TLS_PORT_OFFSET
 from tests.project.docs.pages import commands, section
 from tests.support.core_alone import delete_optional_features
 from tests.support.ports import free_ports
-from tests.support.program import PROGRAM, started
+from tests.support.program import OWN_CPU_SHARE, PROGRAM, started
 from tests.support.waiting import DEADLINE_S
 
 PAGE = "docs/guide/try.md"
@@ -79,7 +79,8 @@ def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_ports(10, beside=TLS_PORT_OFFSET)
     ports = {FIRST_PORT: base}
-    with started([*words(HALL_CHECK, {}), "--seconds", "8", "--port", str(base)]) as process:
+    command = [*words(HALL_CHECK, {}), "--seconds", "8", "--port", str(base)]
+    with started(command, **OWN_CPU_SHARE) as process:
         assert any("Three robots drive" in line for line in process.stdout)
         objects = json.loads(first_line(words(HALL[1], ports)))
         assert {each["kind"] for each in objects} == {"person", "robot"}

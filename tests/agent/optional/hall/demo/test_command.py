@@ -15,7 +15,7 @@ from flockmq_agent.optional.hall.demo.command import HallOptions, _Demo
 from flockmq_agent.optional.hall.demo.referee import Referee, Violation
 from flockmq_agent.optional.hall.demo.simulation import Hall
 from tests.support.ports import free_ports
-from tests.support.program import PROGRAM
+from tests.support.program import OWN_CPU_SHARE, PROGRAM
 
 UNGUARDED = """
 import sys
@@ -92,7 +92,7 @@ def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
     ended = subprocess.run(
         [*PROGRAM, "demo", "hall", "--calm", "--seconds", "1", "--port", str(port)],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=400,
-        env=os.environ | {"TMPDIR": str(tmp_path)},
+        env=os.environ | {"TMPDIR": str(tmp_path)}, **OWN_CPU_SHARE,
     )  # fmt: skip
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "Close calls without sharing: " in ended.stdout
@@ -104,7 +104,7 @@ def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
 @pytest.mark.timeout(400)
 def test_real_robots_without_watched_fail_the_check():
     command = [sys.executable, "-c", UNGUARDED, str(free_ports(10, beside=TLS_PORT_OFFSET))]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, **OWN_CPU_SHARE)
     violations = json.loads(ended.stdout.splitlines()[-1])["violations"]
     assert "watched-ground" in {each["invariant"] for each in violations}
     assert ended.returncode == 1
