@@ -25,9 +25,10 @@ FETCH = f"""set -e
 [ -e /usr/share/doc/python3-venv ] ||
   {{ sudo apt-get update -qq; sudo apt-get install -qq --no-install-recommends python3-venv; }}
 [ -e fetcher ] || python3 -m venv fetcher
-cmp -s flockmq/constraints.txt fetcher/constraints.txt ||
-  fetcher/bin/pip download -q -d wheels -c flockmq/constraints.txt ./flockmq hatchling {REQUIREMENT}
-cp flockmq/constraints.txt fetcher
+(source <(sed '$d' flockmq/deploy/pi/install); constraints_for flockmq) >constraints.txt
+cmp -s constraints.txt fetcher/constraints.txt ||
+  fetcher/bin/pip download -q -d wheels -c constraints.txt ./flockmq hatchling {REQUIREMENT}
+mv constraints.txt fetcher
 """
 OFFLINE = "[global]\nno-index = true\nfind-links = /home/pi/wheels\n"
 LITTLE_MEMORY = """sed 's/^MemAvailable:.*/MemAvailable: 400000 kB/' /proc/meminfo >meminfo
