@@ -176,16 +176,30 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     stride: Annotated[int, Meta(ge=1, le=VALUES_MAX)] = 1
     seed: Annotated[int, Meta(ge=0, le=COUNTER_MAX)] = 0
     data: Annotated[bytes, Meta(max_length=INPUT_BYTES_MAX)] = b""
+    random_spans: (
+        Annotated[tuple[tuple[int, int], ...], Meta(max_length=TENSORS_MAX)] | msgspec.UnsetType
+    ) = msgspec.UNSET
+    """The start and end of each output that the model draws at random, within all concatenated outputs. These values
+    are not compared. Releases up to 0.11.0 ignore this field, and compare them."""
 
     def levels(self, values: int) -> bytes:
         """Return the input's bytes, one for each value."""
         return self.data or shake_256(b"flockmq sample\0%d" % self.seed).digest(values)
 
+    def checked_positions(self) -> list[int]:
+        """Return the positions in `expected` that belong to no random output."""
+        spans = self.random_spans or ()
+        return [
+            position
+            for position in range(len(self.expected))
+            if not any(start <= position * self.stride < end for start, end in spans)
+        ]
+
     def agrees(self, seen: Sequence[float]) -> bool:
-        """Return whether every `stride`-th output value matches the expected one."""
+        """Return whether every `stride`-th output value matches the expected one, unless it is random."""
         return len(seen) == len(self.expected) and all(
-            abs(value - wanted) <= self.tolerance
-            for value, wanted in zip(seen, self.expected, strict=True)
+            abs(seen[position] - self.expected[position]) <= self.tolerance
+            for position in self.checked_positions()
         )
 
 

@@ -39,6 +39,7 @@ from flockmq_agent.inference.models.packing.builder import check_sample, load, r
 from flockmq_agent.inference.models.packing.builder import pack as pack_files
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.inference.models.packing.open_lengths import with_length
+from flockmq_agent.inference.models.packing.random_outputs import describe_random_outputs
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
 from flockmq_agent.optional_table import load_hook
 from flockmq_broker.api.runtime import wall_ms
@@ -154,7 +155,11 @@ def pack(
         print_stages(parts)
     if labels is not None:
         labels.print_results()
-    _print_created(draft, out, contents.get(Kind.ONNX, b""), describe_usage(draft, backend))
+    notes = [
+        *describe_usage(draft, backend),
+        *describe_random_outputs(draft.sample, backend.outputs),
+    ]
+    _print_created(draft, out, contents.get(Kind.ONNX, b""), notes)
     if replaced is not None:
         print_line(
             f"{out} held version {replaced.version} of {replaced.name}, which is now overwritten, so a rollback "

@@ -48,6 +48,7 @@ from flockmq_agent.inference.models.manifest import (
 from flockmq_agent.inference.models.packing.case_file import check_case_names, run_cases
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from flockmq_agent.inference.models.packing.open_lengths import has_open_length
+from flockmq_agent.inference.models.packing.random_outputs import find_random_spans
 from flockmq_agent.inference.models.rollout.trial import sample_features, shape_mismatch
 
 if TYPE_CHECKING:
@@ -286,7 +287,7 @@ def difference(draft: Draft, backend: Backend) -> float:
         raise ModelUnusable(wrong)
     outputs = _run(backend, draft.sample)[:: draft.sample.stride]
     deviation = np.abs(outputs - np.array(draft.sample.expected, np.float32))
-    return float(np.max(deviation, initial=0.0))
+    return float(np.max(deviation[draft.sample.checked_positions()], initial=0.0))
 
 
 def tensors_of(backend: Backend) -> Tensors:
@@ -354,7 +355,8 @@ def make_sample(
         # The stride is odd, because a stride such as eight would compare only some channels.
         stride=-(-values // expected_max) | 1,
     )
-    expected = _run(backend, sample)[:: sample.stride]
+    output = _run(backend, sample)
+    expected = output[:: sample.stride]
     if not np.all(np.isfinite(expected)):
         raise ModelUnusable(
             "the sample's output is not finite; set --low and --high to the model's input range"
@@ -366,7 +368,10 @@ def make_sample(
         tolerance = STEPS_TOLERATED * step if step else max(1e-4, SPAN_TOLERATED * span)
     # The shortest text that gives the same float32.
     short = tuple(float(str(value)) for value in expected)
-    return msgspec.structs.replace(sample, expected=short, tolerance=tolerance)
+    random_spans = find_random_spans(lambda: _run(backend, sample), output, backend.outputs)
+    return msgspec.structs.replace(
+        sample, expected=short, tolerance=tolerance, random_spans=random_spans or msgspec.UNSET
+    )
 
 
 def _run(backend: Backend, sample: Sample) -> FloatArray:

@@ -45,6 +45,8 @@ async def check_accelerator(manifest: Draft, client: InferenceClient, info: Mode
 
 
 async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelInfo) -> str:
+    checked = sample.checked_positions()
+
     async def run(features: FloatArray) -> FloatArray:
         return (await run_sample(client, features, info))[:: sample.stride]
 
@@ -52,13 +54,16 @@ async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelI
     output = await run(features)
     if sample.agrees(output.tolist()):
         return ""
-    if not np.array_equal(await run(features), output):  # such errors would count as noise
+    output = output[checked]
+    if not np.array_equal(
+        (await run(features))[checked], output
+    ):  # such errors would count as noise
         return "the sample gives a different output each time, which does not match the output in the manifest"
     noise = 0.0
     for seed in range(NOISE_RUNS):
         nudged = await asyncio.to_thread(_nudged, features, sample, info, seed)
-        noise = max(noise, _distance(await run(nudged), output))
-    expected = np.array(sample.expected, np.float32)
+        noise = max(noise, _distance((await run(nudged))[checked], output))
+    expected = np.array(sample.expected, np.float32)[checked]
     if _distance(output, expected) <= NOISE_FACTOR * noise:
         return ""
     off = float(np.abs(output - expected).max())

@@ -1,0 +1,70 @@
+"""Finds the outputs that a model draws at random, such as the sampled action of a control policy.
+
+A device cannot reproduce such an output, so the version's sample must leave it out. Two fresh loads of a file may draw
+the same numbers, so one loaded model is run repeatedly on the same input instead.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
+    from flockmq_agent.inference.models.manifest import Sample
+
+REPETITIONS_MAX: Final = 256
+"""How often the sample is repeated. A policy with discrete actions often draws the same one again: if another action
+has a probability of 2 %, these repetitions miss it once in 170 packages (computed)."""
+REPEATING_S: Final = 0.5
+"""The CPU time after which no further repetition begins. A policy needs far less, but a large detector would otherwise
+delay `pack` by a minute. An estimate."""
+
+
+def find_random_spans(
+    run_sample: Callable[[], FloatArray], first_output: FloatArray, outputs: Sequence[TensorInfo]
+) -> tuple[tuple[int, int], ...]:
+    """Return the start and end of each random output within the concatenated outputs.
+
+    Args:
+        run_sample: Runs the model on its sample, and returns the concatenated outputs.
+        first_output: What an earlier call of `run_sample` has returned.
+        outputs: The model's outputs.
+    """
+    lowest, highest = first_output.copy(), first_output.copy()
+    deadline_s = time.process_time() + REPEATING_S
+    for _ in range(REPETITIONS_MAX):
+        output = run_sample()
+        np.minimum(lowest, output, out=lowest)
+        np.maximum(highest, output, out=highest)
+        if time.process_time() > deadline_s:
+            break
+    varies = ~np.isclose(lowest, highest, equal_nan=True)
+    return tuple((start, end) for _, (start, end) in _spans(outputs) if varies[start:end].any())
+
+
+def describe_random_outputs(sample: Sample, outputs: Sequence[TensorInfo]) -> Iterator[str]:
+    """Yield a note for each output that a sample leaves out, and a warning if it checks none."""
+    for name, span in _spans(outputs):
+        if span in (sample.random_spans or ()):
+            yield (
+                f"output {name} is random, so the sample does not check it; "
+                "a case that names it must allow every value that it can draw"
+            )
+    if sample.random_spans and not sample.checked_positions():
+        yield "the sample only shows that the model runs; to check its weights, also export a deterministic output"
+
+
+def _spans(outputs: Sequence[TensorInfo]) -> Iterator[tuple[str, tuple[int, int]]]:
+    """Yield the name of each numeric output, with its start and end within the concatenated outputs."""
+    start = 0
+    for output in outputs:
+        if not output.is_text:
+            end = start + math.prod(output.shape)
+            yield output.name, (start, end)
+            start = end
