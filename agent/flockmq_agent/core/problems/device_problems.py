@@ -31,13 +31,24 @@ class DeviceProblems:
     Args:
         world: The device's world.
         clock: Returns monotonic time in nanoseconds.
+        has_swarm_folder: Whether the device also reads a swarm's rover.toml, which the remedies then name.
     """
 
-    def __init__(self, world: World, clock: Callable[[], int] | None = None) -> None:
+    def __init__(
+        self,
+        world: World,
+        clock: Callable[[], int] | None = None,
+        *,
+        has_swarm_folder: bool = False,
+    ) -> None:
         self._world = world
         self._clock = clock or time.monotonic_ns
         self._list = ProblemList()
-        self._was_linked = False
+        self._config_files = "rover.toml or device.toml" if has_swarm_folder else "device.toml"
+        self._fleet: set[str] = set()
+        """The devices that the world knew at the last check. One that it no longer knows has been retired."""
+        self._last_neighbours: set[str] = set()
+        """The neighbours of the last check that found a link, except those that have been retired since."""
         self.now: tuple[Problem, ...] = ()
         """All problems at the last check, worst first."""
         self._own: frozenset[tuple[str, str, str]] = frozenset()
@@ -49,15 +60,25 @@ class DeviceProblems:
         """Check for problems and return them, worst first, including those that parts report in `of_parts`."""
         fields = msgspec.convert(report, DeviceReport)
         world, now_ns = self._world.snapshot(), self._clock()
-        self._was_linked |= any(link.established for link in fields.links)
-        own = own_problems(fields, world.states(now_ns), was_linked=self._was_linked)
+        states = world.states(now_ns)
+        neighbours = {link.name for link in fields.links if link.established}
+        retired, self._fleet = self._fleet - states.keys(), set(states)
+        self._last_neighbours = (neighbours or self._last_neighbours) - retired
+        own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
         found = *own, *overload_problems(fields, load), *of_parts
-        named = [each._replace(device=each.device or world.device) for each in found]
+        named = [self._localise(finding) for finding in found]
         self._own = frozenset((each.kind, each.device, each.about) for each in named)
         findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
         explained = [_blame_path(each, fields.black_holes) for each in findings]
         self.now = self._list.update(explained, now_ns / 1e9)
         return self.now
+
+    def _localise(self, finding: ProblemFinding) -> ProblemFinding:
+        """Fill in this device's name, and the files in which its user configures it."""
+        return finding._replace(
+            device=finding.device or self._world.device,
+            do=finding.do.replace("device.toml", self._config_files),
+        )
 
     def to_publish(self) -> tuple[Problem, ...]:
         """Return the problems that other devices cannot detect, for this device's resources message."""

@@ -58,7 +58,7 @@ def own_problems(
     Args:
         report: The device's report.
         states: The state of each known device, from `Snapshot.states`.
-        was_linked: Whether the device has had a link since its start.
+        was_linked: Whether the device has had a link since its start, to a neighbour that has not been retired.
     """
     for task, error in report.defects.items():
         yield ProblemFinding(

@@ -1,0 +1,39 @@
+"""What a device adds to the problems in its report: its memory of neighbours, and the names of its files."""
+
+from itertools import count
+
+import pytest
+
+from flockmq_agent.core.problems.device_problems import DeviceProblems
+from flockmq_agent.world.reducer import World
+from tests.agent.world.world_inputs import SITE, S, status
+
+REPORT = {"device": "a", "incarnation": 1, "uptime_s": 1.0}
+
+
+def lasting(problems, **report):
+    """Return the problems that two checks in a row find."""
+    problems.update(REPORT | report)
+    return problems.update(REPORT | report)
+
+
+def test_device_misses_its_neighbours_until_the_last_is_retired():
+    world = World(SITE, "a")
+    world.apply_batch([status("b"), status("c")], 0)
+    problems = DeviceProblems(world, count(0, 60 * S).__next__)
+    lasting(problems, links=[{"name": name, "established": True} for name in "bc"])
+    world.remove_device("b")
+    assert "alone" in [problem.kind for problem in lasting(problems)]
+    world.remove_device("c")
+    assert lasting(problems) == ()
+
+
+@pytest.mark.parametrize(
+    ("has_swarm_folder", "files"), [(False, "device.toml"), (True, "rover.toml or device.toml")]
+)
+def test_remedy_names_the_files_that_the_user_edits(has_swarm_folder, files):
+    problems = DeviceProblems(
+        World(SITE, "a"), count(0, 60 * S).__next__, has_swarm_folder=has_swarm_folder
+    )
+    remedies = [problem.do for problem in lasting(problems, dial_failures={"b": "refused"})]
+    assert f"start it, or correct its address in {files}" in remedies
