@@ -114,3 +114,12 @@ def test_what_the_own_sensors_leave_out_is_named_with_its_key(tmp_path, old, new
     (finding,) = check_guards(load(file))
     assert what in finding.what
     assert advice in finding.advice
+
+
+@pytest.mark.parametrize(("path", "warnings"), [("nearest.rock", 0), ("nearest", 1)])
+def test_rover_needs_a_body_only_if_it_reads_all_kinds(tmp_path, path, warnings):
+    text = (
+        f'[floor]\npose = "pose"\n[model]\nname = "drive"\ninputs.x = "floor/map/{path}.distance_m"'
+    )
+    findings = check_guards(load(device_toml(tmp_path, text)))
+    assert ["no body" in finding.what for finding in findings] == [True] * warnings

@@ -39,7 +39,9 @@ def check_guards(config: Config) -> Iterator[Finding]:
         yield from _check_sectors(config.model.options["inputs"])
     if moves:
         curves = [curve_of(each).need for each in config.command if each.curve]
-        yield from _check_body(floor, [*needs, *curves])
+        yield from _check_body(
+            floor, [*needs, *curves], is_robot=bool(config.command or floor.observers)
+        )
         for command in config.command:
             inputs = [curve_of(command).need] if command.curve else needs
             around = [each for each in inputs if not isinstance(each.where, str)]
@@ -105,9 +107,16 @@ def _check_sectors(inputs: Mapping[str, object]) -> Iterator[Finding]:
             )
 
 
-def _check_body(floor: FloorConfig, needs: Sequence[Need]) -> Iterator[Finding]:
-    """Check for a body. Any kind but `person` may be the observers' word for this device."""
-    if floor.body is None and any(each.kinds != {"person"} for each in needs):
+def _check_body(floor: FloorConfig, needs: Sequence[Need], *, is_robot: bool) -> Iterator[Finding]:
+    """Check for a body if the device may find itself among the objects that it reads.
+
+    Around a robot, which has commands or observers, any kind but `person` may be a detector's word for it. A swarm's
+    agents choose the kinds themselves, so a rover finds itself only if it reads all kinds.
+    """
+    may_find_itself = any(
+        need.kinds != {"person"} if is_robot else not need.kinds for need in needs
+    )
+    if floor.body is None and may_find_itself:
         yield Finding(
             "warn",
             "[floor] has no body, so the model can take a sighting of this device for an obstacle",
