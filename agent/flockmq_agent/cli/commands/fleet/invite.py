@@ -183,11 +183,8 @@ async def _serve(
         else:
             print_line(f"run this on {invited.name}, within {minutes:g} minutes:")
             print_line(f"  flockmq fleet enroll {invitation.code} --at {Address(first, port)}")
-            if invited.role is Role.DEVICE and sys.stdout.isatty():  # scripts expect the code once
-                print_line(
-                    "or, in a clone on a new board, with --swarm FOLDER for a rover:\n"
-                    f"  sudo deploy/pi/install --join {invitation.code} --at {Address(first, port)}"
-                )
+            if invited.role is Role.DEVICE:
+                print_line(_advice_for_new_board(f"{invitation.code} --at {Address(first, port)}"))
             if is_loopback(first) and not is_loopback(host):
                 print_line(
                     "this machine has no IPv4 network, so only a device on it can join; "
@@ -197,6 +194,16 @@ async def _serve(
                 print_line(f"if it cannot reach that address, try {', '.join(others)}")
         with redirect_stdout(sys.stderr) if as_json else nullcontext():
             await _wait_for(invited, invitation, enrolment, minutes)
+
+
+def _advice_for_new_board(invitation: str) -> str:
+    """Return how a board without flockmq joins. Scripts expect the invitation once, so only a terminal repeats it."""
+    if not sys.stdout.isatty():
+        return "on a new board without flockmq, give the same code and address to `sudo deploy/pi/install --join`"
+    return (
+        "or, on a new board without flockmq, this in a clone, with --swarm FOLDER for a rover:\n"
+        f"  sudo deploy/pi/install --join {invitation}"
+    )
 
 
 async def _wait_for(
