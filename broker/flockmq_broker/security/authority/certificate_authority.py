@@ -415,6 +415,18 @@ class Authority:
         self.rotate_key(now_ms)
         return sum(matches)
 
+    def revoked_member(self, name: str) -> IssuedCertificate | None:
+        """Return a member's newest certificate if all of them are revoked; otherwise None."""
+        site, plain = split_member_name(name)
+        certificates = [
+            issued
+            for issued in self._book.issued
+            if issued.name == plain and site in {None, issued.site}
+        ]
+        if certificates and all(issued.revoked_ms is not None for issued in certificates):
+            return certificates[-1]
+        return None
+
     def is_older(self, found: Sequence[bytes]) -> bool:
         """Return whether the record is an outdated copy, judging by the devices' revocation lists and key notices."""
         return merge_from_devices(msgspec.structs.replace(self._book), self.pem, found, 0) > 0

@@ -257,3 +257,15 @@ def test_private_keys_are_not_printed_and_not_readable_by_others(here, call):
         assert stat.S_IMODE(key.stat().st_mode) == 0o600
         assert key.read_text().splitlines()[1] not in shown
     assert {p for p in here.rglob("*") if p.is_file() and b"PRIVATE" in p.read_bytes()} == set(keys)
+
+
+@pytest.mark.slow
+def test_revoke_that_reached_no_device_can_be_repeated_with_another_address(here, call):
+    for name in ("lot-1", "lot-2"):
+        call("fleet", "issue", name)
+    with device(member_toml(here, "lot-1")) as (_, plain, secured), closed_port() as nowhere:
+        assert call("fleet", "revoke", "lot-2", "--via", f"127.0.0.1:{nowhere}")[0] == 2
+        status, output, _ = call("fleet", "revoke", "lot-2", "--via", f"127.0.0.1:{secured}")
+        assert (status, output.splitlines()[0]) == (0, "lot-2 is already revoked")
+        assert "published" in output
+        poll_until(lambda: report(plain), lambda r: r["identity"]["revoked"] == 1)

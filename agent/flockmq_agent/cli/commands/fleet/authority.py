@@ -270,7 +270,8 @@ def revoke(
 ) -> None:
     """Revoke all certificates of a member, change the fleet key, and publish both; see `renew`.
 
-    For an operator, list the settings that it has saved.
+    A repeated command only publishes, since the first may have reached no device. For an operator, list the settings
+    that it has saved.
     """
     with Authority.at(directory, wall_ms()) as authority:
         has_sites = authority.names_sites
@@ -282,9 +283,13 @@ def revoke(
         with suppress(NoDevice):  # reported below, when the revocation is published
             (publisher or publish)(directory, via)
     with Authority.at(directory, wall_ms()) as authority:
-        member = _member(authority, name)
-        count = authority.revoke(name, wall_ms())
-    print_line(f"revoked {count_of(count, 'certificate')} of {name}, and changed the fleet key")
+        revoked_earlier = authority.revoked_member(name)
+        member = revoked_earlier or _member(authority, name)
+        count = 0 if revoked_earlier else authority.revoke(name, wall_ms())
+    if count:
+        print_line(f"revoked {count_of(count, 'certificate')} of {name}, and changed the fleet key")
+    else:
+        print_line(f"{name} is already revoked")
     if has_sites:
         print_line(
             "the backbone broker will refuse the certificate once you run `flockmq fleet backbone` again and restart "
