@@ -82,6 +82,10 @@ _ALIASES: Final = {
     "broker.links.link": "flockmq_broker.server.links.link",
     "broker.payload": "flockmq_broker.base.values.payload",
     "flockmq.messages": "flockmq_agent.core.program_api.messages",
+    # A module that did not move with its package.
+    "agent.junctions.summary": "flockmq_agent.core.optional_names.junctions",
+    "agent.traffic.summary": "flockmq_agent.core.optional_names.junctions",
+    "flockmq_agent.apps.traffic.summary": "flockmq_agent.core.optional_names.junctions",
 }
 """The current module for each earlier one. `flockmq.agent.X` is looked up as `agent.X`, and likewise for `broker`."""
 

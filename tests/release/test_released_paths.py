@@ -25,3 +25,11 @@ def test_data_file_has_not_moved(path):
 def test_data_folder_does_not_hide_the_aliases_of_its_former_modules(name):
     current = import_module(f"flockmq_agent.optional.junctions.{name}")
     assert import_module(f"flockmq_agent.apps.traffic.{name}") is current
+
+
+@pytest.mark.parametrize(
+    "package", ["flockmq_agent.apps.traffic", "flockmq.agent.traffic", "flockmq.agent.junctions"]
+)
+def test_summary_of_a_junction_imports_from_its_earlier_packages(package):
+    summary = import_module(f"{package}.summary").summarise_junction({"vehicles": 3})
+    assert summary == {"vehicles": 3, "standing": None}
