@@ -31,12 +31,20 @@ class EventPublished(_Record, frozen=True, tag="p"):
 
 
 class EventReceived(_Record, frozen=True, tag="a"):
-    """Another device's obstacle event was added to the world."""
+    """Another device's obstacle event was delivered in order, to the world and to subscribers."""
 
     origin: str
     key: str
     applied_ns: int
     rebuild: bool
+
+
+class EventPreviewed(_Record, frozen=True, tag="preview"):
+    """Another device's obstacle event has reached the world ahead of a backlog."""
+
+    origin: str
+    key: str
+    applied_ns: int
 
 
 class DecisionMade(_Record, frozen=True, tag="d"):
@@ -101,6 +109,7 @@ class CommandResult(_Record, frozen=True, tag="n", gc=True):
 Record = (
     EventPublished
     | EventReceived
+    | EventPreviewed
     | DecisionMade
     | ForecastJudged
     | ModelActive

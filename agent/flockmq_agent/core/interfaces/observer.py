@@ -26,7 +26,10 @@ class Observer:
         """
 
     def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - observers are called by position
-        """Called when the world has applied another device's obstacle event."""
+        """Called when another device's obstacle event is delivered in order, to the world and to subscribers."""
+
+    def obstacle_previewed(self, origin: str, key: str, applied_ns: int) -> None:
+        """Called when the world gets an obstacle's newest event ahead of a backlog, before subscribers do."""
 
     def decided(self, latency_ns: int) -> None:
         """Called after an inference, with the time from capture to decision."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import astuple
 
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
+from flockmq_agent.core.interfaces.observer import Observer
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     DecisionEvent,
@@ -63,7 +64,7 @@ class ObserverPart(Part):
         return {name: partial(self._observer.request_drill, name) for name in self._observer.drills}
 
     def _on_obstacle(self, message: Delivered, _: object) -> None:
-        if message.origin == self._device or message.is_preview:
+        if message.origin == self._device or (message.is_preview and message.rebuild):
             return
         try:
             event = decode("obstacle", message.payload)
@@ -72,8 +73,13 @@ class ObserverPart(Part):
         assert isinstance(event, Obstacle)
         ids = contract.parse(message.topic)
         key = f"{ids['device']}/{ids['id']}/{event.version}/{event.state}"
-        self._applied.append((message.origin, key, time.monotonic_ns(), message.rebuild))
-        self._has_applied.set()
+        if not message.is_preview:
+            self._applied.append((message.origin, key, time.monotonic_ns(), message.rebuild))
+            self._has_applied.set()
+        elif isinstance(
+            self._observer, Observer
+        ):  # a class that only imitates an earlier one lacks the method
+            self._observer.obstacle_previewed(message.origin, key, time.monotonic_ns())
 
     async def _report_stored(self) -> None:
         """Report obstacle events once they are stored. Otherwise they would be news again after a kill."""

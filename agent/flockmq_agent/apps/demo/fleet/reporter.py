@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.apps.demo.device_messages import (
     DecisionMade,
+    EventPreviewed,
     EventPublished,
     EventReceived,
     FaultRequested,
@@ -75,6 +76,10 @@ class Reporter(Observer):
     def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - `Observer` defines the signature
         """Report another device's obstacle event."""
         self.add(EventReceived(origin, key, applied_ns, rebuild))
+
+    def obstacle_previewed(self, origin: str, key: str, applied_ns: int) -> None:
+        """Report an obstacle event that only the world has so far."""
+        self.add(EventPreviewed(origin, key, applied_ns))
 
     def decided(self, latency_ns: int) -> None:
         """Report an inference."""

@@ -45,6 +45,18 @@ def test_event_that_reaches_all_devices_counts_as_delivered():
     assert ledger.late.count == 0
 
 
+def test_preview_counts_for_the_state_but_is_no_delivery():
+    ledger = make_ledger()
+    publish(ledger, "a/1", 1 * S)
+    for device in "bc":
+        ledger.previewed(device, "a/1", "a", 1 * S + 3 * MS)
+    deliver(ledger, "a/1", 1 * S + 90 * MS, "b")
+    ledger.finish(2 * S)
+    assert counts(ledger) == (1, 1, 1, 0, 0)
+    assert ledger.latency.percentile_ms(99) == pytest.approx(3, rel=0.01)
+    assert ledger.subscribers.percentile_ms(99) == pytest.approx(90, rel=0.01)
+
+
 def test_delivery_may_be_recorded_before_its_publish():
     ledger = make_ledger()
     deliver(ledger, "a/1", 1 * S + 3 * MS, "b")

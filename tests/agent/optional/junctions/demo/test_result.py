@@ -95,6 +95,7 @@ def test_result_has_all_figures(recorder, outcome):
     assert set(latency) == {
         "obstacle_to_state",
         "obstacle_to_state_catching_up",
+        "obstacle_to_subscribers",
         "capture_to_decision",
     }
     assert latency["obstacle_to_state"]["p99"] == pytest.approx(4, rel=0.01)

@@ -9,7 +9,8 @@ delivery), or when the device rebuilt its state (`rebuild`). The figures are def
     duplicated   events that arrived as news at a device that had already received them as news, in any life
     healed       the time when every device, in its life at the end of a fault, had all events acknowledged before
                  that end, or the events it lacked had expired; a device's own events are excluded, since it knows them
-    latency      time from publishing to arrival as news, for devices that were connected throughout; otherwise `late`
+    subscribers  time from publishing to arrival as news, for devices that were connected throughout; otherwise `late`
+    latency      for the same events, the time until the device's state had them, which a preview can make shorter
     catching up  the latencies of events that were under way within CATCH_UP_NS after a fault began or ended, or a link
                  went up or down; all others are `steady`
 
@@ -45,6 +46,7 @@ class _Event:
     published_ns: int | None = None
     acknowledged_ns: int | None = None
     news: dict[str, int] = field(default_factory=dict)
+    previews: dict[str, int] = field(default_factory=dict)
     known: dict[tuple[str, int], int] = field(default_factory=dict)
 
 
@@ -82,6 +84,7 @@ class EventLedger:
         self.links = LinkTracker()
         self.faults: list[FaultRecord] = []
         self.latency = PercentileHistogram()
+        self.subscribers = PercentileHistogram()
         self.steady = PercentileHistogram()
         self.catching_up = PercentileHistogram()
         self._disturbed_ns: deque[int] = deque(maxlen=DISTURBANCES_MAX)
@@ -127,6 +130,10 @@ class EventLedger:
             event.news[device] = at_ns
             self.delivered += 1
             self._unjudged.append((key, device, at_ns))
+
+    def previewed(self, device: str, key: str, origin: str, at_ns: int) -> None:
+        """Record that another device's state got an event ahead of its delivery."""
+        self._event(key, origin, at_ns).previews.setdefault(device, at_ns)
 
     def killed(self, device: str, at_ns: int) -> FaultRecord:
         """Record the end of a device's life."""
@@ -219,11 +226,15 @@ class EventLedger:
             window.overlaps(event.origin, device, event.published_ns, applied_ns)
             for window in windows
         )
-        (self.late if apart else self.latency).add(applied_ns - event.published_ns)
+        (self.late if apart else self.subscribers).add(applied_ns - event.published_ns)
         if not apart:
+            latency_ns = (
+                min(applied_ns, event.previews.get(device, applied_ns)) - event.published_ns
+            )
+            self.latency.add(latency_ns)
             since_ns = event.published_ns - CATCH_UP_NS
             is_disturbed = any(since_ns < each <= applied_ns for each in self._disturbed_ns)
-            (self.catching_up if is_disturbed else self.steady).add(applied_ns - event.published_ns)
+            (self.catching_up if is_disturbed else self.steady).add(latency_ns)
 
     def _healed_ns(self, fault: FaultRecord, before_ns: int) -> int | None:
         """Return when a fault was healed; None if not yet. All records up to `before_ns` have been read."""

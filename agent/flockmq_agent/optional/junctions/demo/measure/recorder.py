@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.apps.demo.device_messages import (
     DecisionMade,
     DeviceReady,
+    EventPreviewed,
     EventPublished,
     EventReceived,
     ForecastJudged,
@@ -72,6 +73,8 @@ class Recorder:
                     published_ns = self.ledger.published_ns(key)
                     if published_ns is not None:
                         self.recent_applied[device].add(applied_ns, applied_ns - published_ns)
+            case EventPreviewed(origin, key, applied_ns):
+                self.ledger.previewed(device, key, origin, applied_ns)
             case EventPublished(key, published_ns, acknowledged_ns):
                 self.ledger.acknowledged(key, device, published_ns, acknowledged_ns)
             case DecisionMade(at_ns, latency_ns):

@@ -68,6 +68,7 @@ def build(devices: tuple[str, ...], recorder: Recorder, outcome: RunOutcome) -> 
         },
         "latency_ms": {
             "obstacle_to_state": _percentiles(ledger.latency.percentile_ms),
+            "obstacle_to_subscribers": _percentiles(ledger.subscribers.percentile_ms),
             "capture_to_decision": _percentiles(recorder.decided.percentile_ms),
             # A short run may have no steady phase.
             **{
@@ -116,6 +117,7 @@ def format_interrupted(result: Result) -> str:
 
 _LATENCIES: Final = {
     "obstacle_to_state": "object to state",
+    "obstacle_to_subscribers": "object to subscribers",
     "capture_to_decision": "capture to result",
     "obstacle_to_state_steady": "object to state, away from faults",
     "obstacle_to_state_catching_up": "object to state, while catching up",
