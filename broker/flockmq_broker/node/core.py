@@ -269,16 +269,23 @@ class NodeCore:
         retained: bool,
         properties: bytes = b"",
         is_update: bool = False,
+        written_ms: int = 0,
     ) -> int:
         """Publish a message that results from an operation at QoS 1, without forcing a disk sync. Return its clock.
 
         `is_update` marks an update of a known obstacle, which a large fleet sends along the tree instead of flooding.
+        `written_ms` stamps a small retained value with an earlier time, so that it loses against writes since then.
 
         Raises:
             Refused: The mesh has no room for clients; try again later.
         """
         return self._publisher.publish_effect(
-            topic, payload, retained=retained, properties=properties, is_update=is_update
+            topic,
+            payload,
+            retained=retained,
+            properties=properties,
+            is_update=is_update,
+            written_ms=written_ms,
         )
 
     def note_partial_effect(self) -> None:
@@ -289,6 +296,11 @@ class NodeCore:
         """Wait until the effects of all operations so far are stored. Raises `StoreFailed` if that fails."""
         self._publisher.operations.secure()
         await self.committed()
+
+    @property
+    def delays_clients(self) -> bool:
+        """Whether acknowledgements are late, because the mesh is full or the disk is slow."""
+        return self._commits.is_slow or not self._mesh.has_room_for_clients(kept=True)
 
     @property
     def has_restored(self) -> bool:

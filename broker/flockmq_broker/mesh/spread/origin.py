@@ -267,14 +267,20 @@ class BundleBuilder:
 
     def add_will(self, lane: int, will: Message, published: Message) -> None:
         """Add a will in a bundle of its own, stamped like `published`, since the will's stamp may be far older."""
+        self._add_alone(lane, will, published.clock).delivered = [published]
+
+    def add_backdated(self, lane: int, message: Message, *, may_sync_later: bool) -> None:
+        """Add a small value with a stamp from the past, in a bundle of its own that has the present stamp."""
+        self._add_alone(lane, message, self._clock.last).may_sync_later = may_sync_later
+
+    def _add_alone(self, lane: int, message: Message, clock: int) -> _OpenBundle:
         if (before := self.open.pop(lane, None)) is not None:
             self.full.append((lane, before))
         bundle = _OpenBundle()
-        bundle.messages.append(will)
-        bundle.delivered = [published]
-        bundle.lifetime_ms = will.lifetime_ms
-        bundle.clock = published.clock
+        bundle.messages.append(message)
+        bundle.lifetime_ms, bundle.clock = message.lifetime_ms, clock
         self.full.append((lane, bundle))
+        return bundle
 
     def _add_large(self, lane: int, message: Message) -> None:
         """Queue a large message to be sent in pieces. If it is retained, a placeholder without payload follows them."""

@@ -62,6 +62,8 @@ UNSTORED_TURNS: Final = 16
 """The buffer of unstored bundles is trimmed once per this many failed commits, because counting 50,000 bundles takes 8
 ms (measured)."""
 
+SLOW_SYNC_S: Final = 0.25
+"""A sync that takes longer may make an agent miss its next heartbeat. The value is an estimate."""
 STALL_PROBLEM_S: Final = 2.0
 """A write that takes longer is a problem. Sound SD cards pause for up to about a second. The value is an estimate."""
 
@@ -248,6 +250,14 @@ class Commits:
     def written(self) -> int:
         """The last turn whose write has ended."""
         return self.turn - 1 if self.is_stalled else self.turn
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether a write has stalled, or the running sync has lasted for more than SLOW_SYNC_S."""
+        is_sync_running = self._is_syncing and self._scheduled is None
+        return self.is_stalled or (
+            is_sync_running and time.monotonic() - self._sync_began_s > SLOW_SYNC_S
+        )
 
     @property
     def stall_problem(self) -> str:
