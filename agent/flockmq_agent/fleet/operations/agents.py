@@ -2,6 +2,9 @@
 
 Their heartbeats stay on the device, and only their states travel, in `Resources`. Names and states are stored, so an
 agent that does not return after a restart of its device is lost, too.
+
+An agent with a single loop sends no heartbeat while it waits for its device. The device cannot tell which agent has
+sent an operation, so the timeouts of all agents begin anew after it has delayed one, or has stood still itself.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -21,7 +24,12 @@ from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.fleet.operations.part import HarmlessRefusal, StateWriter
+from flockmq_agent.fleet.operations.part import (
+    CHECK_S,
+    HarmlessRefusal,
+    OperationsPart,
+    StateWriter,
+)
 from flockmq_agent.world.kinds.agents import KIND
 
 if TYPE_CHECKING:
@@ -35,6 +43,9 @@ _STORED: Final = "agent "
 """The prefix of the names of stored values."""
 DEPARTED_MAX: Final = 256
 """The latest goodbyes that a device recognises if they are repeated, as by a will. An estimate."""
+EXCUSED_S: Final = 30.0
+"""The most by which delays extend a timeout, so that an overloaded device still notices a dead agent. It exceeds the
+waits for catching up, for a full mesh and for clearing all tables together."""
 
 
 class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -58,6 +69,10 @@ class LocalAgents(StateWriter):
         """By id, which is all that releases up to 0.9.0 can read."""
         self._heard_s: dict[str, float] = {}
         """When each agent was last heard, or else first checked since the start."""
+        self._operations = context.parts.require(OperationsPart)
+        self._checked_s = time.monotonic()
+        self._delayed_until_s = 0.0
+        """The latest time at which an agent may have been waiting for this device."""
         self._departed: deque[str] = deque(maxlen=DEPARTED_MAX)
         for name, value in self._stored.restored(_STORED).items():
             with suppress(msgspec.DecodeError):
@@ -104,8 +119,13 @@ class LocalAgents(StateWriter):
     def check(self) -> None:
         """Mark the agents as lost that have been silent for too long."""
         now_s = time.monotonic()
+        if self._operations.delays_agents() or now_s - self._checked_s > 2 * CHECK_S:
+            self._delayed_until_s = now_s + CHECK_S
+        self._checked_s = now_s
         for key, agent in self._agents.items():
-            if now_s - self._heard_s.setdefault(key, now_s) > agent.timeout_s:
+            heard_s = self._heard_s.setdefault(key, now_s)
+            excused_until_s = min(self._delayed_until_s, heard_s + EXCUSED_S)
+            if now_s - max(heard_s, excused_until_s) > agent.timeout_s:
                 self._set(key, _Agent(agent.timeout_s, "lost", agent.name))
         self._announce()
 

@@ -39,9 +39,11 @@ from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encod
 from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.events import CountEvent
+from flockmq_agent.fleet.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
 from flockmq_agent.fleet.operations.earlier_devices import misreading_negative_resets
 from flockmq_agent.fleet.operations.part import StateWriter
+from flockmq_agent.fleet.operations.replaced_counts import all_writes, earlier_writes
 from flockmq_agent.fleet.operations.settled_counters import SettledCounters
 from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
@@ -56,11 +58,13 @@ from flockmq_agent.world.kinds.counters import (
 )
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
 
@@ -133,7 +137,12 @@ class FleetCounters(StateWriter):
         for name, amount in () if counted.is_published else counted.counts:
             self._add_pending(name, amount)
 
-    def add(self, name: str, addition: tuple[int, str]) -> None:
+    def seen_by(self, operation: Operation) -> SeenWrites:
+        if not operation.undoes:
+            return SeenWrites()
+        return all_writes(self._shares(id_for(operation.arguments[0])), self._here.device)
+
+    def add(self, name: str, addition: tuple[int, str], _: Acceptance | None = None) -> None:
         """Add an agent's amount to a counter, unless its idempotency key has been applied."""
         amount, key = addition
         if key and self._applied_ids.has(name, key):
@@ -147,29 +156,33 @@ class FleetCounters(StateWriter):
             self._applied_ids.add(name, key)
         self._emit(CountEvent([(name, amount)], is_published=True))
 
-    def set(self, name: str, total: int) -> None:
-        """Give a counter this total in place of all that this device has seen of it."""
-        self._reset(name, total, self._here.node.clock())
+    def set(self, name: str, total: int, accepted: Acceptance | None = None) -> None:
+        """Give a counter this total in place of all that this device knows to be earlier."""
+        counter, node = id_for(name), self._here.node
+        shares = self._shares(counter)
+        if accepted is None:
+            clock, replaced = node.clock(), all_writes(shares, node.device)
+        else:
+            topics = f"flock/v1/{self._here.site}/count/"
+            stamps = {
+                device: node.retained_clock(f"{topics}{device}/{counter}") for device in shares
+            }
+            clock = accepted.at_ms << LOGICAL_BITS
+            replaced = earlier_writes(shares, stamps, node.device, accepted)
+        self._reset(name, total, clock, replaced)
         self._pending.pop(name, None)  # the new total includes it
 
-    def _reset(self, name: str, total: int, clock: int) -> None:
+    def _reset(self, name: str, total: int, clock: int, replaced: SeenWrites) -> None:
         if total < 0 and (older := misreading_negative_resets(self._world)):
             raise OperationRefused(
                 f"{older[0]} runs an earlier release, which would read a total below 0 as 0",
                 "upgrade that device, or set the counter to 0 and then add",
             )
-        shares = self._shares(id_for(name))
-        seen = tuple(
-            mark
-            for device, share in shares.items()
-            for mark in share.marks(device, 1)
-            if device != self._here.device
-        )
-        # A reset must beat those that it has seen, even if this device's clock is behind.
-        clocks = [share.reset.clock + 1 for share in shares.values() if share.reset]
-        reset = Reset(max([clock, *clocks]), total, seen)
+        # A reset must beat those that it replaces, even if this device's clock is behind.
+        clock = max(clock, max(replaced.versions.values(), default=-1) + 1)
+        reset = Reset(clock, total, replaced.additions)
         # Sums that differ are how a world notices that a lost disk had more. So even a reset to the same total adds.
-        difference = total - _net_of(shares.values())
+        difference = total - _net_of(self._shares(id_for(name)).values())
         self._add_now(name, _Change(_as_sums(difference) if difference else (1, 1), reset=reset))
 
     def check(self) -> None:
@@ -314,7 +327,12 @@ class FleetCounters(StateWriter):
             return False
         else:
             # With the lowest possible clock, this reset loses against an agent's concurrent `set`.
-            self._reset(self._world.counts.name_of(counter), 0, clock=0)
+            self._reset(
+                self._world.counts.name_of(counter),
+                0,
+                clock=0,
+                replaced=all_writes(shares, self._here.device),
+            )
         return True
 
     def _delete(self, counter: str) -> None:

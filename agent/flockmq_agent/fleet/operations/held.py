@@ -1,7 +1,8 @@
 """The stored queues of the operations that wait while the device catches up.
 
 An operation that undoes other writes, such as `clear`, acts on what its device has seen, so it waits for the missed
-ones. Later operations on the same name wait behind it, and all others pass.
+ones. Later operations on the same name wait behind it, and all others pass. Each undoes only what was written before
+it was accepted (`acceptance.py`), so it can wait again after a restart, however late that is.
 
 A waiting operation is stored in the turn of its message, which is then acknowledged like any other. So it does not
 occupy its client's in-flight window. It is deleted in the same commit as its effect, and that commit is synced before
@@ -15,6 +16,7 @@ A device that is stopped first applies all operations, since earlier releases do
 from __future__ import annotations
 
 import asyncio
+import secrets
 import time
 from collections import deque
 from dataclasses import dataclass
@@ -26,9 +28,10 @@ from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.core.parts.events import HeldOperationsAppliedEvent
+from flockmq_agent.fleet.operations.acceptance import Acceptance, ClockReading, SeenWrites
 from flockmq_agent.world.kinds.registry import PREFIX, read_operation
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.runtime import get_logger, start_task
+from flockmq_broker.api.runtime import get_logger, machine_boot, start_task, uptime_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -47,9 +50,6 @@ POLL_S: Final = 0.02
 SLICE_OPERATIONS: Final = 64
 SLICE_PAUSE_S: Final = 0.001
 """Obstacles pass between two slices. Each slice costs a sync, so slices are larger than those of a clearing."""
-RESUME_S: Final = 120.0
-"""The age up to which a stored operation waits again after a restart; enough for a reboot. An older one is applied
-before the device catches up, so that yesterday's `clear` does not remove today's records."""
 _STORED: Final = "held "
 """The prefix of the names of stored values. The name ends with the operation's serial number."""
 
@@ -59,7 +59,9 @@ class _StoredOperation(msgspec.Struct, array_like=True):
     payload: bytes
     by: str
     accepted_s: float
-    """The time of the wall clock."""
+    """The time of the wall clock. Release 0.11.0 neither writes nor reads the fields after this one."""
+    clocks: ClockReading | None = None
+    seen: SeenWrites = SeenWrites()
 
 
 @dataclass(slots=True)
@@ -67,8 +69,11 @@ class _Held:
     number: int
     operation: Operation
     payload: bytes
+    clocks: ClockReading
+    """The clocks at its acceptance."""
+    seen: SeenWrites
     until_s: float
-    """When it stops waiting, even if the device has begun to catch up anew. 0 if it is older than RESUME_S."""
+    """When it stops waiting, even if the device has begun to catch up anew."""
     outcome: asyncio.Future[None] | None = None
     """Set if a Python program waits for the effect."""
 
@@ -79,11 +84,14 @@ class HeldOperations:
     def __init__(
         self,
         context: PartContext,
-        apply: Callable[[Operation], asyncio.Future[None] | None],
+        apply: Callable[[Operation, Acceptance], asyncio.Future[None] | None],
         must_wait: Callable[[], bool],
     ) -> None:
         self._node, self._apply, self._must_wait = context.node, apply, must_wait
         self._emit, self._site_prefix = context.parts.emit, f"flock/v1/{context.world.site}/"
+        self._here = context.here
+        self._boot = machine_boot() or secrets.token_hex()
+        """If the system has no id for its boot, each restart counts as a reboot."""
         self._outdated: set[str] = set()
         """The subjects of the operations whose effects are not in the world yet."""
         self._damaged: list[int] = []
@@ -112,7 +120,7 @@ class HeldOperations:
             return topic.removeprefix(self._site_prefix).rpartition("/")[0] in self._outdated
         return topic.startswith(PREFIX) and topic.removeprefix(PREFIX) in self._outdated
 
-    def hold(self, operation: Operation, payload: bytes) -> None:
+    def hold(self, operation: Operation, payload: bytes, seen: SeenWrites) -> None:
         """Queue an operation, and store it with this turn.
 
         Raises:
@@ -125,9 +133,10 @@ class HeldOperations:
                 raise Refused(reason)
             raise OperationRefused(reason, "send them at QoS 1, or once the device has caught up")
         self._number += 1
-        stored = _StoredOperation(operation.topic, payload, operation.by, time.time())
+        clocks, until_s = self._read_clocks(), time.monotonic() + CATCH_UP_S
+        stored = _StoredOperation(operation.topic, payload, operation.by, time.time(), clocks, seen)
         self._node.operation_values.set(f"{_STORED}{self._number}", msgspec.msgpack.encode(stored))
-        self._append(_Held(self._number, operation, payload, time.monotonic() + CATCH_UP_S))
+        self._append(_Held(self._number, operation, payload, clocks, seen, until_s))
         self.start()
 
     def outcome_of(self, operation: Operation) -> asyncio.Future[None] | None:
@@ -170,11 +179,12 @@ class HeldOperations:
                 logger.error("%s: a stored operation is damaged: %s", self._node.device, error)
                 self._damaged.append(number)
                 continue
-            is_recent = (
-                abs(time.time() - stored.accepted_s) < RESUME_S and not self._node.clock_may_lag
-            )
-            until_s = time.monotonic() + CATCH_UP_S if is_recent else 0
-            self._append(_Held(number, operation, stored.payload, until_s))
+            clocks = stored.clocks or ClockReading(max(1, int(stored.accepted_s * 1_000)))
+            until_s = time.monotonic() + CATCH_UP_S
+            self._append(_Held(number, operation, stored.payload, clocks, stored.seen, until_s))
+
+    def _read_clocks(self) -> ClockReading:
+        return ClockReading(self._here.now_ms(), self._boot, uptime_ms())
 
     def _append(self, held: _Held) -> None:
         self._queues.setdefault(held.operation.subject, deque()).append(held)
@@ -184,29 +194,23 @@ class HeldOperations:
 
     async def _apply_all(self) -> None:
         await self._node.delivered()  # an operation needs the restored state
-        applied: list[str] = []
         while self._queues:
             for subject, queue in list(self._queues.items()):
                 while not self._is_due(queue[0]):  # noqa: ASYNC110 - the wait also ends by time
                     await asyncio.sleep(POLL_S)
-                is_old = not queue[0].until_s
                 try:
                     await self._apply_slice(queue)
                 except Refused:  # the mesh is full, but an acknowledged operation is never given up
                     await asyncio.sleep(POLL_S)
-                applied.append(subject)
-                # Old operations should act before the first link is up, so they do not pause.
-                if not (is_old and self._queues):
-                    await self._show_effects(applied)
-                    applied.clear()
-                    await asyncio.sleep(SLICE_PAUSE_S)
+                await self._show_effects(subject)
+                await asyncio.sleep(SLICE_PAUSE_S)
         self._node.release_values()
 
-    async def _show_effects(self, subjects: list[str]) -> None:
-        """Have the values of these subjects published, unless further operations are waiting on them."""
+    async def _show_effects(self, subject: str) -> None:
+        """Have the value of a subject published, unless further operations are waiting on it."""
         await self._node.delivered()
-        if finished := {each for each in subjects if each not in self._queues}:
-            self._outdated -= finished
+        if subject not in self._queues:
+            self._outdated.discard(subject)
             self._emit(HeldOperationsAppliedEvent())
 
     def _is_due(self, held: _Held) -> bool:
@@ -214,8 +218,12 @@ class HeldOperations:
 
     async def _apply_slice(self, queue: deque[_Held]) -> None:
         for _ in range(min(SLICE_OPERATIONS, len(queue))):
+            held, may_lag = queue[0], self._node.clock_may_lag
+            accepted = Acceptance.of(
+                held.clocks, self._read_clocks(), held.seen, clock_may_lag=may_lag
+            )
             try:
-                if (unfinished := self._apply(queue[0].operation)) is not None:
+                if (unfinished := self._apply(held.operation, accepted)) is not None:
                     await asyncio.shield(unfinished)
             except OperationRefused as refusal:
                 self._end_first(queue, refusal)

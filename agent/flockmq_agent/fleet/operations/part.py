@@ -28,6 +28,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import CatchUpEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.catch_up.part import CatchUpPart
+from flockmq_agent.fleet.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.fleet.operations.earlier_devices import older_device_problems
 from flockmq_agent.fleet.operations.held import HeldOperations
 from flockmq_agent.fleet.operations.input_warnings import InputWarnings
@@ -69,7 +70,8 @@ class StateWriter(Part):
     """A part that publishes this device's replica of one kind of shared state. It has a method for each verb.
 
     That method publishes the effect with `LocalDevice.publish_effect`, and the world has it a turn later. Or it changes
-    nothing, and raises `OperationRefused`, or `Refused` while the mesh is full.
+    nothing, and raises `OperationRefused`, or `Refused` while the mesh is full. If a kind has a verb that undoes other
+    writes, any of its operations may wait. Its methods then get an `Acceptance` as their last argument.
     """
 
     def __init__(self, context: PartContext, kind: SharedKind) -> None:
@@ -82,6 +84,10 @@ class StateWriter(Part):
     def apply(self, operation: Operation) -> Unfinished:
         """Call the method of an operation's verb."""
         return cast("Unfinished", getattr(self, operation.verb)(*operation.arguments))
+
+    def seen_by(self, operation: Operation) -> SeenWrites:  # noqa: ARG002 - subclasses use it
+        """Return the writes that an operation would replace if it did not have to wait."""
+        return SeenWrites()
 
     def others_have_written(self, name: str) -> bool:  # noqa: ARG002 - subclasses use it
         """Return whether the world may have writes of other devices to this name."""
@@ -110,6 +116,8 @@ class OperationsPart(Part):
         self._refusals: dict[str, ProblemFinding] = {}
         """By topic, the latest last."""
         self._refused = 0
+        self._unfinished: Unfinished = None
+        """The end of the last operation that took further turns. Such operations end in their order."""
         self._warnings = context.parts.require(InputWarnings)
         self._catch_up = context.parts.require(CatchUpPart)
         self._held = HeldOperations(context, self._apply, self._catch_up.is_worth_waiting)
@@ -156,6 +164,11 @@ class OperationsPart(Part):
         """Return whether a waiting operation may yet change the value on a topic."""
         return self._held.is_outdated(topic)
 
+    def delays_agents(self) -> bool:
+        """Return whether an agent may be waiting for this device to apply or acknowledge an operation."""
+        is_busy = self._unfinished is not None and not self._unfinished.done()
+        return is_busy or bool(self._held) or self._node.delays_clients
+
     async def finish_held(self) -> None:
         """Apply the held operations. Call this before the parts stop, since clearing a table needs their tasks."""
         before = self._partitions.problem
@@ -193,13 +206,17 @@ class OperationsPart(Part):
         if operation.warning is not None:
             self._warnings.warn(operation.topic, operation.warning)
         if self._held.must_hold(operation):
-            self._held.hold(operation, payload)
+            self._held.hold(operation, payload, self.writers[operation.kind].seen_by(operation))
             return None
         return self._apply(operation)
 
-    def _apply(self, operation: Operation) -> Unfinished:
+    def _apply(self, operation: Operation, accepted: Acceptance | None = None) -> Unfinished:
+        if accepted is not None:
+            operation = operation._replace(arguments=(*operation.arguments, accepted))
         unfinished = self.writers[operation.kind].apply(operation)
-        if operation.undoes and self._world.catch_up != CAUGHT_UP:
+        self._unfinished = unfinished or self._unfinished
+        is_in_doubt = accepted is not None and accepted.is_in_doubt
+        if operation.undoes and (is_in_doubt or self._world.catch_up != CAUGHT_UP):
             self._partitions.note(operation, has_fleet=self._catch_up.has_fleet())
         return unfinished
 

@@ -9,6 +9,9 @@ device that had the previous replica notices that (`Sets.displaced`), and adds t
 
 An empty set gives up its place in a device's quota. A removed element may still stand in the replica of the device that
 added it, so each device drops such elements once the set is empty. When no replica has any, each may be deleted.
+
+An operation that has waited leaves later additions alone (`acceptance.py`). A dot has no time, but it is no later than
+the stamp of its device's replica. If that replica has changed during the wait, the order is unknown, and the dot stays.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -18,13 +21,13 @@ from __future__ import annotations
 import asyncio
 import secrets
 from contextlib import suppress
-from functools import reduce
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import TASKS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
 from flockmq_agent.contract.typed_names import id_for, normal_text
+from flockmq_agent.fleet.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.world.crdt.orset import Dot, OrSet
 from flockmq_agent.world.kinds.sets import KIND, Sets, prune_context, to_task_set
@@ -35,6 +38,7 @@ from flockmq_broker.api.runtime import get_logger
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
@@ -76,7 +80,11 @@ class SharedSets(StateWriter):
         own = self._sets.replicas.replica(key := id_for(name), self._here.device)
         return any(each is not own for each in self._sets.replicas.replicas(key))
 
-    def add(self, name: str, element: str) -> None:
+    def seen_by(self, operation: Operation) -> SeenWrites:
+        name, element = operation.arguments
+        return SeenWrites(dict(sorted(_dots_of(self._joined(name), element))))
+
+    def add(self, name: str, element: str, accepted: Acceptance | None = None) -> None:
         """Add an element. It gets a new dot even if it is present, which is what beats a concurrent removal."""
         joined = self._joined(name)
         if element not in joined.elements and len(joined.elements) >= TASKS_MAX:
@@ -89,16 +97,39 @@ class SharedSets(StateWriter):
             self._number += 1
             self._deleted.clear()
         whole = joined.add(f"{self._here.device}:{self._number}", element)
-        self._publish(name, whole, [*whole.elements[element], *joined.elements.get(element, ())])
+        present = joined.elements.get(element, frozenset())
+        replaced, added = self._earlier_dots(name, present, accepted), whole.elements[element]
+        # A later dot stays beside the new one, since a removal may be next in the queue.
+        whole = OrSet({**whole.elements, element: added | (present - replaced)}, whole.context)
+        self._publish(name, whole, added | replaced)
 
-    def remove(self, name: str, element: str) -> None:
+    def remove(self, name: str, element: str, accepted: Acceptance | None = None) -> None:
         """Remove an element if it is present."""
         joined = self._joined(name)
-        # Release 0.9.0 has stored each element as it was typed.
-        spellings = [each for each in joined.elements if normal_text(each) == element]
-        if spellings:
-            dots = [dot for each in spellings for dot in joined.elements[each]]
-            self._publish(name, reduce(OrSet.remove, spellings, joined), dots)
+        if removed := self._earlier_dots(name, _dots_of(joined, element), accepted):
+            elements = {
+                text: left for text, dots in joined.elements.items() if (left := dots - removed)
+            }
+            self._publish(name, OrSet(elements, joined.context), removed)
+
+    def _earlier_dots(
+        self, name: str, dots: frozenset[Dot], accepted: Acceptance | None
+    ) -> frozenset[Dot]:
+        """Return the additions among `dots` that are known to precede an operation."""
+        if accepted is None:
+            return dots
+        earlier = frozenset(dot for dot in dots if self._precedes(id_for(name), dot, accepted))
+        accepted.is_in_doubt |= earlier != dots
+        return earlier
+
+    def _precedes(self, key: str, dot: Dot, accepted: Acceptance) -> bool:
+        device = dot[0].partition(":")[0]
+        if device == self._here.device or accepted.seen.includes(*dot):
+            return True
+        # The dot may have come in a third device's replica, ahead of that of its own device.
+        replica = self._sets.replicas.replica(key, device) or OrSet()
+        stamp = self._here.node.retained_clock(f"flock/v1/{self._here.site}/task/{device}/{key}")
+        return not replica.unseen(frozenset([dot])) and accepted.follows(stamp)
 
     def check(self) -> None:
         self.repair()
@@ -191,3 +222,9 @@ class SharedSets(StateWriter):
         if key in self._unapplied:
             return self._unapplied[key][1]
         return self._sets.replicas.replica(key, self._here.device) or OrSet()
+
+
+def _dots_of(joined: OrSet, element: str) -> frozenset[Dot]:
+    """Return the dots of all spellings of an element. Release 0.9.0 has stored each element as it was typed."""
+    spellings = (text for text in joined.elements if normal_text(text) == element)
+    return frozenset(dot for text in spellings for dot in joined.elements[text])

@@ -5,6 +5,9 @@ the new stamp is what beats an older write that has not arrived yet.
 
 Clearing removes the records that the device knows at that moment. A large table is cleared in slices, between which
 other messages pass, and a record that is written again meanwhile stays.
+
+An operation that has waited leaves later writes alone (`acceptance.py`). Its own writes are stamped with the time of
+its acceptance, so they also lose against later writes that have not arrived yet.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -18,13 +21,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.core.parts.events import RecordsChangedEvent
+from flockmq_agent.fleet.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.world.kinds.tables import KIND
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.node import RETAINED_RECORDS_BYTES_MAX, RETAINED_RECORDS_MAX, with_expiry
+from flockmq_broker.api.node import (
+    LOGICAL_BITS,
+    RETAINED_RECORDS_BYTES_MAX,
+    RETAINED_RECORDS_MAX,
+    is_backdated,
+    with_expiry,
+)
 
 if TYPE_CHECKING:
+    from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.world.tables import StoredRecord
@@ -36,6 +47,8 @@ SLICE_PAUSE_S: Final = 0.001
 full tables in five seconds. Slices of 32 records save a fifth of that time, but double the obstacles' delay."""
 CLEARINGS_MAX: Final = 16
 """Clearings that may be under way. Each holds a copy of its table's index, of up to 0.4 MB."""
+_ROUNDING: Final = 2 << LOGICAL_BITS
+"""The error of a measured clock step, as a difference of stamps: two clocks are read in whole milliseconds."""
 
 
 class _Clearing(NamedTuple):
@@ -43,6 +56,7 @@ class _Clearing(NamedTuple):
     left: dict[str, StoredRecord]
     """The records that are still to be removed, as they were at the start."""
     done: asyncio.Future[None]
+    accepted: Acceptance | None
 
 
 class SharedTables(StateWriter):
@@ -69,7 +83,23 @@ class SharedTables(StateWriter):
         entries = map(self._node.retained_entry, topics)
         return any(each.origin != self._here.device for each in entries if each)
 
-    def put(self, table: str, key: str, given: tuple[bytes, float | None]) -> None:
+    def seen_by(self, operation: Operation) -> SeenWrites:
+        table, stamps = operation.arguments[0], dict[str, int]()
+        keys = (
+            self._tables.records(table) if operation.verb == "clear" else operation.arguments[1:2]
+        )
+        for key in keys:
+            if entry := self._node.retained_entry(self._topic(table, key)):
+                stamps[entry.origin] = max(entry.clock, stamps.get(entry.origin, 0))
+        return SeenWrites(stamps)
+
+    def put(
+        self,
+        table: str,
+        key: str,
+        given: tuple[bytes, float | None],
+        accepted: Acceptance | None = None,
+    ) -> None:
         """Write a record, which is given with its lifetime."""
         topic, (record, ttl_s) = self._topic(table, key), given
         properties = b"" if ttl_s is None else with_expiry(ttl_s)
@@ -79,18 +109,18 @@ class SharedTables(StateWriter):
                 f"{RETAINED_RECORDS_BYTES_MAX // 2**20} MiB together",
                 "remove records, give them a ttl_s, or clear a table",
             )
-        self._write(topic, record, properties)
+        self._write(topic, record, accepted, properties)
 
-    def remove(self, table: str, key: str) -> None:
+    def remove(self, table: str, key: str, accepted: Acceptance | None = None) -> None:
         """Remove a record."""
-        self._write(self._topic(table, key), b"")
+        self._write(self._topic(table, key), b"", accepted)
 
-    def clear(self, table: str) -> asyncio.Future[None] | None:
+    def clear(self, table: str, accepted: Acceptance | None = None) -> asyncio.Future[None] | None:
         """Remove the known records of a table. Return None unless that takes further turns."""
         if len(self._clearings) >= CLEARINGS_MAX:
             raise Refused(f"{CLEARINGS_MAX} tables are already being cleared")
         done = asyncio.get_running_loop().create_future()
-        clearing = _Clearing(table, dict(self._tables.records(table)), done)
+        clearing = _Clearing(table, dict(self._tables.records(table)), done, accepted)
         self._clear_slice(clearing)
         if not clearing.left:
             return None
@@ -122,7 +152,7 @@ class SharedTables(StateWriter):
                 is_same = self._tables.records(clearing.table).get(key) is record
                 topic = self._topic(clearing.table, key)
                 if is_same and self._node.retained_value(topic) == record.payload:
-                    self._write(topic, b"")
+                    self._write(topic, b"", clearing.accepted)
                 clearing.left.popitem()
 
     def _on_other(self, message: Delivered, _: object) -> None:
@@ -135,9 +165,30 @@ class SharedTables(StateWriter):
         self._node.tell_subscribers(topic, b"")
         self._emit(RecordsChangedEvent())
 
-    def _write(self, topic: str, record: bytes, properties: bytes = b"") -> None:
-        self._node.publish_effect(topic, record, retained=True, properties=properties)
+    def _write(
+        self, topic: str, record: bytes, accepted: Acceptance | None, properties: bytes = b""
+    ) -> None:
+        if accepted is not None and not self._may_replace(topic, accepted):
+            return
+        written_ms = 0 if accepted is None else accepted.at_ms
+        self._node.publish_effect(
+            topic, record, retained=True, properties=properties, written_ms=written_ms
+        )
         self.feed.follow(topic)
+
+    def _may_replace(self, topic: str, accepted: Acceptance) -> bool:
+        """Return whether the last write or removal of a record precedes an operation that has waited."""
+        entry, seen = self._node.retained_entry(topic), accepted.seen
+        if entry is None or seen.includes(entry.origin, entry.clock):
+            return True
+        if entry.origin != self._here.device:
+            return accepted.follows(entry.clock)
+        if is_backdated(entry.clock):  # an operation further ahead in the queue has written it
+            return True
+        # A client may retain a record directly, in the millisecond of the operation, so the time alone cannot decide.
+        before_step = entry.clock - (accepted.step_ms << LOGICAL_BITS) - _ROUNDING
+        was_restamped = accepted.step_ms > 0 and seen.includes(entry.origin, before_step)
+        return was_restamped or accepted.follows(entry.clock + _ROUNDING)
 
     def _topic(self, table: str, key: str) -> str:
         return f"{self.feed.prefix}{table}/{key}"

@@ -54,7 +54,7 @@ class OneDevice:
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
             recall=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
-            retained_value=self._retained.get, watch_events=lambda _: None,
+            retained_value=self._retained.get, watch_events=lambda _: None, delays_clients=False,
             clock=lambda: clock(next(_CLOCKS)), has_neighbours=lambda: False,
             committed=self._committed, effects_stored=self._committed,
             serve_operations=lambda serve: setattr(self, "_serve", serve),

@@ -396,20 +396,6 @@ async def test_stop_before_the_start_keeps_stored_operations():
         assert await left_at_the_store(fleet) == (0, [], [], [])
 
 
-async def test_operations_from_long_ago_do_not_undo_what_was_written_since():
-    async with robot_that_has_just_started() as fleet:
-        await acknowledged(fleet, [("table/later/clear", b"")])
-        await fleet.kill("robot")
-        await asyncio.sleep(held.RESUME_S + 1)
-        await fleet.device("store").put_record("later", "a")
-        await fleet.restart("robot")
-        await asyncio.sleep(0.05)
-        await fleet.heal()
-        await asyncio.sleep(1)
-        assert list(fleet.device("store").records("later")) == ["a"]
-        assert notes(fleet)
-
-
 async def test_acknowledged_operation_outlasts_a_full_mesh(monkeypatch):
     async with robot_that_has_just_started() as fleet:
         await acknowledged(fleet, NEW_SHIFT)
@@ -432,3 +418,19 @@ async def test_stop_applies_all_operations_and_the_next_start_reports_the_partit
         assert notes(fleet)
         await fleet.restart("robot")
         assert not notes(fleet)
+
+
+@pytest.mark.parametrize("timeout_s", [1, 5])
+@pytest.mark.parametrize("waits_in", ["method", "subscription"])
+async def test_agent_is_lost_only_if_it_stays_silent_after_its_wait(waits_in, timeout_s):
+    async with robot_that_has_just_started() as fleet, agent_of(fleet) as client:
+        await send(fleet, "robot", "agent/driver/heartbeat", str(timeout_s))
+        if waits_in == "method":
+            await fleet.device("robot").remove_from_set("tasks", "dig")
+        else:
+            publish_all(client, [("count/deliveries/set", b"3")], 0)
+            await client.subscribe((LOCAL + "count/deliveries", 0))
+            await asyncio.sleep(CATCH_UP_S)
+        assert await merged(fleet, "robot", "agents") == {"robot/driver": "up"}
+        await asyncio.sleep(timeout_s + 2)
+        assert await merged(fleet, "robot", "agents") == {"robot/driver": "lost"}

@@ -1,0 +1,77 @@
+"""Orders an operation that has waited against the writes that its device has received meanwhile.
+
+Such an operation undoes only what was written before it was accepted. A write is known to be earlier if the device had
+already seen it then, whatever the clocks say, or if its stamp is no later than the acceptance. All other writes stay.
+
+The clock of a booting board lags until its first link. So the time of the acceptance is the fleet's time when the
+operation is applied, less the wait, which the machine's uptime measures. After a reboot the wait is unknown. The
+clock's reading at the acceptance is used instead, which errs towards keeping data. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from flockmq_agent.world.crdt.resets import Mark  # noqa: TC001 - msgspec reads the annotation
+from flockmq_broker.api.node import CLOCK_STEP_MS, wall_ms_of
+
+BRIEF_WAIT_MS: Final = 20_000
+"""The longest wait whose additions a counter's `set` may remove. It allows for two waits and a restart between them."""
+
+
+class SeenWrites(msgspec.Struct, frozen=True, array_like=True):
+    """What a device had seen of an operation's target when it accepted the operation."""
+
+    versions: dict[str, int] = {}
+    """By writer: the newest stamp of its records, the number of its addition to a set, or the clock of its `set`."""
+    additions: tuple[Mark, ...] = ()
+    """The other devices' additions to a counter."""
+
+    def includes(self, writer: str, version: int) -> bool:
+        """Return whether the device had seen this write."""
+        return version <= self.versions.get(writer, -1)
+
+
+class ClockReading(msgspec.Struct, frozen=True, array_like=True):
+    """A device's clocks at one moment."""
+
+    fleet_ms: int
+    """The fleet's time as far as the device knew it, in milliseconds since 1970."""
+    boot: str = ""
+    """The id of the machine's boot."""
+    uptime_ms: int = 0
+
+
+@dataclass(slots=True)
+class Acceptance:
+    """When a waiting operation was accepted, and what its device had seen by then."""
+
+    at_ms: int
+    """The time of the acceptance, on the fleet's present clock."""
+    seen: SeenWrites
+    step_ms: int
+    """How far the device's clock has stepped since."""
+    is_recent: bool
+    """Whether the wait is known to have lasted at most BRIEF_WAIT_MS."""
+    is_in_doubt: bool = False
+    """Whether the operation may have left an earlier write in place. Writers set this, and the status reports it."""
+
+    @classmethod
+    def of(
+        cls, then: ClockReading, now: ClockReading, seen: SeenWrites, *, clock_may_lag: bool
+    ) -> Acceptance:
+        """Date an operation from the clocks at its acceptance and at present."""
+        passed_ms, waited_ms = now.fleet_ms - then.fleet_ms, now.uptime_ms - then.uptime_ms
+        if then.boot != now.boot or waited_ms < 0:
+            is_recent = 0 <= passed_ms <= BRIEF_WAIT_MS and not clock_may_lag
+            return cls(min(then.fleet_ms, now.fleet_ms), seen, 0, is_recent, is_in_doubt=True)
+        # The mesh corrects no stamps after a smaller step either, so the device's own writes keep their order.
+        step_ms = passed_ms - waited_ms if abs(passed_ms - waited_ms) > CLOCK_STEP_MS else 0
+        return cls(then.fleet_ms + step_ms, seen, step_ms, waited_ms <= BRIEF_WAIT_MS)
+
+    def follows(self, stamp: int) -> bool:
+        """Return whether the operation was accepted after the write with this stamp."""
+        return wall_ms_of(stamp) <= self.at_ms
