@@ -14,6 +14,7 @@ import time
 import aiomqtt
 from hardware import Rover
 
+MODEL = "drive"  # the name in rover.toml
 STEP_S = 0.5  # the time between two reports
 RESULT_S = 1.5  # the rover stops if the model gives no result for this long
 DEVICE = "local/flockmq/device"
@@ -59,7 +60,7 @@ async def drive(rover: Rover, arguments: list[str]) -> None:
         await mqtt.unsubscribe(DEVICE)
         name, site = device["device"], device["site"]
         await mqtt.subscribe(REFUSED)
-        await mqtt.subscribe(f"flock/v1/{site}/inference/{name}/+")
+        await mqtt.subscribe(f"flock/v1/{site}/inference/{name}/{MODEL}")
         print(f"this is {name} of site {site}")
         readings = f"flock/v1/{site}/sensor/{name}"
         await asyncio.gather(follow_model(mqtt, rover), keep_reporting(mqtt, rover, readings))

@@ -78,7 +78,7 @@ async def test_rover_follows_a_result_and_stops(tmp_path, cause, speed):
             async with asyncio.timeout(DEADLINE_S):
                 await read("this is r1 of site home")
                 result = json.dumps({"outputs": {"speed": [[speed]]}})
-                await device.node.publish("flock/v1/home/inference/r1/dose", result.encode())
+                await device.node.publish("flock/v1/home/inference/r1/drive", result.encode())
                 await read(f"speed {speed}")
                 if cause == "no device":
                     await fleet.kill("r1")
