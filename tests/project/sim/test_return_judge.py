@@ -4,6 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from sim.devices.releases import PRESENT as PRESENT_RELEASE
+from sim.devices.releases import release
+from sim.lives.fleet import run_fleet
 from sim.lives.return_judge import ReturnJudge, Truth
 
 OLD = {"dog": 1.0, "cart": 1.0}
@@ -29,3 +32,30 @@ def test_ghosts_of_a_restarted_rover(lost, pictures, ghosts):
     for picture in pictures:
         judge._compare(picture, is_due=False)
     assert list(judge._findings) == [("ghost", each) for each in ghosts]
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_buoy_of_an_earlier_step_does_not_turn_the_old_picture_into_ghosts():
+    async def story(fleet):
+        scout, rover = (fleet.add(name, release(PRESENT_RELEASE), is_leaf=False) for name in "ab")
+        await scout.start()
+        await rover.start()
+
+        async def show_at_rover(obstacle, y_m):
+            await scout.process.spawn(scout.device.report_obstacle(obstacle, "rock", 0, y_m))
+            await fleet.wait(0.2)
+            assert rover.device.world.snapshot().obstacles["a", obstacle].event.y_m == y_m
+
+        truth = Truth(scout.name)
+        for places in OLD, PRESENT:
+            truth.note("cart", places["cart"], fleet.ledger.now())
+        await fleet.wait(5)
+        await show_at_rover("buoy", 50)
+        judge = ReturnJudge(fleet, rover, truth, OLD)
+        for places in OLD, PRESENT:
+            await show_at_rover("cart", places["cart"])
+        judge.close()
+        assert [finding.text for finding in fleet.history.passing_findings] == []
+
+    run_fleet(story, 1, [release(PRESENT_RELEASE)], tags="")
