@@ -68,6 +68,8 @@ class Release:
         self.has_halls_and_leaves = name not in {*EARLIER, "0.6.0"}
         self.has_shared_state = name not in list(COMMITS)[: list(COMMITS).index("0.10.0")]
         """Whether the release knows tables, typed names, shared obstacles and the resets of counters."""
+        self.catches_up = name not in list(COMMITS)[: list(COMMITS).index("0.11.0")]
+        """Whether a returning device shows the newest obstacles first, and lets operations wait for missed writes."""
         self.has_log = name not in {"0.2.0", "0.3.0"}
         """Whether the release has a delivery log, with which sessions move and bridges keep their backlogs."""
 

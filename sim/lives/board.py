@@ -10,7 +10,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar
 
 from sim.devices.disk import Disk
-from sim.devices.machines import Process
+from sim.devices.machines import UPTIME_NS, Process
 from sim.devices.tcp import LATENCY_S, PORT
 from sim.lives.agents import AgentClient
 from sim.lives.clocks import ClockRecord, WrongTime
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from sim.lives.history import Holdings, Write
     from sim.lives.view import Key
 
-__all__ = ["OLD_RELEASES", "UNSTORED_S", "Board", "Image"]
+__all__ = ["CLOCK_UNSTORED_S", "OLD_RELEASES", "UNSTORED_S", "Board", "Image"]
 
 T = TypeVar("T")
 
@@ -40,6 +40,11 @@ UNSTORED_S: Final = {"stop": 0.0, "kill": 1.5, "power": 6.0}
 BOOT_S: Final = 0.3
 """The time for a boot without the right time. The device then continues 250 ms after its last stamp, since no real
 board reboots faster; an instant boot would put its clock ahead."""
+CLOCK_UNSTORED_S: Final = 10 + UNSTORED_S["power"]
+"""How old the time on a device's disk can be after a power cut, since an idle device stores it every 10 s."""
+UNSAVED_S: Final = 1, 30, 60, 1_800
+"""How old the saved time is when a board is switched off. systemd-timesyncd saves it each minute, and fake-hwclock each
+hour."""
 
 
 class Image(NamedTuple):
@@ -115,52 +120,66 @@ class Board:
         """Return the present error of the clock, for its record."""
         return WrongTime(self._fleet.ledger.now(), abs(self.clock_error_s))
 
+    async def switch_on(self) -> None:
+        """Boot the machine, unless it has power."""
+        if self.machine.has_power:
+            return
+        now = self._fleet.ledger.now
+        if not self._fleet.has_real_time_clocks:
+            await self._boot_with_saved_time()
+        elif self.clock_error_s < 0:  # a clock without a battery has stood still
+            await asyncio.sleep(BOOT_S)
+            self.machine.wall_offset_ns -= round((now() - self._ended_s) * 1e9)
+        elif self.clock_error_s > 0:
+            self.clock.boots_ahead.append(self.wrong_time())
+            if (
+                self._fleet.wrong_clocks == 1 == len(self.clock.boots_ahead)
+                and not self.clock.power_cuts
+            ):
+                self.clock.dated_boot = self.clock.boots_ahead[0]
+        self.machine.restore_power()
+        self.clock.boots_s.append(now())
+
+    async def _boot_with_saved_time(self) -> None:
+        """Take as long as a Pi's boot, at whose beginning the clock continues from the time that was last saved."""
+        now, earliest_s = self._fleet.ledger.now, self._ended_s + UPTIME_NS / 1e9
+        await asyncio.sleep(earliest_s - now())
+        missed_s = now() - earliest_s + self.machine.random.choice(UNSAVED_S)
+        self.clock.missed_breaks.append(WrongTime(now(), now() - self._ended_s + CLOCK_UNSTORED_S))
+        self.clock.can_correct_break = not (
+            self.clock_error_s or self.clock.unstored_error_s(self._ended_s)
+        )
+        self.machine.wall_offset_ns -= round(missed_s * 1e9)
+        self.can_notice_lag = True
+        self._fleet.wrong_clocks += 1
+
     async def start(self) -> None:
         """Start the device and its programs."""
-        if not self.machine.has_power and self.clock_error_s < 0:
-            await asyncio.sleep(BOOT_S)
-        now_s = self._fleet.ledger.now()
-        if not self.machine.has_power:
-            if self.clock_error_s < 0:  # a clock without a battery has stood still
-                self.machine.wall_offset_ns -= round((now_s - self._ended_s) * 1e9)
-            elif self.clock_error_s > 0:
-                self.clock.boots_ahead.append(self.wrong_time())
-                if (
-                    self._fleet.wrong_clocks == 1 == len(self.clock.boots_ahead)
-                    and not self.clock.power_cuts
-                ):
-                    self.clock.dated_boot = self.clock.boots_ahead[0]
-            self.machine.restore_power()
-            self.clock.boots_s.append(now_s)
-        self.process, self.started_s = Process(self.machine), now_s
+        await self.switch_on()
+        self.process, self.started_s = Process(self.machine), self._fleet.ledger.now()
         if self.clock_error_s < 0 and not self.can_notice_lag:
             self.clock.starts_behind.append(self.wrong_time())
         await self.process.spawn(self._start())
         self.is_running = True
 
-    async def end(self, how: str) -> None:
-        """End the process in a way of UNSTORED_S, if there is one."""
+    async def end(self, how: str, *, switches_off: bool = False) -> None:
+        """End the process in a way of UNSTORED_S, if there is one. A stop that `switches_off` is a shutdown."""
         if not self.is_running:
             return
         self.observe()
-        self.clock.dated_boot = None
-        has_time = not self.clock_error_s or (
-            self.clock_error_s < 0 and self.can_notice_lag and self.hears()
-        )
-        if how == "power" and not has_time:
-            self.clock.power_cuts.append(self.wrong_time())
-        now_s = self._fleet.ledger.now()
-        if how == "power" and (error_s := self.clock.unstored_error_s(now_s)):
-            self.clock.power_cuts.append(WrongTime(now_s, error_s))
+        self.clock.dated_boot, self.clock.can_correct_break = None, False
+        loses_power = switches_off or how == "power"
+        if loses_power and self._fleet.has_real_time_clocks:
+            self._note_misdated_cut()
         if how == "stop":
             await self.process.spawn(self.device.stop())
             await asyncio.sleep(0)  # the transports report their ends
-        self.is_running, self.machine.has_power = False, how != "power"
+        self.is_running, self.machine.has_power = False, not loses_power
         self.process.pause()
         self._fleet.network.end_process(self.process)
         self.disk.leave(self.machine.random if how == "power" else None)
         self._ended_s, self.dropped_keys = self._fleet.ledger.now(), set()
-        if how == "power":
+        if loses_power:
             self._fleet.history.misdated.update(self.undated)
         stored_s = max(self.started_s, self._ended_s - UNSTORED_S[how])
         self.holdings = {
@@ -168,6 +187,17 @@ class Board:
             for each, at_s in self.holdings.items()
             if at_s <= stored_s and self._stores(each)
         }
+
+    def _note_misdated_cut(self) -> None:
+        """Note a power cut if the device or its disk has a wrong time."""
+        has_time = not self.clock_error_s or (
+            self.clock_error_s < 0 and self.can_notice_lag and self.hears()
+        )
+        if not has_time:
+            self.clock.power_cuts.append(self.wrong_time())
+        now_s = self._fleet.ledger.now()
+        if error_s := self.clock.unstored_error_s(now_s):
+            self.clock.power_cuts.append(WrongTime(now_s, error_s))
 
     def _stores(self, write: Write) -> bool:
         """Return whether a write outlasts the process. Only their origin stores readings and obstacles."""
@@ -183,6 +213,12 @@ class Board:
         """Return the other devices that are alive for this one."""
         return set(self.read(lambda device: device.world.snapshot().alive(time.monotonic_ns())))
 
+    def _hears_right_clock(self) -> bool:
+        names = self.hears()
+        return any(
+            board.name in names and not board.clock_error_s for board in self._fleet.all_boards
+        )
+
     def observe(self) -> None:
         """Note which writes the device shows, and which orders it has delivered or reports as missing."""
         history, reader, now_s = self._fleet.history, self.reader, self._fleet.ledger.now()
@@ -191,6 +227,8 @@ class Board:
         if self.has_old_release:
             self.ran_old_release_s = now_s
         if self.hears():
+            if not self._hears_right_clock():  # the writes leave the device with a wrong date
+                history.misdated.update(self.undated)
             self.undated = [
                 each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]
             ]

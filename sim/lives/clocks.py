@@ -45,6 +45,10 @@ class ClockRecord:
     """The starts with a lag that the device cannot notice."""
     power_cuts: list[WrongTime] = field(default_factory=list)
     """The power cuts at which the device had a wrong time."""
+    missed_breaks: list[WrongTime] = field(default_factory=list)
+    """The boots with a saved time, each with the length of its break, unless the device could learn that length."""
+    can_correct_break: bool = False
+    """Whether the clock was right before the last of these breaks, and no process has ended since."""
     correction: WrongTime | None = None
     """When the clock was last set while the device ran, and by how much it was wrong until then."""
 
@@ -64,6 +68,16 @@ class ClockRecord:
             if made_s <= each.at_s
             if each not in self.corrected_boots or each.at_s < spread_s
         )
+
+    def missed_s(self, made_s: float) -> float:
+        """Return by how much the breaks since a write can have prolonged its lifetime on this board."""
+        return sum(boot.size_s for boot in self.missed_breaks if made_s <= boot.at_s)
+
+    def note_right_time(self) -> None:
+        """Note that the clock has been synchronised, which may tell the device how long its last break was."""
+        if self.can_correct_break:
+            self.missed_breaks.pop()
+            self.can_correct_break = False
 
     def excess_s(self, made_s: float, fetched_s: float | None) -> float:
         """Return by how much a boot with a clock that was ahead leaves a copy too old, once the clock is right."""

@@ -83,6 +83,8 @@ class Fleet:
         """All readers that there ever were, each with its board."""
         self.has_rule = False
         """Whether boards start with DOOR_RULE."""
+        self.has_real_time_clocks = True
+        """Whether a right clock goes on while its board is off."""
         self.wrong_clocks = 0
         """How often a clock was set wrong."""
         self._seed = seed
@@ -125,6 +127,10 @@ class Fleet:
         self.history.settled_alerts = {}
         self._cut()
 
+    def cut_link(self, one: Board, other: Board) -> None:
+        """Put two boards out of each other's range, until the network next splits or heals."""
+        self.network.cuts[one.name, other.name] = self.network.cuts[other.name, one.name] = True
+
     def heal(self, *boards: Board) -> None:
         """Bring these boards back to the main part of the network."""
         for each in boards:
@@ -154,6 +160,8 @@ class Fleet:
         if error_s < 0 and board.is_running:
             board.clock.setbacks.append(board.wrong_time())
         self.wrong_clocks += bool(error_s)
+        if not error_s:
+            board.clock.note_right_time()
         if board.is_running:
             await self.wait(CLOCK_READ_S)
             if board.clock.dated_boot and not error_s:

@@ -84,6 +84,8 @@ class History:
         """The readings that their origin has dropped from a full table. The others then drop them too."""
         self.misdated: set[Write] = set()
         """The writes of a clock that was behind, and whose device could not correct their stamps."""
+        self.ordered_keys: set[Key] = set()
+        """The keys whose writers could know the order of their writes, so that no wrong clock excuses another."""
         self.settled_alerts: dict[Key, Alert] = {}
         """The alerts at the last check, unless a split or the loss of a disk has followed."""
         self.settled_s = 0.0
@@ -110,6 +112,14 @@ class History:
             for each in writes
             if each in holdings and not (each.value is None and is_ambiguous and holdings[each])
         ]
+
+    def replaced_by(self, write: Write) -> set[int]:
+        """Return the `order` of the writes that a write has replaced: those it has seen, and theirs in turn."""
+        replaced = set(write.seen)
+        for earlier in reversed(self.writes[write.key]):
+            if earlier.order in replaced:
+                replaced |= earlier.seen
+        return replaced
 
     def stamp_bounds_s(self, write: Write) -> tuple[float, float]:
         """Return the earliest and the latest time that the stamp of a retained value can have.

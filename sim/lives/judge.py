@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
+from itertools import product
+from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
@@ -100,12 +102,33 @@ class Judge:
                 yield from self._missing_alarm(key, sides.values(), shown)
         if all_agree:
             yield from self._false_alarms()
+        yield from self.overtaken_writes()
         yield from self._wrong_warnings()
         yield from self._wrong_alerts()
         yield from self._wrong_elements()
         yield from self._wrong_objects()
         yield from self._wrong_ages()
         yield from self._missing_orders()
+
+    def overtaken_writes(self) -> Iterator[Finding]:
+        """Yield each write that a board has had, if the board now shows what that write had replaced.
+
+        This rule rests only on who had seen what. It reads no time, and no limit of clocks applies to it.
+        """
+        history = self._history
+        for (key, writes), (board, view) in product(history.writes.items(), self._views.items()):
+            value = view.get(key)
+            # Any deletion may explain an absence, and so may the end of any lifetime.
+            causes = {
+                write.order
+                for write in writes
+                if write.value == value or (value is None and write.ttl_s < inf)
+            }
+            for write in history.surely_held(key, board.holdings):
+                if causes and causes <= history.replaced_by(write):
+                    text = f"{board.name} shows {value}, which {write} had replaced"
+                    shown = history.write_of(key, value)
+                    yield Finding("overtaken", key, [board], text, write, shown)
 
     def _newest_held(self, key: Key) -> Write | None:
         """Return the newest write that the disk of a running device has."""

@@ -112,7 +112,7 @@ class _WriteCase(NamedTuple):
     def _lost_by_wrong_clock(self) -> bool:
         """Return whether all boards agree on an older write, which a wrong clock may have put above all later ones."""
         history, running, key = self.fleet.history, self.fleet.running, self.write.key
-        if self.shown is None or self.boards != running:
+        if self.shown is None or self.boards != running or key in history.ordered_keys:
             return False
         held = {self.write}.union(*(history.surely_held(key, each.holdings) for each in running))
         return any(
@@ -129,7 +129,7 @@ class _WriteCase(NamedTuple):
             stamp_s = write.dated_s - STAMP_ERROR_S
         else:
             stamp_s = write.at_s - UNCORRECTED_LAG_S * (write.clock_error_s < 0)
-        return stamp_s < latest_s and older.order not in write.seen
+        return stamp_s < latest_s and older.order not in history.replaced_by(write)
 
     def is_outranked_by_lost_disk(self) -> bool:
         """Return whether the shown report is from a lost disk, whose successor has started early and then again."""
@@ -253,30 +253,47 @@ class _Case(NamedTuple):
     def is_shortened_and_absent(self) -> bool:
         """Return whether an earlier report has a lifetime that has not ended, and no board can remove the obstacle.
 
-        Only its origin does that, and only with the present release.
+        Only its origin does that, and only since release 0.11.0.
         """
         shown = self.finding.shown
         return (
             shown is not None
-            and not any(each.release.name == PRESENT for each in self._running(shown.device))
+            and not any(board.release.catches_up for board in self._running(shown.device))
             and any(each.order < shown.order for each in self._lasting(shown.key))
         )
 
     def is_lifetime_misdated(self) -> bool:
         """Return whether boards show a write or nothing, and a wrong clock at a power cut may have moved its end."""
-        fleet, key, now_s = self.fleet, self.finding.key, self.fleet.ledger.now()
+        now_s = self.fleet.ledger.now()
+        return any(
+            write.may_be_absent(now_s + error_s) and not write.is_overdue(now_s - error_s)
+            for write, board in self._stored_copies()
+            if (error_s := board.clock.lifetime_error_s(write.at_s, self._spread_s(write)))
+        )
+
+    def is_lifetime_resumed(self) -> bool:
+        """Return whether a lifetime has ended, but would not have without the breaks that a clock has missed."""
+        now_s = self.fleet.ledger.now()
+        return any(
+            write.may_be_absent(now_s) and not write.is_overdue(now_s - missed_s)
+            for write, board in self._stored_copies()
+            if (missed_s := board.clock.missed_s(write.at_s))
+        )
+
+    def _stored_copies(self) -> list[tuple[Write, Board]]:
+        """Return the finding's write with each board that may have stored it, unless boards show another value."""
+        fleet, key = self.fleet, self.finding.key
         if key.kind == "topic":
             key = Key("record", key.name.removeprefix("table/"))
         storing = fleet.all_boards if key.kind == "record" else self._named(key.origin)
-        shown = {each.read(written_values).get(key) for each in fleet.running}
-        return any(
-            write.may_be_absent(now_s + error_s) and not write.is_overdue(now_s - error_s)
+        shown = {board.read(written_values).get(key) for board in fleet.running}
+        return [
+            (write, board)
             for write in fleet.history.writes.get(key, [])
             if write.value is not None and shown <= {write.value, None}
             if self.finding.write in {write, None}
             for board in storing
-            if (error_s := board.clock.lifetime_error_s(write.at_s, self._spread_s(write)))
-        )
+        ]
 
     def _spread_s(self, write: Write) -> float:
         """Return since when all running boards have stored a record. One that fetches it later can get a wrong end."""
@@ -408,7 +425,7 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
         _WriteCase.is_unsigned_copy,
     ),
     "all is signed, and a tombstone was evicted": (
-        _checks("retained record", "back"),
+        _checks("retained record", "back overtaken"),
         _WriteCase.was_evicted_while_signed,
     ),
     "a clock was ahead when it wrote a retained value": (
@@ -476,6 +493,12 @@ _OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] =
         | _checks("topic", "differs unreported"),
         _Case.is_lifetime_misdated,
     ),
+    "a board without a real-time clock has resumed a lifetime": (
+        _checks("record obstacle", "overdue")
+        | {"record-unreported"}
+        | _checks("topic", "differs unreported"),
+        _Case.is_lifetime_resumed,
+    ),
     "the step `defect` makes a board drop the value": (
         _checks("retained reading model", "lost"),
         _Case.is_defect,
@@ -503,15 +526,15 @@ _OF_OLD_RELEASES: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]
         _Case.is_at_old_release,
     ),
     "an earlier release drops a value after ten days": (
-        _checks(_RETAINED, "lost differs"),
+        _checks(_RETAINED, "lost differs overtaken"),
         _Case.drops_old_value,
     ),
     "only earlier releases have had a deletion for ten days": (
-        _checks("retained", "back") | _checks("state zones reading", "of-retired"),
+        _checks("retained", "back overtaken") | _checks("state zones reading", "of-retired"),
         _Case.is_forgotten_deletion,
     ),
     "a device publishes a value again for an earlier release": (
-        _checks("retained", "lost back"),
+        _checks("retained", "lost back overtaken"),
         _Case.was_published_again,
     ),
 }

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from sim.devices.releases import PRESENT
 from sim.lives.return_judge import PRESENT_S, Picture, ReturnJudge, Truth
 from sim.lives.state_steps import StateStep
 from sim.lives.steps import CHECK
@@ -69,8 +68,8 @@ class Outing(StateStep):
         while fleet.ledger.now() < min(until_s, max(each.first_event_s for each in judges)):
             await self._drive(1)
         await self._drive(2 * PRESENT_S)
-        # Earlier releases promise nothing about these seconds.
-        if all(each.release.name == PRESENT for each in fleet.running):
+        # Releases before 0.11.0 promise nothing about these seconds.
+        if all(board.release.catches_up for board in fleet.running):
             for judge in judges:
                 judge.close()
         await self._take_away("van", *(f"cart-{number}" for number in range(CARTS)))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
 from flockmq_agent.fleet.agreement.part import AgreementPart
+from flockmq_agent.fleet.operations.acceptance import Acceptance
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
 from flockmq_agent.fleet.operations.counters import FleetCounters
 from flockmq_agent.fleet.operations.held import HeldOperations
@@ -84,17 +85,17 @@ def _publishes_later(_: Any) -> Any:
 
 
 def _adds_if_absent(original: Any) -> Any:
-    def bug(self: SharedSets, name: str, element: str) -> None:
+    def bug(self: SharedSets, name: str, element: str, *rest: object) -> None:
         if element not in self._joined(name).elements:
-            original(self, name, element)
+            original(self, name, element, *rest)
 
     return bug
 
 
 def _removes_if_present(original: Any) -> Any:
-    def bug(self: SharedTables, table: str, key: str) -> None:
+    def bug(self: SharedTables, table: str, key: str, *rest: object) -> None:
         if key in self._tables.records(table):
-            original(self, table, key)
+            original(self, table, key, *rest)
 
     return bug
 
@@ -218,6 +219,10 @@ PLANTS: Final = {
     "reset-before-catching-up": PlantedBug(
         "a set, a clear or a removal acts before its device has caught up",
         "shift", HeldOperations, "must_hold", returns(value=False),
+    ),
+    "waiting-undoes-later": PlantedBug(
+        "an operation that has waited also undoes what others have written since its acknowledgement",
+        "latecomer", Acceptance, "follows", returns(value=True), seed=1,
     ),
     "no-previews": PlantedBug(
         "a returning rover gets the newest event of each obstacle only after the older ones",

@@ -8,15 +8,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sim.checkers.checker import Violation
-from sim.devices.releases import PRESENT, WITH_AGENT, release
+from sim.devices.releases import PRESENT, WITH_AGENT, Release, release
 from sim.devices.simulation import chosen
 from sim.faults.plants import planted
 from sim.lives.check import check
 from sim.lives.episodes import EPISODES, MIXED_EPISODES, Episode, draw_episode
+from sim.lives.field_days import FIELD_DAYS, FieldDay
 from sim.lives.fleet import DAY_S, Fleet, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard, with_hazards
 from sim.lives.outings import OUTINGS, Outing, with_outings
 from sim.lives.plants import PLANTS
+from sim.lives.seasons import SEASON_EVENTS, draw_season, is_season
 from sim.lives.shifts import SHIFT, Shift, with_shift
 from sim.lives.small_tables import small_tables
 from sim.lives.state_steps import STATE_OPERATIONS, StateStep, with_state_operations
@@ -44,7 +46,7 @@ class Options:
     nodes: int = 0
     """The number of boards at the beginning; 0: the seed draws it from NODES."""
     faults: str = "swarm"
-    """`swarm` for steps that the seed draws, `none`, or a list of steps in their order."""
+    """`swarm` for steps that the seed draws, `season` for a season's, `none`, or a list of steps in their order."""
     releases: str = PRESENT
     """The releases from which each board draws its own."""
     checks: str = "all"
@@ -74,9 +76,7 @@ def simulate(options: Options) -> Result:
         ValueError: An option names something that does not exist.
     """
     options = replace(options, nodes=options.nodes or stream(options.seed, "size").choice(NODES))
-    releases = [
-        release(each) for each in chosen(options.releases, [*WITH_AGENT, PRESENT], "release")
-    ]
+    releases = _releases_of(options)
     if options.nodes < 2 or not releases:
         raise ValueError("a fleet needs at least two devices, and a release")
     chosen(options.plant or "none", PLANTS, "bug")
@@ -95,19 +95,26 @@ def simulate(options: Options) -> Result:
 
 def steps_of(options: Options) -> list[str]:
     """Return the names of a life's steps."""
+    draws_season = options.releases == PRESENT and is_season(options.seed)
+    if options.faults == "season" or (options.faults == "swarm" and draws_season):
+        return draw_season(options.seed, FIELD_DAYS)
     if options.faults == "swarm":
         steps = [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
         if options.releases == PRESENT:
             steps = with_hazards(steps, options.seed)
         # The first check follows the episode at once, since later writes would hide what it has shown.
         steps = [steps[0], f"{CHECK}.0", *with_state_operations(steps[1:], options.seed)]
-        if options.releases != PRESENT:
+        if not all(code.catches_up for code in _releases_of(options)):
             return steps
         return with_shift(with_outings(steps, options.seed), options.seed)
     operations = *OPERATIONS, *STATE_OPERATIONS, SHIFT
     known = [*EPISODES, *MIXED_EPISODES, *WRITES, *operations, *EVENTS, *HAZARDS, *OUTINGS, CHECK]
-    named = chosen(options.faults, known, "step")
+    named = chosen(options.faults, [*known, *SEASON_EVENTS, *FIELD_DAYS], "step")
     return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
+
+
+def _releases_of(options: Options) -> list[Release]:
+    return [release(name) for name in chosen(options.releases, [*WITH_AGENT, PRESENT], "release")]
 
 
 async def _live(result: Result, random: Random, fleet: Fleet) -> None:
@@ -130,6 +137,8 @@ async def _live(result: Result, random: Random, fleet: Fleet) -> None:
             await Hazard(fleet, seed, name).run()
         elif name.startswith(tuple(OUTINGS)):
             await Outing(fleet, seed, name).run()
+        elif name.startswith((*SEASON_EVENTS, *FIELD_DAYS)):
+            await FieldDay(fleet, seed, name).run()
         elif name.startswith(SHIFT):
             await Shift(fleet, seed, name).run()
         elif not name.startswith(CHECK):

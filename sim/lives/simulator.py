@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sim.lives.check import LIMIT
 from sim.lives.episodes import EPISODES
+from sim.lives.field_days import FIELD_DAYS
 from sim.lives.fleet import DAY_S
 from sim.lives.hazards import HAZARDS
 from sim.lives.limits import LIMITS
 from sim.lives.outings import OUTINGS
+from sim.lives.seasons import SEASON_EVENTS
 from sim.lives.shifts import SHIFT
 from sim.lives.simulation import simulate
 from sim.lives.state_steps import STATE_OPERATIONS
@@ -32,7 +34,7 @@ MUST_HAPPEN: Final = [
     kind
     for kind in (*EPISODES, *WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS, *HAZARDS, *OUTINGS)
     if kind != "upgrade"
-] + [SHIFT]
+] + [SHIFT, *SEASON_EVENTS, *FIELD_DAYS]
 """An upgrade needs several releases."""
 
 

@@ -238,15 +238,18 @@ class StateStep(Step):
         typed = unicodedata.normalize(self._choices.choice(["NFC", "NFD"]), topic)
         payload = b"" if value is None else json.dumps(value).encode()
         client = await board.connect_held_agent((typed, payload))
-        undoes = topic.startswith(("table/", "count/")) and not topic.endswith(("/put", "/add"))
-        if undoes and board.read(lambda device: hasattr(device.world, "catch_up")):  # since 0.11.0
-            async with asyncio.timeout(CATCH_UP_S):
-                while board.read(lambda device: device.world.catch_up) == "catching_up":  # noqa: ASYNC110 - the device is another process
-                    await asyncio.sleep(POLL_S)
+        if topic.startswith(("table/", "count/")) and not topic.endswith(("/put", "/add")):
+            await self._await_catch_up(board)
         self._tell(f"{topic} at {board.name}")
         written = writes(board.read(written_values))
         client.release()
         await self._await_outcome(board, client, written, dies=self._dies)
+
+    async def _await_catch_up(self, board: Board) -> None:
+        if board.release.catches_up:
+            async with asyncio.timeout(CATCH_UP_S):
+                while board.read(lambda device: device.world.catch_up) == "catching_up":  # noqa: ASYNC110 - the device is another process
+                    await asyncio.sleep(POLL_S)
 
     def _delete_all(self, board: Board, keys: Iterable[Key]) -> list[Write]:
         return [self._record(board, each, None) for each in keys]

@@ -169,7 +169,46 @@ def test_deletion_from_the_future_does_not_beat_a_write_that_has_seen_it(s):
     s.write(s.b, MODE, 1, ago_s=900)
     assert not s.violations()
     s.write(s.b, MODE, 2, ago_s=800, seen=[deletion])
-    assert s.violations() == {"retained-lost"}
+    assert s.violations() == {"retained-lost", "retained-overtaken"}
+
+
+@scene
+def test_no_clock_excuses_a_value_that_was_replaced_over_several_hops(s):
+    s.show(first := s.write(s.a, CELL, 1, ago_s=1_000, error_s=600))
+    second = s.write(s.b, CELL, 2, ago_s=900, seen=[first])
+    del s.b.holdings[second]  # its disk is lost
+    s.history.misdated.add(s.write(s.c, CELL, 3, ago_s=800, error_s=-DAY_S))
+    assert not s.violations(), "a concurrent write may lose"
+    s.history.misdated.add(s.write(s.c, CELL, None, ago_s=700, error_s=-DAY_S, seen=[second]))
+    assert s.violations() == {"record-back", "record-overtaken"}
+
+
+@scene
+def test_no_clock_excuses_the_earlier_write_if_the_writers_could_know_the_order(s):
+    s.show(s.write(s.a, CELL, 1, ago_s=100))
+    s.history.misdated.add(s.write(s.b, CELL, 2, ago_s=90, error_s=-DAY_S))
+    assert not s.violations()
+    s.history.ordered_keys.add(CELL)
+    assert s.violations() == {"record-lost"}
+
+
+@scene
+def test_missed_break_prolongs_a_lifetime_by_its_length_until_the_device_can_know_it(s):
+    s.show(s.write(s.a, ROCK, 1, ago_s=1_000, ttl_s=40))
+    s.a.clock.missed_breaks += [WrongTime(NOW_S - 2_000, DAY_S), WrongTime(NOW_S - 90, 900)]
+    assert s.violations() == {"obstacle-overdue"}
+    s.a.clock.missed_breaks.append(WrongTime(NOW_S - 10, 70))
+    assert not s.violations()
+    s.a.clock.can_correct_break = True
+    s.a.clock.note_right_time()
+    assert s.violations() == {"obstacle-overdue"}
+
+
+@scene
+def test_missed_break_shortens_no_lifetime(s):
+    s.write(s.a, ROCK, 1, ago_s=1_000, ttl_s=1_100)
+    s.a.clock.missed_breaks.append(WrongTime(NOW_S - 90, 900))
+    assert s.violations() == {"obstacle-lost"}
 
 
 @scene

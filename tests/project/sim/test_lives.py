@@ -12,16 +12,19 @@ from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from sim.devices.releases import PRESENT, release
 from sim.lives import check
-from sim.lives.episodes import Episode
+from sim.lives.episodes import EPISODES, Episode
+from sim.lives.field_days import FIELD_DAYS
 from sim.lives.fleet import DAY_S, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard
 from sim.lives.judge import Judge
 from sim.lives.limits import limit_of
-from sim.lives.simulation import Options, simulate
+from sim.lives.simulation import Options, simulate, steps_of
 from sim.lives.state_steps import STATE_OPERATIONS
 from sim.lives.steps import Step
 from sim.lives.view import PREFIX, alerts
 from tests.support.paths import ROOT
+
+SEEDS = 8, 78, *range(10, 22)
 
 
 @pytest.fixture
@@ -147,6 +150,26 @@ def test_release_0_7_0_fails_a_life_that_the_present_code_passes(fault, life, mo
     assert not simulate(Options(*life)).violations
 
 
+@pytest.mark.interpreted
+@pytest.mark.usefixtures("history")
+@pytest.mark.parametrize(
+    ("day", "faults"),
+    [
+        pytest.param(
+            "latecomer", {"record-lost", "total-lost", "set-lost"}, marks=pytest.mark.slow
+        ),
+        pytest.param("barn", {"record-overtaken", "retained-overtaken"}, marks=pytest.mark.slow),
+        pytest.param("expiry", {"record-overdue", "obstacle-overdue"}, marks=pytest.mark.slow),
+        pytest.param("duel", {"total-lost"}, marks=pytest.mark.long),
+        pytest.param("shelf", {"obstacle-overdue"}, marks=pytest.mark.long),
+    ],
+)
+def test_release_0_11_0_fails_a_field_day_that_the_present_code_passes(day, faults, monkeypatch):
+    monkeypatch.setattr(check, "SETTLE_S", 20)
+    assert faults <= {row.guarantee for row in simulate(Options(1, 3, day, "0.11.0")).violations}
+    assert not simulate(Options(1, 3, day)).violations
+
+
 async def write_on_an_empty_disk(fleet, step, board):
     await step._insert(board)
     await fleet.wait(8)
@@ -179,7 +202,9 @@ def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_repli
 @pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("history")
-@pytest.mark.parametrize("releases", [PRESENT, f"0.9.0,{PRESENT}", f"0.10.0,{PRESENT}"])
+@pytest.mark.parametrize(
+    "releases", [PRESENT, f"0.9.0,{PRESENT}", f"0.10.0,{PRESENT}", f"0.11.0,{PRESENT}"]
+)
 def test_all_agree_on_tables_totals_and_obstacles(releases):
     steps = ",".join([*STATE_OPERATIONS, "contest", "contest", "restart", *STATE_OPERATIONS])
     result = simulate(Options(1, 4, steps, releases))
@@ -187,8 +212,13 @@ def test_all_agree_on_tables_totals_and_obstacles(releases):
     assert not result.violations
 
 
+def test_pinned_lives_have_every_episode_and_every_field_day():
+    kinds = {step.partition(".")[0] for seed in SEEDS for step in steps_of(Options(seed))}
+    assert kinds >= {*EPISODES, *FIELD_DAYS}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [8, 78, *range(10, 20)])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_all_agree_after_a_life(seed):
     run("sim", "--lives", "--seed", seed, "--no-shrink")
 

@@ -46,6 +46,7 @@ FOUND_BY = {
     "oldest-report-places": "object-misplaced",
     "obstacles-not-resumed": "obstacle-back",
     "reset-before-catching-up": "count-back",
+    "waiting-undoes-later": "record-lost",
     "no-previews": "obstacle-ghost",
     "previews-not-shown": "obstacle-withheld",
     "resting-obstacle-not-stored": "obstacle-lost",
