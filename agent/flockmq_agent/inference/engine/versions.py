@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class ModelFile(NamedTuple):
-    """A model file and its SHA-256 in lower-case hex."""
+    """A model file and its SHA-256 in lower-case hex, which its creator has computed from these bytes or checked."""
 
     data: bytes
     sha256: str

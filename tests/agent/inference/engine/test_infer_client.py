@@ -149,17 +149,6 @@ async def test_file_that_is_rejected_again_and_again_is_logged_once(caplog):
     assert [each.levelname for each in caplog.records].count("WARNING") == 1
 
 
-async def test_model_with_a_wrong_digest_is_not_sent_to_the_worker():
-    flipped = bytearray(OTHER)
-    flipped[200] ^= 1
-
-    async with client_with_dense() as client:
-        with pytest.raises(ModelRejected, match="digest"):
-            await client.load(bytes(flipped), tiny_models.sha256(OTHER))
-        assert_computes(await client.infer(X), X)
-        assert client.statistics().workers_started == 1
-
-
 @pytest.mark.parametrize(
     ("limit", "reason"),
     [({"model_bytes_max": len(DENSE) - 1}, "516 bytes"), ({"tensor_bytes_max": 15}, "16 bytes")],

@@ -96,7 +96,8 @@ async def test_full_file_is_fetched_after_a_failed_delta(tmp_path, monkeypatch, 
         reported = await fetch_by(fleet, offer(delta, base))
         assert (reported.applied, reported.failed) == (0, {reason: 1})
         assert content_of(BASE).sha256[:12] in reported.last_failure
-        assert uploaded(fleet["a"], TARGET) >= len(TARGET)
+        assert uploaded(fleet["a"], TARGET) >= len(LAYER)
+        assert fleet["b"].store.holds(base) == (how != "base-decayed")
 
 
 async def test_cancelled_fetch_waits_until_the_delta_is_applied(tmp_path, monkeypatch):

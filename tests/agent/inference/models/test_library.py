@@ -1,6 +1,7 @@
 """Where a device gets model files (folder, store or neighbours), and which files the store keeps."""
 
 import asyncio
+import hashlib
 import os
 import threading
 from random import Random
@@ -17,7 +18,7 @@ from flockmq_agent.inference.models.packages.package import read_package, write_
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
-from tests.agent.inference.models.members import Member
+from tests.agent.inference.models.members import Member, members
 from tests.agent.inference.models.versions import NEW, changed, draft
 from tests.broker.node.fleet import graph
 from tests.support.waiting import DEADLINE_S, until
@@ -177,3 +178,24 @@ async def test_damaged_file_in_the_folder_is_fetched_from_a_neighbour(tmp_path):
     assert await own.read(content, made.deltas, lambda: told.append("decayed")) == NEW
     assert told == ["decayed"]
     assert store.holds(delta.sha256), "neighbours can fetch the other files"
+
+
+async def test_version_from_a_delta_is_hashed_once(tmp_path, monkeypatch):
+    made, files = packages(tmp_path, old=False)
+    content, delta = made.variant(Kind.TFLITE).content, made.deltas[0].content
+    sizes, sha256 = [], hashlib.sha256
+
+    def count(data):
+        sizes.append(len(data))
+        return sha256(data)
+
+    async with members(tmp_path / "nodes", ["ab"]) as fleet:
+        store = fleet["b"].store
+        store.add(OLD)
+        store.add(files.read(delta.sha256))
+        own = ModelLibrary(PackageFolder(), store, fleet["b"].transfers)
+        with monkeypatch.context() as patch:
+            patch.setattr(hashlib, "sha256", count)
+            assert await own.read(content, made.deltas) == NEW
+        assert len(NEW) <= sum(sizes) < 2 * len(NEW)
+        assert store.read(content.sha256) == NEW

@@ -79,7 +79,8 @@ class ModelLibrary:
                 except ModelMissing:  # `_import_files` has logged the reason
                     decayed()
             await self._import(*bases)
-        await self._fetcher.fetch(content, deltas)
+        if (data := await self._fetcher.fetch(content, deltas)) is not None:
+            return data
         try:
             return await asyncio.to_thread(self._store.read, content.sha256)
         except ContentDamagedError:

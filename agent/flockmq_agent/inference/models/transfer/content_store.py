@@ -8,9 +8,9 @@ A file becomes visible only when it is complete, correct and synced. If the stor
 recently used unprotected files are evicted. A damaged file becomes a partial file, so only its bad chunks are fetched
 again; no failure removes good bytes.
 
-Only one process uses the directory, since the device's state directory is locked. `add`, `read`, `open` and `finish`
-block; call them in a thread. Between `open` and `release`, no other caller may use that file, except through `add`,
-which has its own lock.
+Only one process uses the directory, since the device's state directory is locked. Methods that read or write whole
+files block; call them in a thread. Between `open` and `release`, no other caller may use that file, except through
+`add` and `add_checked`, which have their own lock.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class ContentStore:
         self._limit_bytes = limit_bytes
         self._lock = threading.Lock()
         self._adding = threading.Lock()
-        """Held by `add`: two callers may add the same bytes at once."""
+        """Held by `add_checked`: two callers may add the same bytes at once."""
         self._opening = threading.Lock()
         """Held by `open`, because a concurrent `open` could evict the file that is being opened."""
         self._entries: dict[str, _Entry] = {}
@@ -112,6 +112,23 @@ class ContentStore:
             ContentDamagedError: The file is damaged; `open` finds the chunks that are still good.
             DiskFailed: The file cannot be read.
         """
+        data = self.read_unchecked(sha256)
+        if sha256_of(data) != sha256:
+            self._demote(sha256)
+            raise ContentDamagedError(
+                f"{self._directory / sha256} is damaged or missing; its bad chunks are fetched again"
+            )
+        if sha256 not in self._contents:
+            self._describe(content_of(data))
+        return data
+
+    def read_unchecked(self, sha256: str) -> bytes:
+        """Return the bytes of a file, which may be damaged, for a caller that checks what it makes of them.
+
+        Raises:
+            ContentMissingError: The file is not in the store.
+            DiskFailed: The file cannot be read.
+        """
         if not self.holds(sha256):
             raise ContentMissingError(f"no content {sha256[:12]} in {self._directory}")
         path = self._directory / sha256
@@ -123,14 +140,7 @@ class ContentStore:
             raise self._failed(error) from None
         with contextlib.suppress(OSError):  # on a read-only disk nothing is evicted anyway
             os.utime(path)
-        if sha256_of(data) != sha256:
-            self._demote(sha256)
-            raise ContentDamagedError(
-                f"{path} is damaged or missing; its bad chunks are fetched again"
-            )
-        self._update_entry(sha256, whole=True)
-        if sha256 not in self._contents:
-            self._describe(content_of(data))
+        self._update_entry(sha256, whole=self.holds(sha256))
         return data
 
     def chunk(self, sha256: str, index: int) -> bytes | None:
@@ -221,16 +231,21 @@ class ContentStore:
         name = partial.content.sha256
         if self.holds(name):
             return  # `add` has stored the file meanwhile
+        if (sha256 := partial.sha256()) != name:
+            try:
+                self._evict(name)
+            except OSError as error:
+                raise self._failed(error) from None
+            raise ContentDamagedError(
+                f"the chunks of {name[:12]} have the digest {sha256[:12]}; the manifest contradicts itself"
+            )
+        self._commit(partial)
+
+    def _commit(self, partial: PartialFile) -> None:
+        """Sync a file whose bytes are right, and make it visible. Raises DiskFailed."""
+        name = partial.content.sha256
+        partial.sync()
         try:
-            partial.sync()
-            found = partial.sha256()
-            if found != name:
-                self._unlink(f"{name}.part")
-                self._unlink(f"{name}.json")
-                self._remove_entry(name)
-                raise ContentDamagedError(
-                    f"the chunks of {name[:12]} have the digest {found[:12]}; the manifest contradicts itself"
-                )
             partial.path.replace(self._directory / name)
             sync_directory(self._directory)
         except OSError as error:
@@ -246,21 +261,30 @@ class ContentStore:
 
         Raises:
             ValueError: The file is empty or too large.
-            TransferError: As `open` and `finish`.
+            TransferError: As `open`.
         """
         content = content_of(data, chunk_bytes)
+        self.add_checked(content, data)
+        return content
+
+    def add_checked(self, content: Content, data: bytes) -> None:
+        """Store bytes that the caller has already checked against the size and digest in `content`.
+
+        Raises:
+            TransferError: As `open`.
+        """
         with self._adding:
             if self.holds(content.sha256):
-                return content
+                return
             partial = self.open(content)
             try:
                 for index in range(content.count):
                     begin, length = content.span(index)
                     partial.write(index, data[begin : begin + length])
-                self.finish(partial)
+                if not self.holds(content.sha256):  # a fetch may have finished meanwhile
+                    self._commit(partial)
             finally:
                 self.release(partial)
-        return content
 
     def protect(self, versions: Sequence[Sequence[str]]) -> None:
         """Protect these files from eviction, even across restarts. Replaces the previous set of protected files.

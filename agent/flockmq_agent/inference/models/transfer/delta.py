@@ -123,8 +123,6 @@ def apply_delta(delta: bytes, base: bytes) -> bytes:
         raise DeltaRefusedError("the delta has an invalid header")
     if size_bytes != len(base) or size_bytes > MODEL_BYTES_MAX:
         raise DeltaRefusedError(f"it is for a base of {size_bytes} bytes, not {len(base)}")
-    if hashlib.sha256(base).digest() != base_digest:
-        raise DeltaRefusedError("it is for another base")
     gaps_at = _HEAD.size + levels_bytes
     levels = _Stream(delta[_HEAD.size : gaps_at])
     gaps = _Stream(delta[gaps_at : gaps_at + gaps_bytes])
@@ -141,8 +139,17 @@ def apply_delta(delta: bytes, base: bytes) -> bytes:
         raise DeltaRefusedError("the number of changed bytes differs from the header")
     data = target.tobytes()
     if hashlib.sha256(data).digest() != target_digest:
+        # A right result proves the base, so the base is hashed only to explain a wrong one.
+        if hashlib.sha256(base).digest() != base_digest:
+            raise DeltaRefusedError("it is for another base")
         raise DeltaRefusedError("the result does not match the target's digest")
     return data
+
+
+def target_sha256(delta: bytes) -> str:
+    """Return the digest, in hex, against which `apply_delta` has checked the result of this delta."""
+    digest: bytes = _HEAD.unpack_from(delta)[2]
+    return digest.hex()
 
 
 def _change_sorted(target: Bytes, sorting: LayerOrder, gaps: _Stream, differences: _Stream) -> int:

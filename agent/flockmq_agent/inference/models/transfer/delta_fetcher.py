@@ -2,6 +2,8 @@
 
 The smallest delta whose base is in the store is tried first. After any failure (no device has the delta, its base is
 damaged, or the result is wrong) the full file is fetched. The results of deltas are counted.
+
+Hashing takes longer than applying a delta, so only the result is hashed, and only once.
 """
 
 from __future__ import annotations
@@ -11,10 +13,9 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.reports.fields import DeltaCounters
-from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.errors import DeltaRefusedError, TransferError
 from flockmq_agent.inference.models.limits import STALE_S
-from flockmq_agent.inference.models.transfer.delta import apply_delta
+from flockmq_agent.inference.models.transfer.delta import apply_delta, target_sha256
 from flockmq_broker.api.runtime import get_logger, run_to_completion, run_while_progressing
 
 if TYPE_CHECKING:
@@ -46,12 +47,15 @@ class DeltaFetcher:
         self._failed: Counter[str] = Counter()
         self._last_failure = ""
 
-    async def fetch(self, content: Content, deltas: Iterable[Delta] = ()) -> None:
+    async def fetch(self, content: Content, deltas: Iterable[Delta] = ()) -> bytes | None:
         """Fetch a file into the store. Return at once if it is there.
 
         Args:
             content: The file.
             deltas: The deltas in its manifest. Those for other files are ignored.
+
+        Returns:
+            The file's checked bytes if a delta has made them, which saves reading and hashing them again; else None.
 
         Raises:
             TransferError: As `Transfers.fetch`.
@@ -66,9 +70,10 @@ class DeltaFetcher:
             if worth and not usable:
                 self._failed[NO_BASE] += 1
             for delta in sorted(usable, key=lambda delta: delta.content.size_bytes):
-                if await self._by_delta(content, delta):
-                    break
+                if (data := await self._by_delta(content, delta)) is not None:
+                    return data
         await self._transfers.fetch(content)
+        return None
 
     def chunks_there(self, *contents: Content) -> int:
         """Return how many chunks of these files in progress have arrived."""
@@ -86,29 +91,34 @@ class DeltaFetcher:
             last_failure=self._last_failure,
         )
 
-    async def _by_delta(self, content: Content, delta: Delta) -> bool:
-        """Try one delta. Return whether the file is now in the store."""
+    async def _by_delta(self, content: Content, delta: Delta) -> bytes | None:
+        """Try one delta. Return the file's bytes if it is now in the store, or None."""
         try:
             await self._fetch_delta(delta.content)
-            await run_to_completion(asyncio.to_thread(self._apply, content, delta))
+            data = await run_to_completion(asyncio.to_thread(self._apply, content, delta))
         except TransferError as error:
             self._failed[error.reason] += 1
             self._last_failure = f"{content.sha256[:12]} from {delta.base[:12]}: {error}"
             logger.warning("a delta failed, so the full file is fetched: %s", self._last_failure)
-            return False
+            return None
         self._applied += 1
         self._saved_bytes += content.size_bytes - delta.content.size_bytes
-        return True
+        return data
 
-    def _apply(self, content: Content, delta: Delta) -> None:
-        """Make a file from its base. Blocks; call it in a thread."""
+    def _apply(self, content: Content, delta: Delta) -> bytes:
+        """Make a file from its base, store it, and return its bytes. Blocks; call it in a thread."""
         store = self._store
-        data = apply_delta(store.read(delta.content.sha256), store.read(delta.base))
-        if len(data) != content.size_bytes or sha256_of(data) != content.sha256:
-            raise DeltaRefusedError(
-                f"the result has {len(data)} bytes and digest {sha256_of(data)[:12]}"
-            )
-        store.add(data, content.chunk_bytes)
+        changes = store.read(delta.content.sha256)
+        try:
+            data = apply_delta(changes, store.read_unchecked(delta.base))
+        except DeltaRefusedError:
+            store.read(delta.base)  # if the base is damaged, this marks it and raises that cause
+            raise
+        sha256 = target_sha256(changes)
+        if len(data) != content.size_bytes or sha256 != content.sha256:
+            raise DeltaRefusedError(f"the result has {len(data)} bytes and digest {sha256[:12]}")
+        store.add_checked(content, data)
+        return data
 
     async def _fetch_delta(self, content: Content) -> None:
         """Fetch a delta, and give up when chunks stop arriving."""
