@@ -214,6 +214,40 @@ class ContentStore:
         self._update_entry(name, whole=False)
         return partial
 
+    def reuse_chunks(self, partial: PartialFile) -> int:
+        """Copy the chunks that a file in progress shares with complete files, such as the layers that were not trained.
+
+        Chunks have fixed boundaries, so bytes that have moved within the file are not found. A chunk that is damaged
+        or unreadable is left to the fetch.
+
+        Returns:
+            The shared chunks as a bitmap, including those that an earlier attempt has copied.
+
+        Raises:
+            DiskFailed: The file in progress cannot be written.
+        """
+        with self._lock:
+            contents = [content for name, content in self._contents.items() if self.holds(name)]
+        places = {
+            digest: (content.sha256, index)
+            for content in contents
+            for index, digest in enumerate(content.digests())
+        }
+        shared = 0
+        for index, digest in enumerate(partial.content.digests()):
+            if digest not in places:
+                continue
+            if not partial.have >> index & 1:
+                try:
+                    data = self.chunk(*places[digest])
+                except DiskFailed:
+                    continue
+                if data is None or len(data) != partial.content.span(index)[1]:
+                    continue
+                partial.write(index, data)
+            shared |= 1 << index
+        return shared
+
     def release(self, partial: PartialFile) -> None:
         """Close a file in progress. Its chunks are kept."""
         partial.close()

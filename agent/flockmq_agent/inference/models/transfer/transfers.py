@@ -3,8 +3,8 @@
 Queries are calls. Chunks have the lowest priority, so urgent messages overtake them on every link. A turn serves only a
 few chunks; slow work, such as digesting or syncing whole files, runs in threads. A file in progress is served, too.
 
-`pull.py` decides which neighbour to ask. While no device has the file, a fetch waits. If it fails, the chunks already
-fetched are kept.
+Chunks that other files on this device contain are copied from there. For the rest, `pull.py` decides which neighbour to
+ask. While no device has the file, a fetch waits. If it fails, the chunks already fetched are kept.
 """
 
 from __future__ import annotations
@@ -81,9 +81,11 @@ class FetchProgress(NamedTuple):
 class _Pull:
     """A file in progress."""
 
-    def __init__(self, puller: ChunkScheduler, partial: PartialFile) -> None:
+    def __init__(self, puller: ChunkScheduler, partial: PartialFile, reused: int) -> None:
         self.puller = puller
         self.partial = partial
+        self.reused = reused
+        """The chunks that came from this device's other files, as a bitmap."""
         self.whole: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.timer: asyncio.Handle | None = None
         self.unwritten: dict[int, bytes] = {}
@@ -192,10 +194,19 @@ class Transfers:
     async def _pull(self, content: Content) -> None:
         store = self._store
         partial = await run_to_completion(asyncio.to_thread(store.open, content), store.release)
+        try:
+            reused = await run_to_completion(asyncio.to_thread(store.reuse_chunks, partial))
+            await self._pull_missing(partial, reused)
+        finally:
+            store.release(partial)
+
+    async def _pull_missing(self, partial: PartialFile, reused: int) -> None:
+        """Fetch the chunks that an open file lacks, and commit it."""
+        content = partial.content
         now_ns = time.monotonic_ns()
         puller = ChunkScheduler(content, partial.have, self._node.device, now_ns)
         self._listen()
-        pull = self._pulls[content.sha256] = _Pull(puller, partial)
+        pull = self._pulls[content.sha256] = _Pull(puller, partial, reused)
         for peer in self._node.links.reachable():
             puller.link_up(peer, now_ns)
         try:
@@ -209,7 +220,6 @@ class Transfers:
                 await run_to_completion(pull.close())
             finally:
                 del self._pulls[content.sha256]
-                self._store.release(partial)
                 for other in self._pulls.values():
                     self._schedule(other)  # `other` may have been queued behind this fetch
 
@@ -250,8 +260,8 @@ class Transfers:
     def _add_distant_sources(self, pull: _Pull, now_ns: int) -> None:
         """Add a few distant devices as sources when no neighbour has had a missing chunk for long."""
         # A neighbour that has started may itself wait for a slow link. Do not add traffic to that
-        # link too soon.
-        timeout_ns = PATIENCE_MAX_NS if pull.puller.have else FAR_NS
+        # link too soon. Reused chunks are no sign that a neighbour has started.
+        timeout_ns = PATIENCE_MAX_NS if pull.puller.have & ~pull.reused else FAR_NS
         if pull.puller.has_source(now_ns):
             pull.source_seen_ns = now_ns
         elif now_ns - pull.source_seen_ns >= timeout_ns:
