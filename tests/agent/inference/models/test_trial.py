@@ -172,3 +172,12 @@ async def test_slow_version_is_refused_beside_one_that_has_run(virtual):
     await inference_ns(runs.client, runs.info, 5)
     with pytest.raises(VersionRejectedError, match="slow"):
         await run_trial(new, MANIFEST, runs, lambda _: "")
+
+
+async def test_timing_ends_with_the_first_inference_that_is_fast_enough(virtual):
+    new, runs = loaded(Random(1), 0, 10), loaded(Random(1), 0, 10)
+    await inference_ns(runs.client, runs.info, 5)
+    new.client.fastest_ns = 500_000_000  # a busy machine has delayed the sample
+    usual_ns = await run_trial(new, MANIFEST, runs, lambda _: "", has_passed_sample=True)
+    assert (new.client.inferences, runs.client.inferences) == (1, 5)
+    assert usual_ns == runs.client.fastest_ns
