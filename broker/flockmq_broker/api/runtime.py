@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     )
     from flockmq_broker.base.runtime.event_loop import give_way, loop_factory
     from flockmq_broker.base.runtime.garbage_collector import tune_gc
+    from flockmq_broker.base.runtime.heap import return_free_memory, use_one_heap
     from flockmq_broker.base.runtime.host_lookup import HostLookup
     from flockmq_broker.base.runtime.loop_thread import LoopThread
     from flockmq_broker.base.runtime.machine_code import is_compiled

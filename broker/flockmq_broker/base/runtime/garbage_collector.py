@@ -9,8 +9,8 @@ Messages, bundles and logs hold no cycles, so reference counting frees them at o
 exceptions) mostly die young, and the frequent young collections find them. The rest stay until the next full
 collection.
 
-Memory that was freed during the start is also returned to the kernel. glibc would keep it while any higher address is
-in use: 28 MB after a kill, when a device reads all of its journals (measured).
+Memory that was freed during the start is also returned to the kernel (`heap.py`): 28 MB after a kill, when a device
+reads all of its journals (measured).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from __future__ import annotations
 import gc
 from typing import Final
 
-from flockmq_broker.base.runtime.libc import libc
+from flockmq_broker.base.runtime.heap import return_free_memory
 
 YOUNG: Final = 250
 """Allocations between two collections of the youngest generation. Each takes 0.05 ms, and every tenth 0.3 ms. With
@@ -35,6 +35,4 @@ def tune_gc() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG, MIDDLE, FULL)
-    trim = getattr(libc(), "malloc_trim", None)  # other C libraries have none
-    if trim is not None:
-        trim(0)
+    return_free_memory()

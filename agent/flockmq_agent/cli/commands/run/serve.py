@@ -32,7 +32,7 @@ from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.runtime import loop_factory, start_task, tune_gc
+from flockmq_broker.api.runtime import loop_factory, start_task, tune_gc, use_one_heap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -152,6 +152,7 @@ def run_device(config_path: Path) -> None:
         FlockmqError: The port or the state directory is in use.
     """
     exit_on_signals()
+    use_one_heap()
     from flockmq_agent.core.config.addresses import is_loopback
     from flockmq_agent.core.config.device_config import load
     from flockmq_agent.device import Device
