@@ -79,6 +79,8 @@ class FloorBasis:
 
 def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
     """Return time and observer of the oldest scan needed to cover an input's area; None if no scan covers it."""
+    if not moment.floor.observers:  # only agents report, so the costly survey would find no scan
+        return None
     where = need.where
     tried = [where]
     if isinstance(where, Sector) and where.range_m == math.inf:

@@ -17,6 +17,7 @@ from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.world.floor.geometry import from_pose
+from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.floor_basis import oldest_scan
@@ -61,6 +62,12 @@ def test_obstacle_that_was_reported_once_is_no_old_evidence():
     )
     assert list(fields.inputs()["x"]) == [5]
     assert fields.state_age_ns() == 0
+
+
+def test_floor_without_scans_is_not_surveyed(monkeypatch):
+    monkeypatch.setattr(Sector, "ground", lambda *_: pytest.fail("the ground was computed"))
+    fields = fields_at({"nearest": 1, "of": "distance"}, world_of(pose(0, 0)), 0.25)
+    assert fields.floor.oldest() == (S // 4, "the pose of this device")
 
 
 def test_own_pose_is_used_before_it_is_reported():
