@@ -11,6 +11,7 @@ failures.
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from functools import cached_property, partial
 from importlib import import_module
@@ -26,6 +27,7 @@ from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
+from flockmq_agent.core.reports import activity
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node, users_from
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_free_ports
@@ -125,6 +127,11 @@ _CORE_PARTS: Final = (
     _PartSpec("tables", "fleet.operations.tables:SharedTables"),
     _PartSpec("power", "fleet.power:PowerPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
+    _PartSpec(
+        "activity",
+        "fleet.activity:ActivityPart",
+        lambda context: context.config.swarm and os.environ.get(activity.VARIABLE),
+    ),
     _PartSpec(
         "observer", "fleet.observer:ObserverPart", lambda context: context.observer is not None
     ),

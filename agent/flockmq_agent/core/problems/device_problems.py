@@ -12,6 +12,7 @@ import msgspec
 from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.payloads.problem import CATCH_UP, PROBLEMS_SENT_MAX, Problem
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
+from flockmq_agent.core.problems.lost_agent import LostAgentFolding
 from flockmq_agent.core.problems.overload import blame_cpu, overload_problems
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
@@ -44,6 +45,7 @@ class DeviceProblems:
         self._world = world
         self._clock = clock or time.monotonic_ns
         self._list = ProblemList()
+        self._lost_agents = LostAgentFolding()
         self._config_files = "rover.toml or device.toml" if has_swarm_folder else "device.toml"
         self._fleet: set[str] = set()
         """The devices that the world knew at the last check. One that it no longer knows has been retired."""
@@ -67,6 +69,7 @@ class DeviceProblems:
         own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
         found = *own, *overload_problems(fields, load), *of_parts
         named = [self._localise(finding) for finding in found]
+        named = self._lost_agents.fold(named, now_ns / 1e9)
         self._own = frozenset((each.kind, each.device, each.about) for each in named)
         findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
         explained = [_blame_path(each, fields.black_holes) for each in findings]

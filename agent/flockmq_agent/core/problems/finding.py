@@ -25,6 +25,8 @@ class ProblemFinding(NamedTuple):
     """For events, the number of occurrences. An event is listed only while this number keeps rising."""
     is_cut_off: bool = False
     """For a lost device: whether another one fell silent at the same moment, as in a split network."""
+    explains_s: tuple[float, float] | None = None
+    """For a lost agent: the span of monotonic time in which a new lack of readings counts as its consequence."""
 
     @property
     def key(self) -> tuple[str, str, str]:

@@ -1,7 +1,8 @@
 """Warns when a function such as `sum` leaves out the reading of a living device because of its age.
 
 The reading of a slow sensor alternates between fresh and too old. The warning therefore outlasts the fresh phases, and
-ends when the reading has stayed fresh, when it is deleted, or when its device is no longer up.
+ends when the reading has stayed fresh, when it is deleted, or when its device is no longer up. A device whose agents
+are all lost is not named either, because it reports that cause itself.
 """
 
 from __future__ import annotations
@@ -50,7 +51,12 @@ class LeftOutReadings:
         if now_ns - self._started_ns < START_NS:
             return
         before, self._left_out_ns = self._left_out_ns, {}
+        agents = world.agents(now_ns).items()
+        without_agent = {device for (device, _), state in agents if state == "lost"}
+        without_agent -= {device for (device, _), state in agents if state == "up"}
         for each in self._path.living_matches(world, now_ns):
+            if each.device in without_agent:
+                continue
             name = f"{each.device}/{each.name}"
             at_ns = before.get(name) if each.is_fresh(self._fresh_ms) else now_ns
             if at_ns is not None and now_ns - at_ns < self._listed_ns:

@@ -12,6 +12,7 @@ sent an operation, so the timeouts of all agents begin anew after it has delayed
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from contextlib import suppress
@@ -24,6 +25,7 @@ from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.core.reports.activity import LastHeartbeat
 from flockmq_agent.fleet.operations.part import (
     CHECK_S,
     HarmlessRefusal,
@@ -46,6 +48,8 @@ DEPARTED_MAX: Final = 256
 EXCUSED_S: Final = 30.0
 """The most by which delays extend a timeout, so that an overloaded device still notices a dead agent. It exceeds the
 waits for catching up, for a full mesh and for clearing all tables together."""
+CONSEQUENCES_S: Final = 60.0
+"""The time after an agent's last heartbeat within which its missing readings show as problems. An estimate."""
 
 
 class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -68,7 +72,9 @@ class LocalAgents(StateWriter):
         self._agents: dict[str, _Agent] = {}
         """By id, which is all that releases up to 0.9.0 can read."""
         self._heard_s: dict[str, float] = {}
-        """When each agent was last heard, or else first checked since the start."""
+        """When each agent was last heard, if that was since the start."""
+        self._first_check_s = math.inf
+        """When the timeouts of the other agents have begun."""
         self._operations = context.parts.require(OperationsPart)
         self._checked_s = time.monotonic()
         self._delayed_until_s = 0.0
@@ -116,14 +122,23 @@ class LocalAgents(StateWriter):
                         "publish the goodbye at the device that has received its heartbeats",
                     )
 
+    def last_heartbeats(self) -> dict[str, LastHeartbeat]:
+        """Return the last heartbeat of each agent that has been heard since the start, by its name."""
+        return {
+            agent.name or key: LastHeartbeat(heard_s, agent.timeout_s, agent.state == "lost")
+            for key, agent in self._agents.items()
+            if (heard_s := self._heard_s.get(key)) is not None
+        }
+
     def check(self) -> None:
         """Mark the agents as lost that have been silent for too long."""
         now_s = time.monotonic()
         if self._operations.delays_agents() or now_s - self._checked_s > 2 * CHECK_S:
             self._delayed_until_s = now_s + CHECK_S
         self._checked_s = now_s
+        self._first_check_s = min(self._first_check_s, now_s)
         for key, agent in self._agents.items():
-            heard_s = self._heard_s.setdefault(key, now_s)
+            heard_s = self._heard_s.get(key, self._first_check_s)
             excused_until_s = min(self._delayed_until_s, heard_s + EXCUSED_S)
             if now_s - max(heard_s, excused_until_s) > agent.timeout_s:
                 self._set(key, _Agent(agent.timeout_s, "lost", agent.name))
@@ -137,10 +152,19 @@ class LocalAgents(StateWriter):
                 yield ProblemFinding(
                     "agent", f"the agent {name} is lost",
                     f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
-                    f"start it; if it will not return, publish an empty message on local/flockmq/agent/{name}/goodbye "
-                    "at its device",
-                    about=key,
+                    "start it, on a board with `sudo systemctl restart flockmq-agent`; if it will not return, publish "
+                    f"an empty message on local/flockmq/agent/{name}/goodbye at its device",
+                    about=key, explains_s=self._span_of_consequences(key),
                 )  # fmt: skip
+
+    def _span_of_consequences(self, key: str) -> tuple[float, float]:
+        """Return when a lost agent explains a new lack of readings.
+
+        Beside a living agent, the span is short, since the lost one may be only a name that is no longer used.
+        """
+        heard_s = self._heard_s.get(key, -math.inf)
+        is_any_alive = any(agent.state == "up" for agent in self._agents.values())
+        return heard_s, heard_s + CONSEQUENCES_S if is_any_alive else math.inf
 
     def _set(self, key: str, agent: _Agent) -> None:
         before, self._agents[key] = self._agents.get(key), agent
