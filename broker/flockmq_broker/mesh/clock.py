@@ -6,7 +6,9 @@ A device's current time is its wall clock, unless the wall clock *may lag*. It m
 to have passed, or if it stood still while the machine was off, as on a Raspberry Pi without a battery, and is not
 synchronised yet. In that case the current time is no earlier than the last stamp of the previous boot, and no earlier
 than the current time of any neighbour. A clock that does not lag never follows a neighbour, because the neighbour's
-clock may be the wrong one. Stamps in messages never move a clock.
+clock may be the wrong one. Stamps in messages never move a clock. So a fleet without a time server keeps a common time
+across its boots, which can be days ahead of a board's wall clock. A device leaves that time when its wall clock is
+synchronised, or is set while the device runs.
 
 When a lagging clock learns the time, `set_wall_clock` and `adopt` return how far it was behind, so that the stamps
 issued meanwhile can be corrected (`retained/restamp.py`). No forward step counts as time that has passed, not even one
@@ -195,10 +197,8 @@ class HybridClock:
             known_offset_ms = max(bound_ms + BOUND_SLACK_MS - now_ms, wall_offset_ms)
             # Monotonic time counts from power-on, so the offset is what the wall clock showed then.
             self.may_lag = is_old or wall_offset_ms <= bound_ms + CLOCK_OFF_MS
-        if is_old or (self.may_lag and known_offset_ms - wall_offset_ms <= CLOCK_SAVED_MS):
+        if is_old or (self.may_lag and self._resumes_own_time(known_offset_ms - wall_offset_ms)):
             self._offset_ms = self._offset_min_ms = known_offset_ms
-        elif known_offset_ms > wall_offset_ms:
-            since = 0  # the earlier stamps had another lag, or are corrected already
         self._present = self.read(now_ns)
         self.since = since or self._present
         if self.is_set_back(now_ns):
@@ -212,6 +212,20 @@ class HybridClock:
             self.lagged_before = stored is not None and stored.since > 0
             step_ms = self._offset_ms - bound_ms if self.lagged_before else 0
         return step_ms if step_ms > CLOCK_STEP_MS else 0
+
+    def _resumes_own_time(self, ahead_ms: int) -> bool:
+        """Return whether a clock that may lag continues from its stored time, which is `ahead_ms` past the wall clock.
+
+        A clock that lagged before may have followed a neighbour, so its distance from the wall clock proves nothing.
+        Any other stored time came from the wall clock, and a large distance means that this has been corrected.
+        """
+        stored = self._stored_offset
+        return (stored is not None and stored.since > 0) or ahead_ms <= CLOCK_SAVED_MS
+
+    @property
+    def ahead_of_system_ms(self) -> int:
+        """By how much the current time is later than the wall clock."""
+        return self._offset_ms - self._wall_offset_ms
 
     def is_set_back(self, now_ns: int) -> bool:
         """Return whether the last stamp is so far ahead that the current time would take too long to catch up."""

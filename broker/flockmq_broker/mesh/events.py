@@ -292,8 +292,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     certificates: dict[int, bytes | None] = {}
     """By signer: its certificate as DER; None deletes it. Earlier releases ignore this field."""
     write_times: dict[str, tuple[int, int] | None] = {}
-    """By topic: the stamp of a retained value that is ahead of this device's lagging clock, and when the value was
-    written. None deletes the entry. Earlier releases ignore this field."""
+    """By topic: the stamp of a retained value that may still be redated, and when the value was written; see
+    `retained/write_times.py`. None deletes the entry. Earlier releases ignore this field."""
     own_expiries: dict[OwnBundleKey, int] = {}
     """The expiry times of this device's bundles that cannot be derived from their stamps, as after the clock was set
     back (`clock_steps.py`). Releases up to 0.9.0 ignore this field."""

@@ -566,7 +566,8 @@ the time that it last saved, which is at most CLOCK_BOUND_MS plus one shutdown a
 not measured."""
 CLOCK_SAVED_MS: Final = 24 * 3600 * 1000
 """A machine without a real-time clock saves the time each hour, so it may boot with a time before its last stamp. If
-the difference is larger than this, the clock was ahead before the boot. An estimate, not measured."""
+the difference is larger than this, and the stamp came from the wall clock, that clock was ahead before the boot. An
+estimate, not measured."""
 CLOCK_BACK_MS: Final = 60_000
 """If the clock steps back by more than this, stamps restart from the current time. NTP and a summer of drift cause
 smaller steps. An estimate, not measured."""

@@ -183,8 +183,8 @@ class NodeCore:
         self._mesh.set_fleet_size(devices)
 
     def limit_history(self) -> None:
-        """Fetch no history except obstacles. Meant for a node that joins the mesh only briefly, and relays nothing."""
-        self._mesh.limit_history()
+        """Fetch no history except obstacles. Only for a program's node, which links to one device and tells it so."""
+        self._mesh.act_as_program()
 
     def forbid_lag(self) -> None:
         """Keep queues to slow neighbours short. Meant for a node whose state ends with its process."""
@@ -231,6 +231,13 @@ class NodeCore:
         """
         bundle = self._mesh.newest_events.bundle_of(origin, topic)
         return None if bundle is None else (bundle.events[topic].payload, bundle.made_ns)
+
+    def take_dated_events(self) -> dict[str, tuple[bytes, int]]:
+        """Return by topic this device's newest obstacle events from before a power cut, and when they were published.
+
+        Each is returned once, as soon as a synchronised clock has shown for how long the machine was off.
+        """
+        return self._mesh.take_dated_events(time.monotonic_ns())
 
     def watch_hidden(self, callback: Callable[[Delivered], None]) -> None:
         """Call back with each message that the site filter hides from the subscribers."""

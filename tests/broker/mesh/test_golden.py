@@ -37,6 +37,7 @@ FIELDS = {
         "medium",
         "positions",
         "previews",
+        "is_program",
     ),
     32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
     2: ("stamp", "spent_bytes", "granted_bytes"),

@@ -524,13 +524,29 @@ def test_last_write_wins_after_a_boot_that_is_behind_its_own_stamps(writers, off
         network.run(2_000)
     if off_days is not None:
         restart_after(network, off_days)
-    if is_in_steps:  # the first neighbour is behind too
+    if is_in_steps:  # a program links first, and is behind too
         network.set_wall_clock("c", skew_ms=4 * DAY_MS, synchronised=True)
-        network.restart("c")
+        network.boot("c")
+        network.devices["c"].running.act_as_program()
+        network.connect(("a", "c"))
         network.run(5_000)
     network.heal()
     network.run(10_000)
     assert_values_everywhere(network, {"x": writers[-1].encode()})
+
+
+def test_value_that_was_shared_with_an_early_date_loses_to_an_older_concurrent_one():
+    """This is a stated limit: device a cannot know whether c has replaced its value meanwhile."""
+    network = boot_two_days_behind()
+    for name in "ba":
+        network.publish(name, "x", name.encode(), qos=1, retained=True)
+        network.run(2_000)
+    network.set_wall_clock("c", skew_ms=4 * DAY_MS, synchronised=True)
+    network.restart("c")
+    network.run(5_000)
+    network.heal()
+    network.run(10_000)
+    assert_values_everywhere(network, {"x": b"b"})
 
 
 @pytest.mark.interpreted
@@ -568,12 +584,9 @@ def test_write_times_of_evicted_topics_are_deleted(monkeypatch):
     for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
         monkeypatch.setattr(f"flockmq_broker.mesh.retained.retained_map.{limit}", 4)
     network = boot_two_days_behind()
-    network.heal()
-    network.run(5_000)
-    network.set_wall_clock("b", skew_ms=5 * DAY_MS + 5_000, synchronised=True)
     for number in range(40):
-        for name, payload in ("b", b"job"), ("a", b""):
-            network.publish(name, f"job/{number}", payload, qos=1, retained=True)
+        for payload in b"job", b"":
+            network.publish("a", f"job/{number}", payload, qos=1, retained=True)
             network.run(100)
     stored = network.devices["a"].disk.boot().write_times
     assert "job/39" in stored and len(stored) < 20

@@ -369,7 +369,7 @@ def test_corrected_stamp_of_a_stored_bundle_survives_a_restart(tmp_path):
 
 
 @pytest.mark.parametrize("tags", TAGS)
-def test_fleet_that_learns_the_time_corrects_its_stamps_and_repeats_nothing(fleet, tags):
+def test_fleet_that_learns_the_time_keeps_its_shared_stamps_and_repeats_nothing(fleet, tags):
     network = network_of(fleet, tags)
     for name in "arb":
         network.kill(name, disk_lost=True)
@@ -383,13 +383,15 @@ def test_fleet_that_learns_the_time_corrects_its_stamps_and_repeats_nothing(flee
         network.run(100)
     for device in network.devices.values():
         device.received.clear()
+    before = dict(network.devices["a"].running.retained.items())
     network.set_wall_clock("a", skew_ms=0, synchronised=True)
     network.run(5_000)
     maps = [dict(network.devices[name].running.retained.items()) for name in "arb"]
-    assert maps[0] == maps[1] == maps[2]
-    assert len(maps[0]) == 6
-    for entry in maps[0].values():
-        assert abs(entry.clock - (WALL_MS + 8_000 << 16)) < 5_000 << 16
+    # The tombstones are compacted, since they now look decades old.
+    assert maps == [{f"of/{name}": before[f"of/{name}"] for name in "arb"}] * 3
+    for device in network.devices.values():
+        now_ms = wall_ms_of(device.running.clock(network.now_ns))
+        assert abs(now_ms - WALL_MS - network.now_ns // MS) < S_MS
     assert [take_new(network, name) for name in "arb"] == [set()] * 3
     network.publish("r", "of/r", b"r", qos=1, retained=True)
     network.run(50)

@@ -228,6 +228,7 @@ class ControlHandler:
                 previews=True,
                 positions=held_positions(state, peer.name),
                 medium=self._attachments.medium,
+                is_program=state.is_program,
             )
         )
 
@@ -281,6 +282,9 @@ class ControlHandler:
         self._guard.on_hello(hello, now_ns)
         is_present_start = state.has_linked and hello.known == state.origin.incarnation
         check_incarnation(state, hello)
+        if not hello.is_program and state.write_times.seal(state.changes):
+            # A restart must not redate what this neighbour gets. Links wait for a commit that has the incarnation.
+            state.changes.incarnation = state.origin.incarnation
         state.on_peer_established(now_ns)
         state.routes.add_neighbour(peer.name)
         peer.hello = hello

@@ -22,9 +22,8 @@ from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS, MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.repair.rename import origin_of
-from flockmq_broker.mesh.retained.power_cut import dated_values, has_true_dates
+from flockmq_broker.mesh.retained.power_cut import dated_events, dated_values, has_true_dates
 from flockmq_broker.mesh.retained.retained_map import retained_message
-from flockmq_broker.mesh.retained.write_times import BEFORE_BOOT
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
@@ -95,7 +94,8 @@ def restore(
             state.deliver(entry.origin, 0, [message], rebuild=True, made_ns=made_ns)
         if proof is not None:
             state.retained.prove(topic, entry.version, proof)
-    _note_earlier_stamps(state, restored)
+    if restored.clock_run is None or restored.clock_run.since != state.clock.since:
+        state.write_times.seal(changes)  # the lag of this boot says nothing about earlier writes
     # A bundle whose stamp was corrected is stored twice, and the later copy is the valid one.
     stored = list({(own.lane, own.position): own for own in restored.own}.values())
     complete = without_unfinished(stored)
@@ -115,20 +115,11 @@ def restore(
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_low_water_mark(stream)
         state.vector.changed[stream] = None
+    if has_true_dates(restored):
+        state.dated_events = dated_events(state, step_ms)
     if step_ms:
         follow_step(state, step_ms, now_ns)
     previews.show_restored(state, now_ns)
-
-
-def _note_earlier_stamps(state: MeshState, restored: RestoredState) -> None:
-    """After a reboot, record that own values stamped ahead of a lagging clock were written before the boot."""
-    since = state.clock.since
-    if restored.clock_run is not None and restored.clock_run.since == since:
-        return  # only the process has restarted
-    state.write_times.take(state.changes)
-    for topic, entry in state.retained.items() if state.clock.may_lag else ():
-        if entry.origin == state.device and entry.clock >= since:
-            state.write_times.note(topic, entry.clock, BEFORE_BOOT, state.changes)
 
 
 def _restore_skip(state: MeshState, skip: Skip, own_names: set[str]) -> Stream | None:

@@ -1,8 +1,11 @@
-"""Corrects the lifetimes of retained values when the clock is first synchronised after a reboot.
+"""Corrects the lifetimes of retained values and own obstacles when the clock is first synchronised after a reboot.
 
 Only the wall clock tells how long a machine was off, and it may be wrong at boot: without a battery it has stood still.
 But an expiry time that a synchronised clock has stored is a true date. So it applies again once the clock is
 synchronised, as if that had happened before the start. A value that has expired too early returns.
+
+Worlds may have received the device's obstacles by then, and only a removal ends them there. The mesh cannot write
+obstacle events, so it only tells the agent when they were really published.
 
 No other time is trusted. A neighbour's clock may be ahead, and a clock that was not synchronised before the reboot may
 have lagged. Either would end values that are still alive.
@@ -12,6 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
 from flockmq_broker.mesh.retained.retained_map import retained_message
 
@@ -37,6 +41,29 @@ def dated_values(restored: RestoredState) -> dict[str, tuple[RetainedEntry, int]
         topic: (entry, restored.retained_expiries[topic])
         for topic, entry in restored.retained.items()
         if topic in restored.retained_expiries
+    }
+
+
+def dated_events(state: MeshState, step_ms: int) -> dict[str, tuple[bytes, int]]:
+    """Return the newest event of each own obstacle that has just been restored, and the stamp of its publication.
+
+    `step_ms` is the step of the clock by which the restored lifetimes were shifted.
+    """
+    return {
+        topic: (event.payload, state.clock.read(bundle.made_ns) - (step_ms << LOGICAL_BITS))
+        for bundle in state.newest_events.bundles(state.device)
+        for topic, event in bundle.events.items()
+    }
+
+
+def take_dated_events(state: MeshState, now_ns: int) -> dict[str, tuple[bytes, int]]:
+    """Return those events with their true monotonic publish times, at the first call with a synchronised clock."""
+    if not state.clock.is_synchronised:
+        return {}
+    events, state.dated_events = state.dated_events, {}
+    return {
+        topic: (payload, now_ns + state.clock.ahead_ms(published, now_ns) * MS)
+        for topic, (payload, published) in events.items()
     }
 
 

@@ -1,9 +1,11 @@
 """Corrects the clock stamps of a device that learns that its clock was behind.
 
-A Raspberry Pi has no battery for its clock, and boots with an old time. When it learns the correct time, its retained
-values and deletions since power-on get the stamps that they should have had. They then win against older values only. A
-corrected value is a new version with the same content. It is sent to neighbours, but not delivered again by devices
-that have the value (`reconcile.py`). Bundles that expire get new headers (`clock_steps.py`).
+A Raspberry Pi has no battery for its clock, and boots with an old time. When it learns a later time, the retained
+values and deletions that have not left the device yet (`write_times.py`) get the stamps that they should have had. They
+then win against older values only. All other values keep their stamps, because another device may have replaced them.
+
+A corrected value is a new version with the same content. It is sent to neighbours, but not delivered again by those
+that have the value from its bundle (`reconcile.py`). Bundles that expire get new headers (`clock_steps.py`).
 
 The clock is assumed to have run at a constant rate since power-on. Earlier values keep their stamps, since it is
 unknown how long the device was off. A value whose proof was evicted keeps its stamp until it is published again.
@@ -28,19 +30,22 @@ if TYPE_CHECKING:
 
 
 def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
-    """Correct all stamps since power-on by `behind_ms`."""
-    first, correction = state.clock.since, behind_ms << LOGICAL_BITS
+    """Correct the stamps that are not final yet by `behind_ms`."""
+    first = state.clock.since
     follow_step(state, behind_ms, now_ns, 0 if state.clock.lagged_before else first)
-    last = state.clock.read(now_ns) - correction
-    write_times = state.write_times.take(state.changes)
-    for topic, entry in [each for each in state.retained.items() if each[1].origin == state.device]:
-        written = write_times.get((topic, entry.clock), entry.clock)
-        if first <= written <= last:
-            written += correction
-        if (clock := _moved_to(entry.clock, wall_ms_of(written))) > entry.clock:
+    for topic, (stamp, written) in state.write_times.take(state.changes).items():
+        entry = state.retained.get(topic)
+        if entry is None or entry.origin != state.device or written < first:
+            continue
+        # A will has the millisecond of the value that it has replaced, and is corrected in its place.
+        if wall_ms_of(entry.clock) != wall_ms_of(stamp):
+            continue
+        corrected = written + (behind_ms << LOGICAL_BITS)
+        clock = max(entry.clock, _moved_to(entry.clock, wall_ms_of(corrected)))
+        if clock > entry.clock:
             _correct_value(state, topic, entry._replace(clock=clock), now_ns)
-        elif clock < entry.clock and state.clock.may_lag:  # a further correction may follow
-            state.write_times.note(topic, entry.clock, written, state.changes)
+        if state.clock.may_lag:  # a further correction may follow
+            state.write_times.note(topic, clock, corrected, state.changes)
 
 
 def restamp_above(

@@ -1,24 +1,24 @@
-"""Remembers when a device with a lagging clock wrote the retained values whose stamps are not their write times.
+"""Remembers which retained values may still be redated, and when they were written.
 
-Such a stamp is ahead of the clock: it was raised above that of the replaced value, or dates from before a boot with an
-older time. If `restamp.py` added the lag to it, the value would beat later writes of other devices. If it left a raised
-stamp alone, the value would lose against earlier ones.
+These are the values and deletions that this device has written while its clock may have lagged, and that have never
+left the device. Once another device can have a value, that device may replace it with a stamp that is only slightly
+greater. A corrected stamp would overtake that write, so a link makes all stamps final.
+
+The write time is usually the stamp. But a stamp that was raised above that of the replaced value is ahead of the clock,
+and adding the lag to it would let the value beat later writes of other devices.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
-BEFORE_BOOT: Final = 0
-"""The write time of a value from an earlier boot, to which the present lag does not apply."""
-
 
 class WriteTimes:
-    """Records when this device really wrote the retained values whose stamps are ahead of its lagging clock."""
+    """The stamp and the write time of each retained value that `restamp.py` may correct. They are stored."""
 
     __slots__ = ("_retained", "_times")
 
@@ -29,13 +29,17 @@ class WriteTimes:
     def note(self, topic: str, stamp: int, written: int, changes: MeshChanges) -> None:
         """Record and store when the value with this stamp was written."""
         if len(self._times) > 2 * len(self._retained):  # so that pruning takes constant mean time
-            for gone in [each for each in self._times if each not in self._retained]:
+            for gone in [noted for noted in self._times if noted not in self._retained]:
                 del self._times[gone]
                 changes.write_times[gone] = None
         self._times[topic] = changes.write_times[topic] = (stamp, written)
 
-    def take(self, changes: MeshChanges) -> dict[tuple[str, int], int]:
-        """Delete all write times, and return them by topic and stamp."""
+    def take(self, changes: MeshChanges) -> dict[str, tuple[int, int]]:
+        """Delete all entries, and return the stamp and the write time of each topic."""
         times, self._times = self._times, {}
         changes.write_times.update(dict.fromkeys(times))
-        return {(topic, stamp): written for topic, (stamp, written) in times.items()}
+        return times
+
+    def seal(self, changes: MeshChanges) -> bool:
+        """Make the stamps of all values so far final, and return whether any was not final yet."""
+        return bool(self.take(changes))

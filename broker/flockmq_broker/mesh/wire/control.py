@@ -106,6 +106,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     0.7.0 send none."""
     previews: bool = False
     """Whether the sender accepts PREVIEW records. Releases up to 0.10.0 do not."""
+    is_program: bool = False
+    """Whether the sender is a program that links only to the receiver. Releases up to 0.11.0 do not say."""
 
 
 class Attachment(msgspec.Struct, array_like=True, frozen=True):

@@ -188,6 +188,18 @@ def _write_entries(
     insert_rows(database, "INSERT OR REPLACE INTO retained_expiry VALUES (?, ?, ?)", ends)
 
 
+def _write_times(
+    database: sqlite3.Connection, write_times: list[tuple[str, tuple[int, int] | None]]
+) -> None:
+    """Replace or delete the write times of retained values."""
+    final = msgspec.json.encode([topic for topic, times in write_times if times is None]).decode()
+    database.execute(
+        "DELETE FROM write_time WHERE topic IN (SELECT value FROM json_each(?))", (final,)
+    )
+    rows = [(topic, *times) for topic, times in write_times if times is not None]
+    insert_rows(database, "INSERT OR REPLACE INTO write_time VALUES (?, ?, ?)", rows)
+
+
 class MeshTable:
     """The tables for the mesh's state."""
 
@@ -499,10 +511,9 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             "INSERT OR REPLACE INTO proof VALUES (?, ?, ?)",
             [(topic, *proof) for topic, proof in changes.proofs.items()],
         )
-        for topic, times in changes.write_times.items():
-            database.execute("DELETE FROM write_time WHERE topic = ?", (topic,))
-            if times is not None:
-                database.execute("INSERT INTO write_time VALUES (?, ?, ?)", (topic, *times))
+        write_times = sorted(changes.write_times.items())
+        for start in range(0, len(write_times), _TOPICS_AT_ONCE):
+            _write_times(database, write_times[start : start + _TOPICS_AT_ONCE])
 
     @staticmethod
     def delete_own(database: sqlite3.Connection, skipped: SkippedBundles) -> None:
