@@ -61,7 +61,12 @@ def duration(seconds: float) -> str:
 
 def hour_text(from_ms: int) -> str:
     """Format the hour that began at `from_ms` (milliseconds since 1970), in UTC."""
+    return time_text(from_ms, "%H:00")
+
+
+def time_text(at_ms: int, time_of_day: str = "%H:%M:%S") -> str:
+    """Format a moment (milliseconds since 1970) with its date, in UTC."""
     try:
-        return time.strftime("%Y-%m-%d %H:00 UTC", time.gmtime(from_ms // 1000))
+        return time.strftime(f"%Y-%m-%d {time_of_day} UTC", time.gmtime(at_ms // 1000))
     except (OverflowError, ValueError, OSError):
-        return f"{from_ms} ms"
+        return f"{at_ms} ms"

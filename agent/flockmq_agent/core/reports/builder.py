@@ -16,8 +16,10 @@ from flockmq_agent.core.reports.fields import (
     RetainedShare,
     RetainedUse,
     TagsState,
+    TimeInUse,
 )
 from flockmq_agent.world.outcomes import Outcome
+from flockmq_broker.api.runtime import wall_ms
 
 if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 
 REVOKED_SHOWN: Final = 16
 """Maximum number of revoked devices that the report names. An estimate of how many a person reads."""
+CLOCK_SHOWN_MS: Final = 2_000
+"""The least difference from the system's clock at which the time in use is reported. The status shows whole seconds."""
 
 SHARES: Final = ("programs", "flockmq", "control", "tables")
 """Names of the quotas for retained values, in the order of `flockmq_broker.mesh.retained.quotas`."""
@@ -65,6 +69,7 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
         damaged_files=statistics.damaged_files,
         last_problem=statistics.last_problem,
         last_problem_ago_s=statistics.last_problem_ago_s,
+        time_in_use=_time_in_use(mesh.clock_ahead_ms),
         defects=statistics.defects,
         name_problem=statistics.name_problem,
         missing=statistics.missing,
@@ -108,6 +113,10 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
     )
     plain: dict[str, Any] = msgspec.to_builtins(report)
     return plain
+
+
+def _time_in_use(ahead_ms: int) -> TimeInUse | None:
+    return TimeInUse(wall_ms() + ahead_ms, ahead_ms) if ahead_ms >= CLOCK_SHOWN_MS else None
 
 
 def _link(peer: PeerStatistics) -> LinkStatus:

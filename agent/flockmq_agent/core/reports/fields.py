@@ -339,6 +339,14 @@ class HourlyStatus(msgspec.Struct, frozen=True):
     """By count name: the problem with that count."""
 
 
+class TimeInUse(msgspec.Struct, frozen=True):
+    """The time of a device that follows its fleet or its own last time, because its system's clock is behind."""
+
+    at_ms: int
+    """Milliseconds since 1970."""
+    ahead_of_system_ms: int
+
+
 class NodeReport(msgspec.Struct, frozen=True):
     """The report of a broker and its mesh, with or without an agent."""
 
@@ -353,6 +361,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     damaged_files: tuple[str, ...] = ()
     last_problem: str = ""
     last_problem_ago_s: float | None = None
+    time_in_use: TimeInUse | None = None
+    """None if the device uses its system's clock, and for releases up to 0.11.0."""
     defects: dict[str, str] = {}
     """The exception of each task that has failed because of a bug, by task name."""
     name_problem: str = ""

@@ -5,6 +5,7 @@ that of any earlier event. Events have `reported_by`, so that a restarted device
 
 A world keeps an obstacle until the latest expiry among its events. So if an agent shortens a lifetime, the event
 states the shorter one as `shortened_ms`, and the device publishes a removal when that ends, or at its next start.
+It also removes the obstacles that turn out to have ended during a power cut (`overdue_obstacles.py`).
 
 A report that changes nothing, and that nobody waits to have acknowledged, is *deferred*: only the last of several is
 published, with the rest of its lifetime, well before the previous event expires. So the obstacle ends when it would
@@ -41,6 +42,7 @@ from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.age_readers import AgeReaders
+from flockmq_agent.fleet.operations.overdue_obstacles import OverdueObstacles, end_of
 from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
 from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
@@ -95,6 +97,7 @@ class ReportedObstacles(StateWriter):
         self._reported: dict[str, _Reported] = {}
         """By the id in the topic."""
         self._age_readers = context.parts.require(AgeReaders)
+        self._overdue = OverdueObstacles(context.node, context.world)
         self._first_incarnation = context.node.incarnation
         self._forgotten_version = 0
         """The highest version of a removal that has given up its place. Other devices may still have it."""
@@ -201,7 +204,7 @@ class ReportedObstacles(StateWriter):
                 must_repeat=known.must_repeat or known.event.version < event.version
             )
         elif known is None or known.event.version < event.version:
-            ends_ns = _end_of(event, message.made_ns or time.monotonic_ns())
+            ends_ns = end_of(event, message.made_ns or time.monotonic_ns())
             known = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
         self._reported[obstacle] = known._replace(
             kept_until_ns=max(known.kept_until_ns, kept_until_ns)
@@ -216,6 +219,7 @@ class ReportedObstacles(StateWriter):
                 key: each._replace(must_repeat=True) for key, each in self._reported.items()
             }
         self._publish_deferred(now_ns)  # those that a full mesh has refused
+        self._end_overdue(now_ns)
         for obstacle, known in list(self._reported.items()):
             if obstacle in self._deferred:
                 continue
@@ -234,6 +238,19 @@ class ReportedObstacles(StateWriter):
         if self._timer is not None:
             self._timer.cancel()
         self._publish_deferred(math.inf)
+
+    def _end_overdue(self, now_ns: int) -> None:
+        """End the obstacles from before a power cut whose true lifetime is over."""
+        for topic, event, kept_until_ns in self._overdue.find(now_ns):
+            reported = self._reported.get(obstacle := topic.rpartition("/")[2])
+            if reported is None:
+                # The next version belongs to the sensor or program. Of equal versions, the later event wins.
+                ttl_ms = min(math.ceil((kept_until_ns - now_ns) / _MS), TTL_MS_MAX)
+                removal = replace(event, state="gone", at_ms=self._here.now_ms(), ttl_ms=ttl_ms)
+                with suppress(Refused):  # the next check tries again
+                    self._here.publish_effect(topic, encode(removal))
+            elif reported.event == event:
+                self._reported[obstacle] = reported._replace(ends_ns=now_ns)
 
     def _join_packet(self, now_ns: int) -> None:
         """Publish the deferred reports that are due soon, since an event is about to be sent anyway."""
@@ -341,11 +358,6 @@ class ReportedObstacles(StateWriter):
             cost -= others.pop(removed).cost
             version = self._reported.pop(removed).event.version
             self._forgotten_version = max(self._forgotten_version, version)
-
-
-def _end_of(event: Obstacle, published_ns: int) -> int:
-    """Return when the lifetime ends that an agent has given its report."""
-    return published_ns + (event.shortened_ms or event.ttl_ms) * _MS
 
 
 def _deferral_ms(ttl_ms: int) -> int:

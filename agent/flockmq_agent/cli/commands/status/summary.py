@@ -10,7 +10,7 @@ from rich.text import Text
 from flockmq_agent.cli.commands.status.backlogs import render_backlogs
 from flockmq_agent.cli.output.problem_text import health_verdict, in_full
 from flockmq_agent.cli.output.tables import escaped
-from flockmq_agent.cli.output.text import count_of, duration, hour_text
+from flockmq_agent.cli.output.text import count_of, duration, hour_text, time_text
 from flockmq_agent.contract.catch_up import ALONE, CATCHING_UP, CAUGHT_UP
 from flockmq_agent.contract.text.model_states import state_phrase
 from flockmq_agent.core.problems.report_problems import report_problems
@@ -92,6 +92,11 @@ def render(report: DeviceReport, console: Console) -> None:
     _render_commands(report, console)
     kind = ", only a broker" if report.site is None else f" of site {escaped(report.site)}"
     console.print(f"[bold]{escaped(report.device)}[/bold]{kind}, up {duration(report.uptime_s)}")
+    if (in_use := report.time_in_use) is not None:
+        console.print(
+            f"time in use: {time_text(in_use.at_ms)}, "
+            f"{duration(in_use.ahead_of_system_ms / 1000)} ahead of this machine's clock"
+        )
     if report.identity is not None:
         _render_identity(report.identity, console)
     else:
