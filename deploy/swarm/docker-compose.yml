@@ -1,11 +1,8 @@
-# Five rovers, each with a device and an agent. `docker compose up -d --build` builds the image and starts them.
-# "Your own swarm" in flockmq's guide has the further steps.
+# The rovers, each with a device and an agent. `docker compose up -d --build` builds the images and starts them.
+# `flockmq swarm run` also takes the rovers' names from this file.
 #
-#     r1 ───── r3 ───── r4         Only r3 is in both networks, `west` and `east`.
-#       ╲     ╱  ╲     ╱
-#         r2       r5              On this machine, rover N has its amqtt at port 190N, and its page at port 810N.
-
-name: swarm
+# Only one rover is in both networks, `west` and `east`, so disconnecting it partitions the swarm.
+# On this machine, rover N has its amqtt at port 1900 + N, and its page at port 8100 + N.
 
 x-container: &container
   image: flockmq                # built by `identities`
@@ -22,12 +19,17 @@ x-container: &container
 x-device: &device
   <<: *container
   working_dir: /tmp
-  environment: {PYTHONPATH: /swarm}
   entrypoint:
     - sh
     - -ec
     - |
-      { echo "device = '$$0'"; cat /swarm/rover.toml; } > device.toml
+      cat > device.toml <<END
+      device = "$$0"
+      swarm = "/swarm"
+      state = "/var/lib/flockmq"
+      tls.identity = "/var/lib/flockmq/identity"
+      http = { host = "0.0.0.0", port = 8080 }
+      END
       for name; do printf "\n[[neighbour]]\nname = '%s'\nhost = '%s'\n" $$name $$name >> device.toml; done
       exec share-amqtt /run/amqtt/$$0 1883 flockmq run
   depends_on: {identities: {condition: service_completed_successfully}}
@@ -36,26 +38,26 @@ x-device: &device
 # An agent reaches its device's amqtt through a Unix socket. Any image with an MQTT client will do, if it runs as this user.
 x-agent: &agent
   <<: *container
+  image: ${COMPOSE_PROJECT_NAME}-agent   # built by `agent-1`, with requirements.txt
   user: "10001"
   network_mode: none
   entrypoint: [python3, /swarm/agent.py]
-  healthcheck: {disable: true}
 
 services:
-  r1: {<<: *device, command: [r1, r2, r3], networks: [west], volumes: [*folder, *sockets, "r1:/var/lib/flockmq"]}
+  r1: {<<: *device, command: [r1, r2], networks: [west], volumes: [*folder, *sockets, "r1:/var/lib/flockmq"]}
   r2: {<<: *device, command: [r2], networks: [west], volumes: [*folder, *sockets, "r2:/var/lib/flockmq"]}
-  r3: {<<: *device, command: [r3, r2, r4, r5], networks: [west, east], volumes: [*folder, *sockets, "r3:/var/lib/flockmq"]}
+  r3: {<<: *device, command: [r3, r1, r2, r4, r5], networks: [west, east], volumes: [*folder, *sockets, "r3:/var/lib/flockmq"]}
   r4: {<<: *device, command: [r4, r5], networks: [east], volumes: [*folder, *sockets, "r4:/var/lib/flockmq"]}
   r5: {<<: *device, command: [r5], networks: [east], volumes: [*folder, *sockets, "r5:/var/lib/flockmq"]}
 
-  agent-1: {<<: *agent, command: [r1]}
+  agent-1: {<<: *agent, command: [r1], build: .}
   agent-2: {<<: *agent, command: [r2]}
   agent-3: {<<: *agent, command: [r3]}
   agent-4: {<<: *agent, command: [r4]}
   agent-5: {<<: *agent, command: [r5]}
 
-  # Packs drive-VERSION.tflite with its cases, signs it as the operator, and publishes it at r1. With --first, another
-  # start does not replace a newer version.
+  # Packs NAME-VERSION.tflite or .onnx with its cases, signs it as the operator, and publishes it at r1. NAME is that of
+  # rover.toml, and VERSION is by default the lowest. With --first, another start does not replace a newer version.
   model:
     <<: *container
     networks: [west]
@@ -65,10 +67,14 @@ services:
       - sh
       - -ec
       - |
-        flockmq model pack "drive-$$0.tflite" --name drive --version "$$0" --task "a rover's speed" --cases cases.toml \
-          -o /tmp/package > /dev/null
+        name=$$(python3 -c "import tomllib; print(tomllib.loads(open('rover.toml', encoding='utf-8-sig').read())['model']['name'])")
+        version=$${0:-$$(ls | sed -nE "s/^$$name-(.+)\.(tflite|onnx)$$/\1/p" | sort -V | head -1)}
+        files=$$(ls | grep -Fx -e "$$name-$$version.tflite" -e "$$name-$$version.onnx") ||
+          { echo "the folder has no $$name-$${version:-1}.tflite or .onnx" >&2; exit 2; }
+        flockmq model pack $$files --name "$$name" --version "$$version" --task "$$name" \
+          $$([ ! -e cases.toml ] || echo --cases cases.toml) -o /tmp/package > /dev/null
         flockmq model publish /tmp/package --host r1 --identity /var/lib/flockmq/identity "$$@"
-    command: ["1", "--first"]
+    command: ["", "--first"]
     depends_on: [r1]
     healthcheck: {disable: true}
     restart: on-failure
@@ -81,15 +87,18 @@ services:
     volumes: ["relay:/var/lib/flockmq", *sockets]
     entrypoint: [relay]
     command: >-
-      1901=/run/amqtt/r1 1902=/run/amqtt/r2 1903=/run/amqtt/r3 1904=/run/amqtt/r4 1905=/run/amqtt/r5
-      8101=r1:8080 8102=r2:8080 8103=r3:8080 8104=r4:8080 8105=r5:8080
+      1901=/run/amqtt/r1 8101=r1:8080
+      1902=/run/amqtt/r2 8102=r2:8080
+      1903=/run/amqtt/r3 8103=r3:8080
+      1904=/run/amqtt/r4 8104=r4:8080
+      1905=/run/amqtt/r5 8105=r5:8080
     depends_on: {identities: {condition: service_completed_successfully}}
     healthcheck: {disable: true}
 
   # Creates the certificate authority and all certificates. Later starts renew those that are due.
   identities:
     <<: *container
-    build: ${FLOCKMQ_CLONE:-../..}   # set this variable if the folder is not in the clone's `deploy`
+    build: ${FLOCKMQ_CLONE:?the image flockmq is built from source. Clone the repository of flockmq, and write its path into the file .env}
     user: root
     cap_add: [CHOWN, DAC_OVERRIDE]
     network_mode: none

@@ -9,11 +9,12 @@
 
     run(story())
 
-The helpers need no test framework, and work with any.
+`LocalSwarm` is such a fleet for a swarm's folder. The helpers need no test framework, and work with any.
 """
 
 from flockmq.testing.local_fleet import LocalFleet
+from flockmq.testing.local_swarm import LocalSwarm
 from flockmq.testing.virtual_time import run
 from flockmq.testing.waiting import until
 
-__all__ = ["LocalFleet", "run", "until"]
+__all__ = ["LocalFleet", "LocalSwarm", "run", "until"]

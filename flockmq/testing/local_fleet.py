@@ -25,6 +25,7 @@ from flockmq.testing.waiting import until
 from flockmq_agent.contract.catch_up import CATCHING_UP
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC
+from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.config.device_config import Config, DiscoveryConfig, TopologyConfig, load
 from flockmq_agent.core.program_api.arguments import check_name
 from flockmq_broker.api.errors import NotStarted, StoreFailed
@@ -143,7 +144,8 @@ class LocalFleet(Startable):
 
         Args:
             config: As for `Device`. The fleet chooses the state folder and port, and drops all settings that reach
-                other machines' brokers: identity, neighbours, discovery, hubs and bridges.
+                other machines' brokers: identity, neighbours, discovery, hubs and bridges. A device that thus loses its
+                identity accepts unsigned models, and moves a public page to a free port of 127.0.0.1.
             sensor: As for `Device`.
         """
         from flockmq_agent.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
@@ -342,18 +344,33 @@ def _pair(link: Sequence[str]) -> tuple[str, str]:
 
 def _local(config: Config, state: Path) -> Config:
     """Return a configuration whose broker has only the fleet's links."""
+    if config.tls is not None:
+        config = _without_identity(config)
     return replace(
         config,
         state=str(state),
         broker=replace(config.broker, host="127.0.0.1", port=0, websocket_port=None),
         store=replace(config.store, durability="process"),
-        tls=None,
         topology=TopologyConfig(),
         discovery=DiscoveryConfig(),
         neighbour=(),
         hub=(),
         bridge=(),
         amqtt=None,
+    )
+
+
+def _without_identity(config: Config) -> Config:
+    """Return a configuration without `[tls]`, and without the settings that need it."""
+    http = config.http
+    if http is not None and not is_loopback(http.host):
+        http = replace(http, host="127.0.0.1", port=0, grpc_port=http.grpc_port and 0)
+    return replace(
+        config,
+        tls=None,
+        http=http and replace(http, operator=None),
+        model=config.model and replace(config.model, unsigned=True),
+        share=config.share and replace(config.share, unsigned=True),
     )
 
 

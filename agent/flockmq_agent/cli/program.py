@@ -19,7 +19,7 @@ from typer.models import CommandInfo
 from flockmq_agent.optional_table import FEATURES, in_order
 
 _COMMANDS: Final = ("run", "broker", "doctor", "demo", "sub", "pub", "trace", "status")
-_GROUPS: Final = ("messages", "fleet", "model", "setting", "user")
+_GROUPS: Final = ("swarm", "messages", "fleet", "model", "setting", "user")
 _ALIASES: Final = {
     "ca": ("fleet", ""),
     "detect": ("model", "detect"),

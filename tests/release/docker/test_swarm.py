@@ -1,4 +1,4 @@
-"""docs/guide/swarm.md, run in a copy of the clone. tests/release/deploy/test_booted_boards.py runs its last section.
+"""The Compose sections of docs/guide/swarm.md, with a copy of the clone, and an agent that has a requirement.
 
 The test changes only the ports and the project's name, and ends the endless subscriptions. Where the reader waits or
 looks at a page, it waits for what the text promises.
@@ -12,10 +12,11 @@ import urllib.request
 
 import pytest
 
-from tests.project.docs.pages import commands
+from tests.project.docs.pages import append, commands, edit
 from tests.release.clone import copy_clone
 from tests.release.docker.fleet import COMMAND_S, remains_of, until, why_docker_is_unusable
 from tests.support.paths import ROOT
+from tests.support.program import output_of
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(900)]
 
@@ -33,7 +34,7 @@ class Reader:
         self.ports = {}
 
     def shell(self, line, *, check=True, timeout_s=COMMAND_S):
-        line = re.sub(r"\bswarm(?=_east|-r\d)", self.project, line)
+        line = re.sub(r"\bmy-swarm(?=_east|-r\d)", self.project, line)
         line = re.sub(r"(?<=-p )\d+", lambda port: self.published(port[0]), line)
         done = subprocess.run(
             ["sh", "-c", line], stdin=subprocess.DEVNULL, capture_output=True, text=True,
@@ -102,7 +103,7 @@ class Reader:
 
 @pytest.fixture
 def reader(tmp_path, monkeypatch):
-    """A reader who has typed the first block of the page."""
+    """A reader who has created the folder, and started it in Compose."""
     from testcontainers.compose import DockerCompose  # noqa: PLC0415 - slow, and only these tests need it
 
     if reason := why_docker_is_unusable():
@@ -113,28 +114,42 @@ def reader(tmp_path, monkeypatch):
     for name in ("MQTT_PORTS", "PAGE_PORTS"):
         monkeypatch.setenv(name, "")  # the engine chooses free ports
 
-    copy, start, enter, *_ = commands(PAGE)
+    (create,) = commands(PAGE, "Create it")
+    output_of(*create.split()[1:], cwd=tmp_path)
+    enter, start, *_ = commands(PAGE, "Run it in Compose")
+    reader = Reader(tmp_path / enter.removeprefix("cd "), project)
     copy_clone(tmp_path)
-    reader = Reader(tmp_path, project)
-    reader.folder = reader.shell(f"{copy} && {start} >&2 && {enter} && pwd", timeout_s=BUILD_S)
-    reader.typed += [copy, start, enter]
+    edit(reader.folder / ".env", str(ROOT), str(tmp_path))
+    append(reader.folder / "requirements.txt", "pyserial==3.5")
+    append(reader.folder / "hardware.py", "import serial")
+    reader.shell(start, timeout_s=BUILD_S)
+    reader.typed += [enter, start]
     with DockerCompose(reader.folder, wait=False):
         yield reader
+    reader.shell(f"docker image rm --no-prune {project}-agent")
+
+
+def test_folder_without_a_clone_says_how_to_get_the_image(tmp_path, monkeypatch):
+    if reason := why_docker_is_unusable():
+        pytest.skip(reason)
+    monkeypatch.setattr("flockmq_agent.apps.swarm.template.find_clone", lambda: None)
+    output_of("swarm", "new", tmp_path)
+    message = Reader(tmp_path, "").shell("docker compose config 2>&1", check=False)
+    assert "Clone the repository of flockmq, and write its path into the file .env" in message
 
 
 def test_page_works_as_printed(reader):
-    for line in commands(PAGE, "Start it")[3:]:
-        reader.type(line)
     reader.until_drivers(WEST + EAST)
     reader.until_results("1", done=False)
     reader.until_at("r5", "local/flockmq/count/sightings", bool, "the agents count rocks")
-    reader.type_section("The model")
+    for line in commands(PAGE, "Run it in Compose")[2:]:
+        reader.type(line)
 
     split, *changes = commands(PAGE, "Split the network")
     reader.type(split)
     reader.until_drivers(WEST)
     reader.until_drivers(EAST)
-    for port in re.findall(r"http://127.0.0.1:(\d+)", (ROOT / PAGE).read_text()):
+    for port in re.findall(r"http://127.0.0.1:(81\d+)", (ROOT / PAGE).read_text()):
         address = f"http://127.0.0.1:{reader.published(port)}"
         with urllib.request.urlopen(address, timeout=COMMAND_S) as answer:
             assert b"<html" in answer.read()
@@ -149,11 +164,19 @@ def test_page_works_as_printed(reader):
     reader.type_section("Lose an agent")
     reader.until_drivers(("r1", "r3", "r4", "r5"))
 
-    *restart, remove = commands(PAGE, "Make it yours")
+    *restart, remove = commands(PAGE, "Restart and remove it")
     for line in restart:
         reader.type(line)
     reader.until_drivers(WEST + EAST)
     reader.until_results("2", done=False)
     reader.type(remove)
     assert remains_of(reader.project) == []
-    assert reader.typed + commands(PAGE, "Put it on boards") == commands(PAGE)
+    # tests/project/docs/guide/test_swarm_folder.py and tests/release/deploy/test_booted_boards.py run the others.
+    before, after = (
+        [line for heading in headings for line in commands(PAGE, heading)]
+        for headings in (
+            ("Create it", "Run it", "Test it"),
+            ("Put it on boards", "Watch from the laptop"),
+        )
+    )
+    assert before + reader.typed + after == commands(PAGE)

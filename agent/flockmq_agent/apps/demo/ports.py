@@ -30,7 +30,9 @@ class PortUnavailableError(FlockmqError):
     """A port that the demo needs is not available."""
 
 
-def first_port(devices: Sequence[str], wanted: int | None) -> int:
+def first_port(
+    devices: Sequence[str], wanted: int | None, page_offset: int = HTTP_PORT_OFFSET
+) -> int:
     """Return the plain port of the first device: the wanted one, or else the first from PORT on with enough room.
 
     Raises:
@@ -40,7 +42,7 @@ def first_port(devices: Sequence[str], wanted: int | None) -> int:
     for port in range(PORT, PORT + TLS_PORT_OFFSET, PORTS_APART) if wanted is None else (wanted,):
         try:
             for index, name in enumerate(devices):
-                for offset in (0, TLS_PORT_OFFSET, HTTP_PORT_OFFSET):
+                for offset in (0, TLS_PORT_OFFSET, page_offset):
                     _check(port + index + offset, name, len(devices))
         except PortUnavailableError as error:
             errors.append(error)

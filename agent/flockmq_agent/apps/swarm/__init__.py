@@ -1,12 +1,25 @@
-"""`flockmq demo swarm`: the five rovers of `deploy/swarm` without Docker, each device and agent in its own process.
+"""A swarm's folder on this machine: `flockmq swarm new`, `flockmq swarm run` and `flockmq demo swarm`.
+
+    folder      reads a swarm's folder
+    template    writes a new folder from `deploy/swarm`
+    layout      the rovers' names, links and ports
+
+Both `run` and the demo use one launcher, which gives each device and each agent a process of its own:
+
+    launcher    starts and stops devices and agents
+    fleet       the devices, and the operator who publishes models
+    agents      the agents' processes
+    tied        runs an agent until its launcher ends
+    drills      the faults that the buttons of the page ask for
+
+`flockmq swarm run` adds:
+
+    run         the command itself, and what it prints
+    edits       notices which files the user has saved
+
+The demo adds:
 
     command     the command itself, and its result
     story       the chapters, each with its captions and its checks
     watcher     an MQTT client at each rover's amqtt, through which the story acts and observes
-    fleet       the devices, and the operator who publishes models
-    agents      the agents' processes
-    tied        runs an agent until the demo ends
-    layout      the swarm's folder, links and ports
-
-The agent, the devices' settings and the models are the files of that folder. Only paths and ports are changed.
 """

@@ -1,91 +1,193 @@
-"""The rovers' agents: a process of `agent.py` for each. An agent that is killed starts again after AWAY_S."""
+"""The rovers' agents: a process of `agent.py` for each, which runs in the swarm's folder as it does on a board."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.apps.demo.process import run_until_one_ends
+from flockmq_agent.apps.demo.steps import CHECK_S, until
+from flockmq_agent.apps.swarm.tied import BROKEN
 from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Mapping
     from pathlib import Path
 
     from flockmq_agent.apps.swarm.layout import Ports
 
 AWAY_S: Final = 8.0
-"""How long a killed agent stays away at least. Its device misses it after five seconds."""
+"""How long an agent that has ended stays away. Its device misses it after five seconds."""
+STOP_S: Final = 3.0
+"""How long an agent may take to stop its motors after SIGINT, before it is killed."""
+READ_BYTES: Final = 64 * 1024
+"""The capacity of a pipe. A longer line of output is shown in pieces."""
 
 
 class AgentExitedError(FlockmqError):
     """An agent has ended by itself."""
 
 
-class Agents:
-    """The processes of all agents.
+class AgentExit(NamedTuple):
+    """How an agent has ended."""
+
+    status: int
+    """The exit status, which is negative for a signal."""
+    sentence: str
+    is_broken: bool
+    """Whether it has a syntax error or lacks a package, so that another start would not help."""
+
+
+class AgentProcess:
+    """One process of an agent, which starts at once. The caller must await `stop` or call `kill` in the end.
 
     Args:
-        script: The agent's program. Its arguments are a rover's name, and the port of that rover's amqtt.
-        directory: The folder for the agents' logs.
-        ports: The ports of each rover.
+        script: The agent's program.
+        rover: The rover's name, which is the program's first argument.
+        port: The device's MQTT port, which is the second.
+        directory: The folder in which each rover's agent gets a folder for temporary files.
+        show: Receives the rover's name and each line of output.
     """
 
-    def __init__(self, script: Path, directory: Path, ports: Mapping[str, Ports]) -> None:
+    def __init__(
+        self, script: Path, rover: str, port: int, directory: Path, show: Callable[[str, str], None]
+    ) -> None:
+        self._rover = rover
+        self._show = show
+        self._unfinished_line = b""
+        self._last_line = self._why_broken = ""
+        temporary = directory / f"{rover}.tmp"
+        temporary.mkdir(exist_ok=True)
+        self._process = subprocess.Popen(  # noqa: S603 - it runs the user's own agent
+            [sys.executable, "-uPm", "flockmq_agent.apps.swarm.tied", script, rover, str(port)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            bufsize=0,
+            cwd=script.parent,
+            env=os.environ | {"TMPDIR": str(temporary)},
+            start_new_session=True,
+        )
+        assert self._process.stdout is not None
+        self._output = self._process.stdout
+        os.set_blocking(self._output.fileno(), False)
+
+    async def wait(self) -> AgentExit:
+        """Show the agent's output until it has ended."""
+        while not self._poll():  # noqa: ASYNC110 - the agent is another process
+            await asyncio.sleep(CHECK_S)
+        self.kill()
+        status = self._process.returncode
+        how = f"status {status}" if status >= 0 else f"signal {-status}"
+        last_words = f": {self._last_line}" if status > 0 and self._last_line else ""
+        sentence = (
+            self._why_broken or f"the agent of {self._rover} has ended with {how}{last_words}"
+        )
+        return AgentExit(status, sentence, bool(self._why_broken))
+
+    async def stop(self) -> None:
+        """Stop the agent as Ctrl-C does, and then kill what is left of it."""
+        try:
+            self._process.send_signal(signal.SIGINT)
+            await until(self._poll, STOP_S)
+        finally:
+            self.kill()
+
+    def kill(self) -> None:
+        """Kill the agent and all that it has started, and show its last output. Idempotent."""
+        if self._output.closed:
+            return
+        with self._process:  # closes the pipes
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+            self._process.wait()
+            self._poll()
+
+    def _poll(self) -> bool:
+        """Show new output, and return whether the agent has ended."""
+        has_ended = self._process.poll() is not None
+        data = None if self._output.closed else self._output.read(READ_BYTES)
+        *lines, rest = (self._unfinished_line + (data or b"")).split(b"\n")
+        if rest and (has_ended or len(rest) >= READ_BYTES):
+            lines, rest = [*lines, rest], b""
+        self._unfinished_line = rest
+        for line in lines:
+            text = line.decode(errors="replace").rstrip()
+            if BROKEN in text:
+                self._why_broken = text.partition(BROKEN)[2]
+            else:
+                self._last_line = text or self._last_line
+                self._show(self._rover, text)
+        return has_ended
+
+
+class Agents:
+    """The processes of all agents. One that ends starts again after AWAY_S, unless it is broken.
+
+    Args:
+        script: The agent's program.
+        directory: The folder for the agents' temporary files.
+        ports: The ports of each rover.
+        show: Receives a rover's name and each line of its agent's output.
+        on_exit: Is called when an agent has ended. An exception from it ends `run`.
+    """
+
+    def __init__(
+        self,
+        script: Path,
+        directory: Path,
+        ports: Mapping[str, Ports],
+        show: Callable[[str, str], None],
+        on_exit: Callable[[AgentExit], None],
+    ) -> None:
         self._script = script
         self._directory = directory
         self._ports = ports
-        self._processes: dict[str, asyncio.subprocess.Process] = {}
+        self._show = show
+        self._on_exit = on_exit
+        self._processes: dict[str, AgentProcess] = {}
         self._may_start = {rover: asyncio.Lock() for rover in ports}
+        self._must_restart = asyncio.Event()
 
     async def run(self) -> None:
-        """Run the agents until cancelled, and then kill them.
+        """Run the agents until cancelled, and then stop them."""
+        while True:
+            self._must_restart.clear()
+            await run_until_one_ends(
+                self._wait_for_restart(), *map(self._keep_running, self._ports)
+            )
 
-        Raises:
-            AgentExitedError: An agent has ended by itself.
-        """
-        await run_until_one_ends(*map(self._keep_running, self._ports))
+    def restart(self) -> None:
+        """Stop all agents soon, and start them again."""
+        self._must_restart.set()
 
     @contextlib.asynccontextmanager
     async def killed(self, rover: str) -> AsyncIterator[None]:
         """Kill an agent with SIGKILL, and keep it from starting again within the block."""
         async with self._may_start[rover]:
-            self._kill(rover)
+            self._processes[rover].kill()
             yield
 
+    async def _wait_for_restart(self) -> None:
+        await self._must_restart.wait()
+
     async def _keep_running(self, rover: str) -> None:
-        log = self._directory / f"{rover}-agent.log"
         while True:
             async with self._may_start[rover]:
-                process = self._processes[rover] = await self._start(rover, log)
+                process = self._processes[rover] = AgentProcess(
+                    self._script, rover, self._ports[rover].amqtt, self._directory, self._show
+                )
             try:
-                status = await process.wait()
+                ending = await process.wait()
             finally:
-                self._kill(rover)
-                await process.wait()
-            if status >= 0:
-                *_, last = [
-                    "its log is empty",
-                    *log.read_text(errors="replace").strip().splitlines(),
-                ]
-                raise AgentExitedError(f"{self._script} has ended for {rover}: {last}")
+                await process.stop()
+            self._on_exit(ending)
+            if ending.is_broken:
+                await self._wait_for_restart()
+                return
             await asyncio.sleep(AWAY_S)
-
-    async def _start(self, rover: str, log: Path) -> asyncio.subprocess.Process:
-        command = [sys.executable, "-P", "-m", "flockmq_agent.apps.swarm.tied", str(self._script)]
-        command += [rover, str(self._ports[rover].amqtt)]
-        with log.open("wb") as output:
-            return await asyncio.create_subprocess_exec(
-                *command,
-                stdin=subprocess.PIPE,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
-
-    def _kill(self, rover: str) -> None:
-        with contextlib.suppress(ProcessLookupError):
-            self._processes[rover].kill()

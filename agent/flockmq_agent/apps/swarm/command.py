@@ -16,17 +16,18 @@ import orjson
 
 from flockmq_agent.apps.demo.audience import Audience
 from flockmq_agent.apps.demo.captions import Captions
-from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.demo.process import (
     SignalHandler,
     exit_status,
     run_until_one_ends,
     write_line,
 )
-from flockmq_agent.apps.swarm.agents import Agents
-from flockmq_agent.apps.swarm.fleet import SwarmFleet
-from flockmq_agent.apps.swarm.layout import AMQTT_PORT, ROVERS, choose_ports, find_folder
+from flockmq_agent.apps.swarm.agents import AgentExit, AgentExitedError
+from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.apps.swarm.launcher import Launcher
+from flockmq_agent.apps.swarm.layout import ROVERS
 from flockmq_agent.apps.swarm.story import StepFailedError, Story
+from flockmq_agent.apps.swarm.template import find_template
 from flockmq_agent.apps.swarm.watcher import Watcher
 from flockmq_agent.core.config.paths import temporary_folder
 
@@ -77,41 +78,36 @@ class _Swarm:
 
     def __init__(self, options: SwarmOptions, directory: Path) -> None:
         self._options = options
-        self._folder = folder = find_folder()
-        self._ports = ports = choose_ports(options.port)
+        self._folder = SwarmFolder(find_template())
+        self._launcher = launcher = Launcher(
+            self._folder,
+            ROVERS,
+            directory,
+            options.port,
+            revive=not options.headless,
+            show=lambda _rover, _line: None,
+            on_exit=_fail_unless_killed,
+        )
+        self._fleet, ports = launcher.fleet, launcher.ports
         captions = Captions()
-        self._fleet = SwarmFleet(directory, folder, ports, revive=not options.headless)
-        self._agents = Agents(folder / "agent.py", directory, ports)
         self._watcher = Watcher(ports, captions)
         # Each device has its agent and the watcher as clients.
         self._audience = Audience(self._fleet, dict.fromkeys(ROVERS, 2))
-        self.story = Story(self._fleet, self._agents, self._watcher, captions, ports)
+        self.story = Story(self._fleet, launcher.agents, self._watcher, captions, ports)
         self.has_passed = False
         """Whether the story has come to its end."""
 
     async def run(self) -> None:
         """Start all processes, play the story, and stop them."""
-        first, last = self._ports[ROVERS[0]].amqtt, self._ports[ROVERS[-1]].amqtt
-        if self._options.port is None and first != AMQTT_PORT:
-            write_line(
-                "Another program has one of the usual ports, so the manual's commands need those below."
-            )
+        first, *_, last = (ports.amqtt for ports in self._launcher.ports.values())
         write_line(
-            f"Starting the five rovers of {self._folder}, with amqtt at ports {first} to {last}."
+            f"Starting the five rovers of {self._folder.path}, with amqtt at ports {first} to {last}."
         )
-        try:
-            await run_until_one_ends(self._start(), self._fleet.run())
-        finally:
-            await self._fleet.processes.stop()
-
-    async def _start(self) -> None:
-        # Nothing else takes CPU time from the devices until the page is up.
-        await self._fleet.wait_until_ready()
-        await run_until_one_ends(self._play(), self._agents.run(), self._watcher.run())
+        await self._launcher.run(self._play, self._watcher.run)
 
     async def _play(self) -> None:
         options, story, audience = self._options, self.story, self._audience
-        await asyncio.gather(self._invite(), self._publish_first_model())
+        await asyncio.gather(self._invite(), self._fleet.publish_first_version())
         await story.open()
         await asyncio.sleep(options.seconds or 0)
         if not options.calm:
@@ -123,12 +119,13 @@ class _Swarm:
             await run_until_one_ends(story.go_on(), audience.wait_for_departure())
 
     async def _invite(self) -> None:
-        page = f"http://{HOST}:{self._ports[ROVERS[0]].page}"
+        page = self._launcher.page(ROVERS[0])
         if self._options.headless or self._options.calm or not self._audience.has_terminal:
             write_line(f"Open {page} to see the map.")
         else:
             await self._audience.wait_for_arrival(page)
 
-    async def _publish_first_model(self) -> None:
-        await self._fleet.pack("1")
-        await self._fleet.publish("1")
+
+def _fail_unless_killed(ending: AgentExit) -> None:
+    if ending.status >= 0:
+        raise AgentExitedError(ending.sentence)

@@ -12,14 +12,16 @@ import math
 import shutil
 import time
 from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
 from flockmq_agent.apps.demo.captions import INDENT
 from flockmq_agent.apps.demo.process import run_until_one_ends, write_line
-from flockmq_agent.apps.demo.scenario import OUTAGE_S, FaultInjection
+from flockmq_agent.apps.demo.scenario import FaultInjection
 from flockmq_agent.apps.demo.steps import CHECK_S, Step, until
+from flockmq_agent.apps.swarm.drills import perform, take_requests
 from flockmq_agent.apps.swarm.layout import EAST, MODEL, ROVERS, SITE, WEST
 from flockmq_agent.apps.swarm.watcher import (
     AGENTS,
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from flockmq_agent.apps.demo.captions import Captions
+    from flockmq_agent.apps.demo.device_messages import FaultRequested
     from flockmq_agent.apps.swarm.agents import Agents
     from flockmq_agent.apps.swarm.fleet import SwarmFleet
     from flockmq_agent.apps.swarm.layout import Ports
@@ -50,13 +53,11 @@ READ_S: Final = 4.0
 FAST_MPS: Final = 0.4
 """Five rovers drive at up to 0.62 m/s."""
 SLOW_MPS: Final = 0.13
-"""The rocks of `agent.py` slow one of five rovers to 0.16 m/s at most, so only the boulder explains less than this."""
+"""The rocks of `hardware.py` slow one of five rovers to 0.16 m/s at most, so only the boulder explains this speed."""
 AHEAD_M: Final = 1.2
 """The boulder's distance from its rover, at which the model gives 0.1 m/s."""
 REPORT_S: Final = 5.0
 """The boulder is placed again after this time, since on a busy machine the rover may have passed it."""
-CUT_S: Final = 10.0
-"""The length of a partition that is requested on the page, as its button says."""
 COLUMNS: Final = 120
 """A message is cut to this width if there is no terminal."""
 FIRST: Final = ROVERS[0]
@@ -66,7 +67,9 @@ KILLED: Final = "r2"
 FAR: Final = ("r3", "r4", "r5")
 """The rovers that may get the boulder. If the same rover lost its agent too, the next one would catch up with it."""
 BOULDER_OPERATIONS: Final = f"local/flockmq/obstacle/{BOULDER}"
-EDITED: Final = "If you have changed the swarm's files, --calm runs them without the story."
+EDITED: Final = (
+    "If you have changed the swarm's files, `flockmq swarm run` runs them without the story."
+)
 INVITATION: Final = (
     'The demo runs on. Try "Kill a device" or "Cut the network" at the top of the page.'
 )
@@ -296,33 +299,14 @@ class Story:
         )
 
     async def _perform_drills(self) -> None:
-        drills = self._fleet.processes.drills
-        # A double click counts once.
-        for request in dict.fromkeys(drills.get_nowait() for _ in range(drills.qsize())):
-            try:
-                await self._perform(request.drill, request.subject)
-            except FlockmqError as error:
-                self._say(f'The request "{request.drill}" has failed: {error}', FIRST, AGENTS)
+        for request in take_requests(self._fleet):
+            await perform(request, self._fleet, partial(self._say_about, request))
             await asyncio.sleep(READ_S)
 
-    async def _perform(self, drill: str, subject: str) -> None:
-        match drill:
-            case FaultInjection.KILL if subject in ROVERS:
-                witness = LAST if subject == FIRST else FIRST
-                self._say(f"An operator kills {subject}. It will start again.", witness, AGENTS)
-                self._fleet.kill(subject)
-                await asyncio.sleep(OUTAGE_S)
-                self._fleet.restart(subject)
-                await self._fleet.wait_until_ready()
-            case FaultInjection.CUT:
-                self._say(f"r4 and r5 lose the others for {CUT_S:g} seconds.", FIRST, AGENTS)
-                await self._fleet.processes.cut(EAST)
-                await asyncio.sleep(CUT_S)
-                await self._fleet.processes.heal()
-                self._say("The network heals.", FIRST, AGENTS)
-            case FaultInjection.ROLL_BACK:
-                self._say("An operator rolls the model back.", FIRST, model_status_topic("+"))
-                await self._fleet.operate(FIRST, "model", "rollback", MODEL)
+    def _say_about(self, request: FaultRequested, text: str) -> None:
+        kills_first = (request.drill, request.subject) == (FaultInjection.KILL, FIRST)
+        topic = model_status_topic("+") if request.drill == FaultInjection.ROLL_BACK else AGENTS
+        self._say(text, LAST if kills_first else FIRST, topic)
 
     # What the clients have received.
 

@@ -26,7 +26,7 @@ AGENTS: Final = "local/flockmq/agents"
 SAMPLES: Final = "local/flockmq/count/samples"
 TASKS: Final = "local/flockmq/set/tasks"
 BOULDER: Final = "boulder"
-"""The id of the rock that the story adds to those of `agent.py`."""
+"""The id of the rock that the story adds to those of `hardware.py`."""
 
 
 def heartbeat_topic(rover: str) -> str:

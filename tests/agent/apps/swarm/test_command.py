@@ -1,10 +1,8 @@
 """The swarm's processes, settings and ports. tests/project/docs/guide/test_demo.py runs its whole story."""
 
-import contextlib
 import shutil
 import signal
 import socket
-import tomllib
 
 import psutil
 import pytest
@@ -12,12 +10,13 @@ import yaml
 
 from flockmq_agent.apps.demo.ports import PORT
 from flockmq_agent.apps.swarm import layout
-from flockmq_agent.apps.swarm.agents import AgentExitedError, Agents
 from flockmq_agent.apps.swarm.fleet import SwarmFleet
-from flockmq_agent.apps.swarm.layout import DIALS, ROVERS, Ports, choose_ports, find_folder
-from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.apps.swarm.layout import ROVERS, Ports, choose_ports, dials
+from flockmq_agent.apps.swarm.template import find_template
 from flockmq_agent.core.config.device_config import load
-from tests.agent.apps.swarm.live import calm_swarm
+from tests.agent.apps.swarm.live import calm_swarm, is_alive
+from tests.project.docs.pages import append
 from tests.support.paths import ROOT
 from tests.support.program import poll_until
 
@@ -26,9 +25,9 @@ PORTS = {rover: Ports(1 + at, 11 + at, 21 + at) for at, rover in enumerate(ROVER
 
 
 def test_folder_links_and_ports_are_those_of_compose():
-    assert find_folder() == FOLDER
+    assert find_template() == FOLDER
     services = yaml.safe_load((FOLDER / "docker-compose.yml").read_text())["services"]
-    assert {rover: tuple(services[rover]["command"][1:]) for rover in ROVERS} == DIALS
+    assert {rover: tuple(services[rover]["command"][1:]) for rover in ROVERS} == dials(ROVERS)
     assert tuple(rover for rover in ROVERS if "west" in services[rover]["networks"]) == layout.WEST
     forwarded = services["relay"]["command"].split()
     assert {f"{layout.AMQTT_PORT}=/run/amqtt/r1", f"{layout.PAGE_PORT}=r1:8080"} <= {*forwarded}
@@ -36,21 +35,25 @@ def test_folder_links_and_ports_are_those_of_compose():
 
 def test_devices_get_all_settings_of_a_changed_file_and_listen_only_on_loopback(tmp_path):
     added = '\n[[rule]]\nname = "door"\nwhen = "count/Tür"\nabove = 2.5\n'
-    text = (FOLDER / "rover.toml").read_text() + added
-    (tmp_path / "rover.toml").write_text(text)
-    SwarmFleet(tmp_path, tmp_path, PORTS, revive=False)
-    given, written = tomllib.loads(text), tomllib.loads((tmp_path / "r3.toml").read_text())
-    changed = {key for key in written if written[key] != given.get(key)}
-    assert changed == {"device", "state", "broker", "amqtt", "http", "tls", "neighbour"}
+    folder = shutil.copytree(FOLDER, tmp_path / "folder")
+    append(
+        folder / "rover.toml",
+        added + '[discovery]\nmdns = true\n[[neighbour]]\nname = "r1"\nhost = "::1"',
+    )
+    fleet = SwarmFleet(tmp_path, SwarmFolder(folder), PORTS, revive=False)
+    assert fleet.left_out == ["neighbour", "discovery"]
     config = load(tmp_path / "r3.toml")
+    assert (config.rule[0].when, config.rule[0].above) == ("count/Tür", 2.5)
+    assert not config.discovery.mdns
+    assert {neighbour.host for neighbour in config.neighbour} == {"127.0.0.1"}
     assert {config.broker.host, config.http.host, config.tls.host} == {"127.0.0.1"}
     assert (config.amqtt.port, config.amqtt.guarded) == (3, True)
 
 
-def test_broken_settings_are_named_with_their_line(tmp_path):
-    (tmp_path / "rover.toml").write_text("site = swarm\n")
-    with pytest.raises(ConfigError, match=r"rover\.toml: .*line 1"):
-        SwarmFleet(tmp_path, tmp_path, PORTS, revive=False)
+def test_many_rovers_have_different_ports(monkeypatch):
+    monkeypatch.setattr(layout, "first_port", lambda *_: PORT)
+    ports = choose_ports(layout.name_rovers(32), PORT)
+    assert len(set().union(*ports.values())) == 3 * 32
 
 
 @pytest.mark.parametrize("usual", ["AMQTT_PORT", "PAGE_PORT"])
@@ -58,24 +61,7 @@ def test_other_ports_are_chosen_if_a_usual_one_is_taken(monkeypatch, usual):
     monkeypatch.setattr(layout, "first_port", lambda *_: PORT)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         monkeypatch.setattr(layout, usual, taken.getsockname()[1] - 4)
-        assert choose_ports(None)["r1"] == (PORT, PORT + 5, PORT + 100)
-
-
-@pytest.mark.slow
-async def test_agent_that_fails_is_quoted(tmp_path):
-    shutil.copy(FOLDER / "agent.py", tmp_path)
-    script = tmp_path / "agent.py"
-    script.write_text("import numpi\n" + script.read_text())
-    with pytest.raises(
-        AgentExitedError, match="for r1: ModuleNotFoundError: No module named 'numpi'"
-    ):
-        await Agents(script, tmp_path, {"r1": PORTS["r1"]}).run()
-
-
-def is_alive(process):
-    with contextlib.suppress(psutil.NoSuchProcess):
-        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
-    return False
+        assert choose_ports(ROVERS, None)["r1"] == (PORT, PORT + 5, PORT + 100)
 
 
 @pytest.mark.slow

@@ -154,7 +154,9 @@ def main() -> int:
     """Run the device of a device.toml, controlled through standard input and output."""
     parser = argparse.ArgumentParser(prog="flockmq_agent.apps.demo.fleet.child")
     parser.add_argument("--config", type=Path, required=True)
-    path: Path = parser.parse_args().config
+    parser.add_argument("--modules", action="append", default=[])
+    arguments = parser.parse_args()
+    sys.path += arguments.modules
     records = os.dup(sys.stdout.fileno())
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
@@ -164,7 +166,7 @@ def main() -> int:
     from flockmq_agent.device import Device
 
     def make(observer: Observer) -> Device:
-        return Device(load(path), observer)
+        return Device(load(arguments.config), observer)
 
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         return runner.run(serve(make, sys.stdin.fileno(), records))

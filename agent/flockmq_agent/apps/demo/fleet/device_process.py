@@ -53,9 +53,10 @@ class DeviceProcess:
         name: The device's id.
         config: The device's device.toml.
         log: File to which the process's standard error is appended.
+        modules: A further folder from which the device can import modules.
     """
 
-    def __init__(self, name: str, config: Path, log: Path) -> None:
+    def __init__(self, name: str, config: Path, log: Path, modules: Path | None = None) -> None:
         self.name = name
         self._log = log
         self._rest = b""
@@ -72,6 +73,7 @@ class DeviceProcess:
                     "flockmq_agent.apps.demo.fleet.child",
                     "--config",
                     str(config),
+                    *(("--modules", str(modules)) if modules else ()),
                 ],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

@@ -6,6 +6,7 @@ The operator runs commands of `flockmq`, as a user would, so all that it publish
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 import time
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 START_S: Final = 120.0
 """Timeout for starting. Five devices need ten seconds on two cores, and more under load."""
+_NO_LOGIN: Final = {"FLOCKMQ_IDENTITY": "", "FLOCKMQ_USER": "", "FLOCKMQ_PASSWORD_FILE": ""}
+"""Overrides the user's default credentials, which belong to a real fleet."""
 
 
 async def run_flockmq(*arguments: str) -> None:
@@ -39,6 +42,7 @@ async def run_flockmq(*arguments: str) -> None:
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
+        env=os.environ | _NO_LOGIN,
         start_new_session=True,
     )
     try:
@@ -48,7 +52,7 @@ async def run_flockmq(*arguments: str) -> None:
             process.kill()
             await process.wait()
     if process.returncode:
-        raise DeviceCommandError(errors.decode(errors="replace").strip())
+        raise DeviceCommandError(errors.decode(errors="replace").strip().removeprefix("flockmq: "))
 
 
 class OperatedFleet:
@@ -59,14 +63,21 @@ class OperatedFleet:
         site: The fleet's site.
         tls_ports: By device: the port at which its neighbours and the operator connect.
         revive: Whether the user may kill a device, which then restarts after OUTAGE_S.
+        modules: A further folder from which the devices can import modules.
     """
 
     def __init__(
-        self, directory: Path, site: str, tls_ports: Mapping[str, int], *, revive: bool
+        self,
+        directory: Path,
+        site: str,
+        tls_ports: Mapping[str, int],
+        *,
+        revive: bool,
+        modules: Path | None = None,
     ) -> None:
         self.directory = directory
         self._tls_ports = tls_ports
-        self.processes = ProcessGroup(tuple(tls_ports), directory)
+        self.processes = ProcessGroup(tuple(tls_ports), directory, modules)
         self.ready: set[str] = set()
         """The devices that have started."""
         self.versions: dict[str, str] = {}
@@ -102,6 +113,12 @@ class OperatedFleet:
                 self.restart(name)
             await asyncio.sleep(POLL_S)
 
+    def forget_processes(self) -> None:
+        """Forget what the devices have reported, so that `run` can start them again after they were stopped."""
+        self.ready.clear()
+        self.versions.clear()
+        self._restarts_s.clear()
+
     async def wait_until_ready(self) -> None:
         """Wait until all devices have started.
 
@@ -134,7 +151,9 @@ class OperatedFleet:
         Raises:
             DeviceCommandError: The command failed.
         """
-        address = "--host", HOST, "--port", str(self._tls_ports[device])
-        await run_flockmq(
-            *arguments, *address, "--identity", str(identity_of(self.directory, DESK))
-        )
+        await run_flockmq(*arguments, *self.operator_options(device))
+
+    def operator_options(self, device: str) -> list[str]:
+        """Return the options with which a command connects to a device as the operator."""
+        identity = str(identity_of(self.directory, DESK))
+        return ["--host", HOST, "--port", str(self._tls_ports[device]), "--identity", identity]

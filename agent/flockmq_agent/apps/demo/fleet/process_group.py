@@ -47,11 +47,15 @@ class ProcessGroup:
     Args:
         names: The devices.
         directory: The folder with `{name}.toml` of each device. It also receives their logs.
+        modules: A further folder from which the devices can import modules.
     """
 
-    def __init__(self, names: tuple[str, ...], directory: Path) -> None:
+    def __init__(
+        self, names: tuple[str, ...], directory: Path, modules: Path | None = None
+    ) -> None:
         self.names = names
         self._directory = directory
+        self._modules = modules
         self.running: dict[str, DeviceProcess] = {}
         self.drills: asyncio.Queue[FaultRequested] = asyncio.Queue(DRILLS_MAX)
         """Fault-injection requests that operators have made on the devices' web pages."""
@@ -63,8 +67,12 @@ class ProcessGroup:
     def start(self, *names: str) -> None:
         """Start devices, all at the same time."""
         for name in names:
-            config, log = self._directory / f"{name}.toml", self._directory / f"{name}.log"
-            self.running[name] = DeviceProcess(name, config, log)
+            config = self._directory / f"{name}.toml"
+            self.running[name] = DeviceProcess(name, config, self.log(name), self._modules)
+
+    def log(self, name: str) -> Path:
+        """Return the file with a device's warnings."""
+        return self._directory / f"{name}.log"
 
     def poll(self) -> list[tuple[str, Record]]:
         """Return the new records, each with its device. Requests of operators go to `drills`.

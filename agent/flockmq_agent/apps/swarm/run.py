@@ -1,0 +1,173 @@
+"""Implements `flockmq swarm run`.
+
+A folder that is broken from the start ends the command with one sentence. Once the user has begun to edit, the same
+sentence is printed, and the command waits for the next edit, so that a typing error does not cost the swarm's state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.apps.demo.process import SignalHandler, write_line
+from flockmq_agent.apps.swarm.agents import AWAY_S, AgentExitedError
+from flockmq_agent.apps.swarm.drills import perform, take_requests
+from flockmq_agent.apps.swarm.edits import POLL_S, EditWatcher
+from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.apps.swarm.launcher import Launcher
+from flockmq_agent.contract.errors import AgentError
+from flockmq_agent.core.config.paths import temporary_folder
+from flockmq_broker.api.errors import FlockmqError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_agent.apps.swarm.agents import AgentExit
+    from flockmq_agent.apps.swarm.edits import Edit
+
+_USER_ERRORS: Final = AgentError, FlockmqError
+
+
+async def run_swarm(path: Path, devices: int | None, port: int | None) -> int:
+    """Run a swarm's folder until a signal arrives, and return the exit status, which is 0 for Ctrl-C."""
+    stopped_by = SignalHandler()
+    with temporary_folder("flockmq-swarm-") as directory:
+        try:
+            await _LiveSwarm(SwarmFolder(path), devices, port, directory).run()
+        except asyncio.CancelledError:
+            if stopped_by.signal is None:
+                raise
+            if stopped_by.signal != signal.SIGINT:
+                return 128 + stopped_by.signal
+    return 0
+
+
+class _LiveSwarm:
+    """A swarm that prints what it does, and follows the user's edits."""
+
+    def __init__(
+        self, folder: SwarmFolder, devices: int | None, port: int | None, directory: Path
+    ) -> None:
+        self._folder = folder
+        self._rovers = rovers = folder.rovers(devices)
+        self._launcher = Launcher(
+            folder, rovers, directory, port, revive=True, show=self._show, on_exit=self._on_exit
+        )
+        self._fleet = self._launcher.fleet
+        self._edits = EditWatcher(folder.path, folder.settings())
+        self._was_edited = False
+        self._last_problem = ""
+        self._published: set[tuple[str, str]] = set()
+        """Each site and model that has got its first version. The user may rename both."""
+        self._log_positions: Counter[str] = Counter()
+
+    async def run(self) -> None:
+        """Run until cancelled. Each round of the loop is one life of the devices."""
+        write_line(f"Starting the swarm in {self._folder.path}. Ctrl-C stops it.")
+        for rover, ports in self._launcher.ports.items():
+            self._show(rover, f"MQTT at port {ports.amqtt}, page at {self._launcher.page(rover)}")
+        while True:
+            if left_out := self._fleet.left_out:
+                write_line(f"On this machine, the devices run without {', '.join(left_out)}.")
+            try:
+                await self._launcher.run(
+                    self._follow_edits, self._show_devices, self._serve_buttons
+                )
+            except _USER_ERRORS as error:
+                self._report(error)
+                await self._next_edit()
+                while not self._configure_devices():
+                    await self._next_edit()
+
+    async def _follow_edits(self) -> None:
+        """Act on each edit, and return when the devices have to restart."""
+        saved_files: list[Path] = []
+        while True:
+            try:
+                await self._provide_model(saved_files)
+            except _USER_ERRORS as error:
+                self._report(error)
+            edit = await self._next_edit()
+            saved_files = edit.files
+            if edit.concerns_devices and self._configure_devices():
+                return
+            if edit.concerns_agents:
+                write_line("The agents restart.")
+                self._launcher.agents.restart()
+
+    async def _next_edit(self) -> Edit:
+        edit = await self._edits.next_edit()
+        self._was_edited, self._last_problem = True, ""
+        write_line(f"Changed: {', '.join(file.name for file in edit.files)}")
+        return edit
+
+    def _configure_devices(self) -> bool:
+        """Prepare the devices' next start, and return whether the settings are valid."""
+        try:
+            self._fleet.configure()
+            self._edits.follow(self._folder.settings())
+        except _USER_ERRORS as error:
+            self._report(error)
+            return False
+        write_line("The devices and agents restart.")
+        return True
+
+    async def _provide_model(self, saved_files: list[Path]) -> None:
+        """Publish the lowest version if there is none yet, and print how to publish another.
+
+        That is each version whose file was just saved, or after a start the highest one.
+        """
+        fleet = self._fleet
+        if not fleet.model:
+            return
+        versions = self._folder.versions(fleet.model)
+        if (fleet.site, fleet.model) not in self._published:
+            await fleet.publish_first_version()
+            self._published.add((fleet.site, fleet.model))
+        saved = [version for version, files in versions.items() if {*files} & {*saved_files}]
+        for version in saved if saved_files else list(versions)[-1:]:
+            write_line(f"To publish version {version}, run this in another terminal:")
+            write_line(f"  {fleet.publishing_line(version)}")
+
+    async def _show_devices(self) -> None:
+        """Print the devices' warnings, and the version that each begins to run."""
+        shown_versions: dict[str, str] = {}
+        while True:
+            for rover in self._rovers:
+                with self._fleet.processes.log(rover).open("rb") as log:
+                    log.seek(self._log_positions[rover])
+                    lines = log.read().decode(errors="replace").splitlines()
+                    self._log_positions[rover] = log.tell()
+                version = self._fleet.versions.get(rover)
+                if version and version != shown_versions.get(rover):
+                    shown_versions[rover] = version
+                    lines.append(f"runs version {version} of {self._fleet.model}")
+                for line in lines:
+                    self._show(rover, f"device: {line}")
+            await asyncio.sleep(POLL_S)
+
+    async def _serve_buttons(self) -> None:
+        while True:
+            for request in take_requests(self._fleet):
+                await perform(request, self._fleet, write_line)
+            await asyncio.sleep(POLL_S)
+
+    def _show(self, rover: str, line: str) -> None:
+        write_line(f"{rover.ljust(max(map(len, self._rovers)))} | {line}")
+
+    def _on_exit(self, ending: AgentExit) -> None:
+        if ending.is_broken:
+            self._report(AgentExitedError(ending.sentence))
+        else:
+            write_line(f"flockmq: {ending.sentence}; it starts again in {AWAY_S:g} s")
+
+    def _report(self, error: Exception) -> None:
+        """Raise the error if nothing was edited yet. Otherwise print it once, although every rover has it."""
+        if not self._was_edited:
+            raise error
+        if str(error) != self._last_problem:
+            self._last_problem = str(error)
+            write_line(f"flockmq: {error}")
+            write_line("Save a file to try again.")

@@ -1,0 +1,1 @@
+"""`flockmq swarm`: creates a swarm's folder, and runs it on this machine."""

@@ -1,0 +1,72 @@
+"""Names and options of the commands `flockmq swarm ...`, which `flockmq_agent/apps/swarm` implements."""
+
+import shlex
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.connection.options import run_async
+from flockmq_agent.contract.text.typed_values import expanded
+
+app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Create your own swarm, and run it on this machine.",
+)
+
+Folder = Annotated[
+    Path, typer.Argument(parser=expanded, metavar="FOLDER", help="The swarm's folder.")
+]
+
+
+@app.command()
+def new(
+    folder: Folder,
+    site: Annotated[
+        str, typer.Option(help="Name of the site in topics: 1 to 32 of a-z, 0-9 and -.")
+    ] = "swarm",
+    devices: Annotated[int, typer.Option(help="Number of devices, from 1 to 32.")] = 5,
+) -> None:
+    """Create a folder with a working swarm.
+
+    It has an agent, settings, a model with its cases, a test, and the files for Docker Compose. Nothing is overwritten.
+    """
+    from flockmq_agent.apps.swarm.template import create_swarm
+
+    create_swarm(folder, site, devices)
+    quoted = shlex.quote(str(folder))
+    typer.echo(f"created {folder}; its README.md explains the files")
+    typer.echo(f"to run it:  flockmq swarm run {quoted}")
+    typer.echo(f"to test it: pip install pytest && pytest {quoted}")
+
+
+@app.command()
+def run(
+    folder: Folder,
+    devices: Annotated[
+        int | None,
+        typer.Option(
+            help="Number of devices, from 1 to 32; by default those of the folder's docker-compose.yml, or else five."
+        ),
+    ] = None,
+    port: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=65_000,
+            help="MQTT port of the first device; by default 1901, or else a free one.",
+        ),
+    ] = None,
+) -> None:
+    """Run a swarm's folder on this machine, until Ctrl-C.
+
+    Each device and each agent is a process. Every run begins with empty state, and with the lowest version among the
+    model's files, which are called NAME-VERSION.tflite or NAME-VERSION.onnx.
+
+    Agents restart when a Python file changes. Devices restart, with their state, when rover.toml changes or a file that
+    it names. They listen only on 127.0.0.1, and leave out its neighbours, discovery, hubs and bridges.
+    """
+    from flockmq_agent.apps.swarm.run import run_swarm
+
+    raise typer.Exit(run_async(run_swarm(folder, devices, port)))

@@ -1,0 +1,23 @@
+"""Tests the swarm with its real agent, settings and model. Run it with `pytest`."""
+
+import asyncio
+import math
+from pathlib import Path
+
+from flockmq.testing import LocalSwarm
+
+POSE = "flock/v1/+/sensor/r2/pose"
+
+
+def test_rock_that_a_neighbour_reports_slows_a_rover() -> None:
+    async def story() -> None:
+        async with LocalSwarm(Path(__file__).parent, devices=2) as swarm:
+            await swarm.publish_model("1")
+            pose = await swarm.wait_for("r2", POSE, lambda pose: pose["speed_mps"] > 0.2)
+
+            x_m = pose["x_m"] + math.cos(pose["heading_rad"])  # one metre ahead of r2
+            y_m = pose["y_m"] + math.sin(pose["heading_rad"])
+            await swarm.device("r1").report_obstacle("boulder", "rock", x_m, y_m)
+            await swarm.wait_for("r2", POSE, lambda pose: 0 < pose["speed_mps"] < 0.05)
+
+    asyncio.run(story())

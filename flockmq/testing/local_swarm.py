@@ -1,0 +1,156 @@
+"""`LocalSwarm`: a `LocalFleet` that runs a swarm's folder, with its real agent, settings and model."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from flockmq.testing.local_fleet import LocalFleet
+from flockmq.testing.virtual_time import VirtualLoop
+from flockmq.testing.waiting import DEADLINE_S, until
+from flockmq_agent.apps.demo.fleet.operated_fleet import run_flockmq
+from flockmq_agent.apps.demo.ports import HOST
+from flockmq_agent.apps.demo.process import write_line
+from flockmq_agent.apps.swarm.agents import AgentExitedError, AgentProcess
+from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.device_config import BrokerConfig
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from flockmq_agent.device import Device
+
+__all__ = ["LocalSwarm"]
+
+
+class LocalSwarm(LocalFleet):
+    """A `LocalFleet` of the rovers in a swarm's folder, for tests on real time.
+
+    Each device has the settings of `rover.toml`, without its page and logins. Its `agent.py` runs in a process of its
+    own, whose output is printed, and is stopped and restarted together with the device. An agent that crashes fails the
+    test. The rovers have no model until `publish_model` is called.
+
+    Args:
+        folder: The folder, as `flockmq swarm new` creates it.
+        devices: The number of rovers; by default those of the folder's Compose file, which also has their names.
+
+    Raises:
+        ConfigError: A file of the folder is missing or broken.
+    """
+
+    def __init__(self, folder: str | Path, *, devices: int | None = None) -> None:
+        self._swarm = SwarmFolder(folder)
+        self._configs = {rover: self._swarm.config(rover) for rover in self._swarm.rovers(devices)}
+        config = self._configs[self.names[0]]
+        self._model = config.model
+        super().__init__(site=config.site)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The rovers' names, such as `r1` and `r2`."""
+        return tuple(self._configs)
+
+    async def start(self) -> None:
+        """Start the devices and their agents. Idempotent."""
+        if isinstance(asyncio.get_running_loop(), VirtualLoop):
+            raise ConfigError("an agent runs in another process, on real time; use asyncio.run")
+        if self._linking is not None:
+            return
+        await super().start()
+        for rover, config in self._configs.items():
+            model = config.model and replace(config.model, unsigned=True)
+            broker = BrokerConfig(not_readings=config.broker.not_readings)
+            await self.add_device(
+                replace(config, model=model, broker=broker, http=None, users=None)
+            )
+            self.run(rover, partial(self._run_agent, rover))
+
+    async def publish_model(self, version: str | int) -> None:
+        """Pack a version with the folder's cases, publish it at the first running rover, and wait until it runs.
+
+        Rovers that are killed or cut off are not waited for.
+
+        Args:
+            version: The version in the file's name, such as 2 for `drive-2.tflite` or `drive-2.onnx`.
+
+        Raises:
+            FlockmqError: The file is missing, the version fails a case, or a device rejects it.
+        """
+        self._check_runs()
+        if self._model is None:
+            raise ConfigError(f"rover.toml in {self._swarm.path} has no [model]")
+        running = [rover for rover in self.names if rover in self._network.nodes]
+        first = (running or self.names)[0]
+        reached = sum(self._network.reaches(first, rover) for rover in running)
+        package = self._state(first).with_name(f"{version}.package")
+        await run_flockmq(*self._swarm.pack_arguments(self._model.name, str(version), package))
+        await run_flockmq(
+            "model", "publish", str(package), "--host", HOST, "--port", str(self.device(first).port),
+            "--wait-for", str(reached), "--within", str(DEADLINE_S),
+        )  # fmt: skip
+
+    async def wait_for(
+        self,
+        name: str,
+        topic: str,
+        condition: Callable[[Any], object] | None = None,
+        *,
+        timeout: float = DEADLINE_S,
+    ) -> Any:
+        """Wait for a JSON message at a rover, and return its value. The topic's current value counts too.
+
+        Args:
+            name: The rover at which the message must arrive.
+            topic: A topic or filter, such as `flock/v1/+/inference/r2/drive`.
+            condition: Says whether a value is the awaited one. By default, any value is.
+            timeout: Seconds to wait.
+
+        Raises:
+            AssertionError: No such message has come in time. The error quotes the last one.
+            FlockmqError: An agent has crashed.
+        """
+        last_message = "none has come"
+
+        async def receive() -> Any:
+            nonlocal last_message
+            async with self.device(name).messages(topic) as messages:
+                async for message in messages:
+                    if not message.payload:  # a retained value was deleted
+                        continue
+                    value = message.json()
+                    if condition is None or condition(value):
+                        return value
+                    last_message = f"the last one was {value}"
+            raise AssertionError(f"{name} has stopped while the test waited for {topic}")
+
+        receiving = asyncio.create_task(receive())
+        try:
+            with contextlib.suppress(AssertionError):
+                await until(lambda: receiving.done() or self._failure, timeout=timeout)
+            if receiving.done():
+                return receiving.result()
+            raise self._failure or AssertionError(
+                f"timed out after {timeout} s waiting for a message on {topic} at {name}; {last_message}"
+            )
+        finally:
+            receiving.cancel()
+
+    async def _run_agent(self, rover: str, device: Device) -> None:
+        directory = self._state(rover).parent
+        process = AgentProcess(self._swarm.agent, rover, device.port, directory, _show)
+        try:
+            ending = await process.wait()
+        finally:
+            await process.stop()
+        if ending.status:
+            raise AgentExitedError(ending.sentence)
+
+
+def _show(rover: str, line: str) -> None:
+    write_line(f"{rover} | {line}")

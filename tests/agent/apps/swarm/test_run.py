@@ -1,0 +1,175 @@
+"""`flockmq swarm run`, and how it reads a folder."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
+from flockmq_agent.apps.swarm.agents import AgentProcess
+from flockmq_agent.apps.swarm.edits import EditWatcher
+from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.apps.swarm.template import create_swarm
+from tests.agent.apps.swarm.live import is_alive, own_swarm
+from tests.project.docs.pages import append, edit
+from tests.support.ports import free_ports
+from tests.support.program import assert_one_line, output_of, poll_until, run_cli
+
+slow = pytest.mark.slow
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+    create_swarm(tmp_path / "my orchard", "orchard", 1)
+    return tmp_path / "my orchard"
+
+
+def test_rovers_are_those_of_compose_and_versions_are_in_order(folder):
+    edit(folder / "docker-compose.yml", "r1", "apple")
+    assert SwarmFolder(folder).rovers() == ("apple",)
+    assert SwarmFolder(folder).rovers(2) == ("apple", "r1")
+    (folder / "docker-compose.yml").unlink()
+    assert len(SwarmFolder(folder).rovers()) == 5
+    for name in ("drive-10.onnx", "drive-2.onnx", "drive-0.txt"):
+        (folder / name).touch()
+    versions = SwarmFolder(folder).versions("drive")
+    assert [(name, len(versions[name])) for name in versions] == [("1", 1), ("2", 2), ("10", 1)]
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "reason"),
+    [
+        ("agent.py", None, "has no agent.py; .*flockmq swarm new"),
+        ("rover.toml", "site = swarm", "rover.toml is not TOML: .*line 1"),
+        ("rover.toml", "[histroy]", "my orchard/rover.toml: .*histroy"),
+        ("rover.toml", "model.name = 'dose'", "has no dose-1.tflite or dose-1.onnx"),
+        ("docker-compose.yml", "services: [", "docker-compose.yml cannot be read"),
+        pytest.param(
+            "hardware.py", "\ndef", "hardware.py is not valid Python in line 2", marks=slow
+        ),
+        pytest.param("hardware.py", "import numpi", "import numpi; .*pip install -r", marks=slow),
+        pytest.param("drive-1.tflite", "text", "drive-1.tflite", marks=slow),
+        pytest.param("cases.toml", "[[case", "cases.toml", marks=slow),
+    ],
+)
+def test_broken_folder_gets_one_sentence(folder, file, text, reason):
+    (folder / file).unlink()
+    if text:
+        (folder / file).write_text(text)
+    result = run_cli("swarm", "run", folder, "--port", free_ports(10, beside=TLS_PORT_OFFSET))
+    assert_one_line(result, reason)
+    assert "Traceback" not in result.out
+
+
+def test_taken_port_gets_one_sentence(folder):
+    with socket.create_server(("127.0.0.1", free_ports(1))) as taken:
+        port = taken.getsockname()[1]
+        assert_one_line(run_cli("swarm", "run", folder, "--port", port), f"port {port} .*--port")
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("name", "factory", "devices", "agents"),
+    [
+        ("motors/left.py", "other:make", False, True),
+        ("motors/left.py", "hardware:make", True, True),
+        ("rover.toml", "", True, False),
+        ("plan.png", "", True, False),
+        ("drive-3.onnx", "", False, False),
+    ],
+)
+async def test_edit_concerns_the_processes_that_read_the_file(
+    folder, name, factory, devices, agents
+):
+    (folder / "plan.png").touch()
+    watcher = EditWatcher(folder, {"sensor": [{"factory": factory}], "file": f"{folder}/plan.png"})
+    for file in (
+        name,
+        "agent.log",
+        "test_swarm.py",
+        ".#agent.py",
+        "env/pyvenv.cfg",
+        "env/lib/a.py",
+    ):
+        (folder / file).parent.mkdir(exist_ok=True)
+        (folder / file).write_text("new")
+    assert await watcher.next_edit() == ([folder / name], devices, agents)
+
+
+@slow
+async def test_agent_that_fails_is_quoted(tmp_path):
+    lines = []
+    (tmp_path / "agent.py").write_text("import os\nos.write(1, b'\\xff' * 200_000 + b'\\n')\n1 / 0")
+    agent = AgentProcess(
+        tmp_path / "agent.py", "r1", 1, tmp_path, lambda _, line: lines.append(line)
+    )
+    ending = await agent.wait()
+    assert ending.sentence.endswith(
+        "r1 has ended with status 1: ZeroDivisionError: division by zero"
+    )
+    assert "".join(lines).count("\ufffd") == 200_000
+    assert "runpy" not in "".join(lines)
+
+
+@slow
+def test_swarm_follows_edits_and_survives_broken_ones(folder):
+    with own_swarm(folder, "--devices", 2) as swarm:
+        output = swarm.read("r2 | this is r2 of site orchard", "model publish")
+        assert f"r2 | MQTT at port {swarm.port + 1}, page at http://127.0.0.1:" in output
+        (line,) = (line for line in output.splitlines() if "model publish" in line)
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        subprocess.run(["sh", "-c", line], env=os.environ | {"PATH": path}, check=True)
+        swarm.read("r2 | device: runs version 2 of drive")
+        output_of("pub", "-p", swarm.port, "local/flockmq/count/apples/add", 7)
+
+        append(folder / "hardware.py", "print('new motors'")
+        swarm.read("hardware.py is not valid Python")
+        append(folder / "hardware.py", ")")
+        assert "devices" not in swarm.read("r1 | new motors", "r2 | new motors")
+
+        append(folder / "rover.toml", "[histroy]")
+        swarm.read("histroy")
+        edit(folder / "rover.toml", "[histroy]", "[sensor]\nfactory = 'hardware:missing'")
+        assert "No module" not in swarm.read("cannot start")
+        edit(folder / "rover.toml", "[sensor]\nfactory = 'hardware:missing'", "")
+        swarm.read("r1 | device: runs version 2 of drive", "r1 | this is r1")
+        count = output_of("sub", "-p", swarm.port, "-C", 1, "local/flockmq/count/apples")
+        assert count.split()[-1] == "7"
+
+        edit(folder / "rover.toml", '"orchard"', '"grove"')
+        swarm.read("r2 | this is r2 of site grove", "r2 | device: runs version 1 of drive")
+
+
+STUBBORN_AGENT = """
+import subprocess, time
+subprocess.Popen(["sleep", "3600"])
+try:
+    print("driving")
+    time.sleep(3600)
+finally:
+    print("stopped")
+    time.sleep(3600)
+"""
+
+
+@slow
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGKILL, -9)])
+def test_no_process_outlives_the_command(folder, number, status):
+    (folder / "agent.py").write_text(STUBBORN_AGENT)
+    (folder / "rover.toml").write_text("")
+    with own_swarm(folder) as swarm:
+        swarm.read("r1 | driving")
+        children = psutil.Process(swarm.process.pid).children(recursive=True)
+        assert len(children) >= 3
+        swarm.process.send_signal(number)
+        if number == signal.SIGINT:
+            swarm.read("r1 | stopped")
+        assert swarm.process.wait() == status
+        assert swarm.process.stderr.read() == ""
+    poll_until(lambda: list(filter(is_alive, children)), lambda alive: not alive)
