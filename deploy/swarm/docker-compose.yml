@@ -71,8 +71,9 @@ services:
         version=$${0:-$$(ls | sed -nE "s/^$$name-(.+)\.(tflite|onnx)$$/\1/p" | sort -V | head -1)}
         files=$$(ls | grep -Fx -e "$$name-$$version.tflite" -e "$$name-$$version.onnx") ||
           { echo "the folder has no $$name-$${version:-1}.tflite or .onnx" >&2; exit 2; }
+        cases=$$(ls -U "cases-$$version.toml" cases.toml 2> /dev/null | head -1)
         flockmq model pack $$files --name "$$name" --version "$$version" --task "$$name" \
-          $$([ ! -e cases.toml ] || echo --cases cases.toml) -o /tmp/package > /dev/null
+          $${cases:+--cases "$$cases"} -o /tmp/package > /dev/null
         flockmq model publish /tmp/package --host r1 --identity /var/lib/flockmq/identity "$$@"
     command: ["", "--first"]
     depends_on: [r1]

@@ -38,5 +38,13 @@ def test_errors_that_the_page_names_can_be_imported():
 def test_types_in_signatures_can_be_imported():
     signatures = "".join(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL))
     named = set(re.findall(r"\b[A-Z][a-z]\w+", re.sub(r"'.*?'", "", signatures)))
-    elsewhere = {"Any", "ArrayLike", "Literal", "LocalFleet", "Path", *collections.abc.__all__}
+    elsewhere = {
+        "Any",
+        "ArrayLike",
+        "Literal",
+        "LocalFleet",
+        "LocalSwarm",
+        "Path",
+        *collections.abc.__all__,
+    }
     assert sorted(named - elsewhere - set(flockmq.__all__) - vars(builtins).keys()) == []

@@ -119,6 +119,7 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
             "heal",
             "agreed",
         ),
+        "testing.LocalSwarm": ("names", "publish_model", "wait_for"),
         "testing.run": (),
         "testing.until": (),
     },

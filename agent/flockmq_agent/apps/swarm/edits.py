@@ -14,7 +14,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.apps.swarm.folder import CASES, MODEL_SUFFIXES, REQUIREMENTS
+from flockmq_agent.apps.swarm.folder import MODEL_SUFFIXES, REQUIREMENTS
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ class EditWatcher:
         return Edit(files, has_settings or (has_code and self._devices_import_code), has_code)
 
     def _read_stamps(self) -> dict[Path, tuple[int, int]]:
-        patterns = (REQUIREMENTS, CASES, *(f"*{suffix}" for suffix in MODEL_SUFFIXES))
+        patterns = (REQUIREMENTS, "cases*.toml", *(f"*{suffix}" for suffix in MODEL_SUFFIXES))
         others = (file for pattern in patterns for file in self._folder.glob(pattern))
         stamps = {}
         for file in (*self._device_files, *self._python_files(), *others):

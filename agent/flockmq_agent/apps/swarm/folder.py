@@ -68,11 +68,17 @@ class SwarmFolder:
         return versions
 
     def pack_arguments(self, model: str, version: str, package: Path) -> list[str]:
-        """Return the arguments of `flockmq` that pack a version, with the folder's cases if it has any."""
+        """Return the arguments of `flockmq` that pack a version, with its own cases or else the common ones.
+
+        A version with a new input needs cases of its own, since earlier versions could not run those that name it.
+        """
         files = self.versions(model).get(version)
         if not files:
             raise self._missing_version(model, version)
-        cases = ["--cases", str(self.path / CASES)] if path_exists(self.path / CASES) else []
+        case_files = [
+            *filter(path_exists, (self.path / f"cases-{version}.toml", self.path / CASES))
+        ]
+        cases = ["--cases", str(case_files[0])] if case_files else []
         names = ["--name", model, "--version", version, "--task", model]
         return ["model", "pack", *map(str, files), *names, *cases, "-o", str(package)]
 
