@@ -17,7 +17,7 @@ Plain brokers and earlier releases do not do that, so the device also reads its 
 A device at its limit deletes its shares of the oldest counters at 0. If shares only cancel each other out, as when one
 device adds and another subtracts, no single one may go. The device then waits until the fleet agrees on the counter
 (`settled_counters.py`), and sets it to 0. The others delete the shares that this reset replaces, and the share with the
-reset goes last.
+reset goes last. `counter_backlog.py` deals with the devices that hold this up.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -41,6 +41,7 @@ from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
+from flockmq_agent.fleet.operations.counter_backlog import CounterBacklog
 from flockmq_agent.fleet.operations.earlier_devices import misreading_negative_resets
 from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.fleet.operations.replaced_counts import all_writes, earlier_writes
@@ -62,11 +63,12 @@ from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
 
 COUNTERS_MAX: Final = 512
 """Maximum number of counters with unpublished changes: 32 lines for each of 16 cameras."""
@@ -78,6 +80,8 @@ START_RANDOM_BITS: Final = 15
 """Random bits in a start's id, below the clock's millisecond: a restored board may also repeat its time."""
 RETIRED_AT_ONCE: Final = 4
 """Counters at 0 that a full device resets or deletes for a new one. Each may need both, and a backlog must shrink."""
+RETIRED_PER_CHECK: Final = 32
+"""Counters of a long backlog that are reset or deleted each second. This halves a full one in about half a minute."""
 _QUOTA: Final = CLASS_QUOTAS["count"]
 
 
@@ -126,6 +130,7 @@ class FleetCounters(StateWriter):
         self._deleted: set[str] = set()
         """The counters whose shares this device has deleted in this turn."""
         self._settled = SettledCounters(time.monotonic())
+        self._backlog = CounterBacklog(COUNTER_SHARES_MAX)
 
     def listens(self) -> Listeners:
         return {"count": self._on_share, CountEvent: self._on_count}
@@ -185,10 +190,42 @@ class FleetCounters(StateWriter):
         difference = total - _net_of(self._shares(id_for(name)).values())
         self._add_now(name, _Change(_as_sums(difference) if difference else (1, 1), reset=reset))
 
+    def problems(self) -> Iterator[ProblemFinding]:
+        if self._backlog.is_long(len(self._written())) and (problem := self._cleanup_problem()):
+            yield problem
+
     def check(self) -> None:
+        world = self._world.snapshot()
+        self._settled.review(world, time.monotonic())
+        self._delete_replaced_shares()
+        stranded = self._backlog.stranded.items()
+        self._backlog.stranded = {counter: by for counter, by in stranded if by not in world.status}
+        if self._backlog.is_long(len(written := self._written())):
+            self._note_stranded(written)
+            if self._cleanup_problem() is None:
+                with suppress(OperationRefused, Refused):  # the next call tries again
+                    self._retire_oldest(written, RETIRED_PER_CHECK)
+
+    def _cleanup_problem(self) -> ProblemFinding | None:
+        return self._backlog.problem(
+            self._settled.absent, self._world.devices_without(Feature.SHARED_STATE)
+        )
+
+    def _note_stranded(self, counters: list[str]) -> None:
+        """Find the counters at 0 whose shares must stay, because they cancel out those of a removed device."""
+        device, stranded = self._here.device, self._backlog.stranded
+        members = {device, *self._world.snapshot().status}
+        for counter in counters:
+            if counter not in stranded and (
+                removed := self._world.counts.shares(counter).keys() - members
+            ):
+                shares = self._shares(counter)
+                if not total_of(shares) and not _is_void(device, shares):
+                    stranded[counter] = min(removed)
+
+    def _delete_replaced_shares(self) -> None:
         """Delete this device's shares of the counters at 0 that a full device is waiting to give up."""
         counts, device = self._world.counts, self._here.device
-        self._settled.review(self._world.snapshot(), time.monotonic())
         by_setter: dict[str, list[str]] = {}
         for counter in sorted(counts.with_resets - self._deleted):
             if device in (shares := counts.shares(counter)) and len(shares) > 1:
@@ -220,7 +257,7 @@ class FleetCounters(StateWriter):
     def _on_share(self, message: Delivered, _: object) -> None:
         """Handle a message on `count/` that the world has applied."""
         device, name = message.topic.split("/")[-2:]
-        self._settled.note_change(name, time.monotonic())
+        self._note_change(name)
         if device != self._here.device:
             # The message has replaced the older share on this disk, so a kill before the next second would lose it.
             self._retain_if_superseded(device, name)
@@ -275,9 +312,11 @@ class FleetCounters(StateWriter):
             self._check_quota(counter, payload)
         self._here.publish_effect(self._prefix + counter, payload)
         self._own[counter] = own
-        self._settled.note_change(
-            counter, time.monotonic()
-        )  # the world has it only after this turn
+        self._note_change(counter)  # the world has it only after this turn
+
+    def _note_change(self, counter: str) -> None:
+        self._settled.note_change(counter, time.monotonic())
+        self._backlog.stranded.pop(counter, None)
 
     def _check_quota(self, counter: str, payload: bytes) -> None:
         """Raise OperationRefused if a share would make the worlds evict another. A reset grows with the fleet."""
@@ -292,30 +331,49 @@ class FleetCounters(StateWriter):
 
     def _make_room(self, name: str) -> None:
         """Make room for the share of another counter. Counters at 0 give up their place. Raises OperationRefused."""
-        device = self._here.device
-        oldest_first = dict.fromkeys([*self._world.counts.written_by(device), *self._own])
-        written = [counter for counter in oldest_first if counter not in self._deleted]
+        written = self._written()
         if len(written) < COUNTERS_WRITTEN_MAX:
             return
-        in_use, retired, deleted = len(written), 0, 0
-        for counter in written:
-            if in_use < COUNTERS_WRITTEN_MAX and retired == RETIRED_AT_ONCE:
-                break
-            if not total_of(shares := self._shares(counter)):
-                in_use -= 1
-                retired += retired < RETIRED_AT_ONCE and self._retire(counter, shares)
-                deleted += counter in self._deleted
+        if self._backlog.places_taken(len(written)) >= COUNTER_SHARES_MAX:
+            self._note_stranded(written)  # after a start, an operation may precede the first check
+        in_use = self._retire_oldest(written, RETIRED_AT_ONCE)
         if in_use >= COUNTERS_WRITTEN_MAX:
             raise OperationRefused(
                 f"this device already has {in_use} counters, so {name} is not counted",
                 f"set an unused one to 0, or delete it by an empty message on {self._prefix}NAME at each device",
             )
-        if len(written) >= COUNTER_SHARES_MAX and not deleted:
+        if self._backlog.places_taken(
+            len(written)
+        ) >= COUNTER_SHARES_MAX and self._deleted.isdisjoint(written):
+            problem = self._cleanup_problem()
             raise OperationRefused(
                 f"{len(written) - in_use} counters are at 0 but still hold contributions of other devices, so {name} "
                 "is not counted",
-                "reuse the name of a counter, or try again when all devices are upgraded and connected for a minute",
+                f"{problem.what}: {problem.do}"
+                if problem
+                else "reuse the name of a counter, or try again in a minute",
             )
+        if (
+            len(written) > COUNTER_SHARES_MAX
+        ):  # the quota has room for stranded shares unless many others are large
+            self._check_quota(id_for(name), b"")
+
+    def _written(self) -> list[str]:
+        """Return the ids of the counters of which this device has a share, the oldest first."""
+        counters = dict.fromkeys([*self._world.counts.written_by(self._here.device), *self._own])
+        return [counter for counter in counters if counter not in self._deleted]
+
+    def _retire_oldest(self, written: list[str], retired_max: int) -> int:
+        """Retire some counters at 0. Return how many counters are in use, or an upper bound that is below the limit."""
+        candidates = [counter for counter in written if counter not in self._backlog.stranded]
+        in_use, retired = len(candidates), 0
+        for counter in candidates:
+            if in_use < COUNTERS_WRITTEN_MAX and retired == retired_max:
+                break
+            if not total_of(shares := self._shares(counter)):
+                in_use -= 1
+                retired += retired < retired_max and self._retire(counter, shares)
+        return in_use
 
     def _retire(self, counter: str, shares: Mapping[str, Share]) -> bool:
         """Take the next step towards giving up a counter at 0. Return False if that is up to other devices."""

@@ -21,8 +21,10 @@ class SettledCounters:
     """The counters that have not changed for `SETTLED_S`, during which all devices were in reach."""
 
     def __init__(self, now_s: float) -> None:
-        self._reviewed_s = self._complete_since_s = now_s
+        self._reviewed_s = self._stable_since_s = now_s
         self._devices: set[str] = set()
+        self.absent: set[str] = set()
+        """The stopped and lost devices. While there are any, no counter settles."""
         self._changed_s: dict[str, float] = {}
         """By id: when a counter last changed, if that was within `SETTLED_S`."""
 
@@ -33,9 +35,9 @@ class SettledCounters:
     def review(self, world: Snapshot, now_s: float) -> None:
         """Note which devices are in reach. Call this about once a second."""
         before, self._devices = self._devices, {world.device, *world.alive(int(now_s * 1e9))}
-        is_complete = self._devices == before and world.status.keys() <= self._devices
-        if not is_complete or now_s - self._reviewed_s > STALL_S:
-            self._complete_since_s = now_s
+        self.absent = world.status.keys() - self._devices
+        if self._devices != before or now_s - self._reviewed_s > STALL_S:
+            self._stable_since_s = now_s
         self._reviewed_s = now_s
         self._changed_s = {
             counter: at_s for counter, at_s in self._changed_s.items() if now_s - at_s < SETTLED_S
@@ -45,5 +47,6 @@ class SettledCounters:
         """Return whether the counter with this id has settled."""
         return (
             counter not in self._changed_s
-            and self._reviewed_s - self._complete_since_s >= SETTLED_S
+            and not self.absent
+            and self._reviewed_s - self._stable_since_s >= SETTLED_S
         )

@@ -1,0 +1,65 @@
+"""Tracks the counters at 0 that a device cannot give up, and names the devices that prevent it.
+
+A device that is out of reach stops the cleanup even if it has never written a counter, since it may be doing so now.
+The operator must start or remove it. A removed device leaves its shares behind, and with identities no other device may
+delete them. The shares that cancel them out must then stay, too. These *stranded* shares have an allowance of their
+own, so that they take no place from new counters. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.problems.finding import ProblemFinding
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+NAMED_MAX: Final = 5
+"""The devices that a problem names. More would not fit into its text."""
+
+
+class CounterBacklog:
+    """What holds up the cleanup of one device's counters. `shares_max` limits its shares, and its stranded ones."""
+
+    def __init__(self, shares_max: int) -> None:
+        self._shares_max = shares_max
+        self.stranded: dict[str, str] = {}
+        """By the id of a counter at 0: a removed device that has a share of it."""
+
+    def places_taken(self, shares: int) -> int:
+        """Return how many of the device's shares count towards its limit."""
+        return shares - min(len(self.stranded), self._shares_max)
+
+    def is_long(self, shares: int) -> bool:
+        """Return whether the shares take half of the limit, which leaves the operator time to act."""
+        return self.places_taken(shares) >= self._shares_max // 2
+
+    def problem(self, absent: Collection[str], outdated: Collection[str]) -> ProblemFinding | None:
+        """Name the devices that stop the cleanup: those out of reach, on an earlier release, or removed."""
+        if absent:
+            devices, why = (
+                absent,
+                "a stopped or lost device may have counted what the others have not seen",
+            )
+            remedy = (
+                f"start it within reach for a minute; if it will not return, run `flockmq fleet remove {min(absent)}`, "
+                "after `flockmq fleet revoke` if it has a certificate"
+            )
+        elif outdated:
+            devices, why = outdated, "releases up to 0.9.0 cannot take part in the cleanup"
+            remedy = "upgrade that device"
+        elif len(self.stranded) > self._shares_max:
+            devices, why = (
+                set(self.stranded.values()),
+                "only a device itself can delete its contributions",
+            )
+            remedy = "run any board under the name of that removed device for two minutes"
+        else:
+            return None
+        names = ", ".join(sorted(devices)[:NAMED_MAX]) + " and others" * (len(devices) > NAMED_MAX)
+        return ProblemFinding(
+            "counters", f"the cleanup of counters at 0 is waiting for {names}",
+            f"{why}, and new counters are refused once {self._shares_max:,} have piled up", remedy, NOTE,
+        )  # fmt: skip
