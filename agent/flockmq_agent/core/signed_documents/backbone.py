@@ -87,7 +87,7 @@ class BackboneSession:
             announced: A counter that another operator is about to use. The result exceeds it too, unless it is more
                 than a day ahead.
         """
-        now_ms, current = wall_ms(), max(map(self.signer.highest_counter, topics))
+        now_ms, current = wall_ms(), max(map(self.signer.next_counter, topics)) - 1
         if announced < (now_ms + DAY_MS) * 1_000:
             current = max(current, announced)
         return max(current, now_ms * 1_000) + 1 + randbelow(SPREAD)

@@ -1,7 +1,8 @@
 """Signs an operator's documents (model manifests and settings), chooses counters and detects conflicts.
 
-A new document gets a counter above all those that devices know, and names the document that it replaces. An operator
-who loses against a concurrent publish gets an error. `selection.py` has the rules by which devices accept documents.
+A new document gets a counter above all those that the device knows, and above those that its operator has used at any
+device. It names the document that it replaces. An operator who loses against a concurrent publish gets an error.
+`selection.py` has the rules by which devices accept documents.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import msgspec
 
 from flockmq_agent.core.signed_documents.history import PastVersion
 from flockmq_agent.core.signed_documents.kinds import format_key, key_of, kind_of
+from flockmq_agent.core.signed_documents.own_documents import last_published
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import (
@@ -110,8 +112,20 @@ class Signer:
         document = self.read(topic, payload)
         return 0 if document is None else document.version.counter
 
+    def missed(self, topic: str) -> Document | None:
+        """Return the operator's own last document if its counter exceeds all those that the device knows."""
+        own = None if self.identity is None else last_published(self.identity, topic)
+        if own is None or not _is_plausible(own.version):
+            return None
+        return own if own.version.counter > self.highest_counter(topic) else None
+
+    def next_counter(self, topic: str) -> int:
+        """Return the lowest counter that beats both the device's documents and the operator's own."""
+        missed = self.missed(topic)
+        return (self.highest_counter(topic) if missed is None else missed.version.counter) + 1
+
     def highest_counter(self, topic: str) -> int:
-        """Return the counter that the next document must exceed.
+        """Return the counter that the next document must exceed for the device to accept it.
 
         A revoked operator's document has been removed from its topic, after replacing the earlier documents of other
         operators. So the counters in the device's history count too. Legitimate counters stay below the microseconds
@@ -123,9 +137,7 @@ class Signer:
             known = msgspec.json.decode(report, type=dict[str, list[PastVersion] | _SettingReport])
         past = known.get(key_of(topic), [])
         history = past.history if isinstance(past, _SettingReport) else past
-        plausible = [
-            each.counter for each in history if each.counter < (wall_ms() + DAY_MS) * 1_000
-        ]
+        plausible = [each.counter for each in history if _is_plausible(each)]
         if isinstance(past, _SettingReport) and past.unconfirmed is not None:
             # A new device has no history, so it must exceed whatever that work may have replaced.
             plausible.append(min(past.unconfirmed.counter, wall_ms() * 1_000))
@@ -196,6 +208,10 @@ class Signer:
         if winner is not None and winner.version.order > own.order and not was_known:
             kind = kind_of(topic)
             raise kind.error(_format_message(kind.has_won, topic, winner))
+
+
+def _is_plausible(version: PastVersion) -> bool:
+    return version.counter < (wall_ms() + DAY_MS) * 1_000
 
 
 def _format_message(text: str, topic: str, document: Document) -> str:

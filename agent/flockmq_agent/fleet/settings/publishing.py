@@ -19,6 +19,7 @@ from flockmq_agent.core.interfaces.commissioning import (
 )
 from flockmq_agent.core.signed_documents.backbone import open_backbone_session
 from flockmq_agent.core.signed_documents.kinds import SETTING, key_of
+from flockmq_agent.core.signed_documents.own_documents import remember_setting
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
@@ -104,11 +105,11 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     signer = await asyncio.to_thread(Signer, access.identity, fleet.of_all_sites)
     if unconfirmed is None or change.after != unconfirmed.counter:
         signer.check_after(topic, change.after)
-    counter = signer.highest_counter(topic) + 1
+    counter = await asyncio.to_thread(signer.next_counter, topic)
     payload = await asyncio.to_thread(_sign, signer, topic, change, value, counter, unconfirmed)
-    signer.check_conflicts(
-        topic, payload, await publish_retained(access, topic, payload, "setting")
-    )
+    others = await publish_retained(access, topic, payload, "setting")
+    await asyncio.to_thread(remember_setting, access.identity, topic, payload)
+    signer.check_conflicts(topic, payload, others)
     return SettingResult(change.name, fleet.site, counter, change.device or None)
 
 
@@ -148,6 +149,8 @@ async def publish_setting_to_sites(
             for topic in topics
         }
         await session.publish(signed)
+        for topic, payload in signed.items():
+            await asyncio.to_thread(remember_setting, access.identity, topic, payload)
         session.check_conflicts(signed)
     return [
         SettingResult(change.name, site, counter, change.device or None) for site in session.chosen
@@ -251,7 +254,7 @@ def _sign(
                     f"a revoked operator has saved {', '.join(sorted(others))} in {change.name}; run `flockmq setting "
                     "confirm` first, or give these keys too"
                 )
-        elif (document := signer.current(topic)) is not None:
+        elif (document := signer.missed(topic) or signer.current(topic)) is not None:
             with contextlib.suppress(SettingError):  # devices have ignored it, too
                 current = read_setting(document.data).read()
         value = encode_value(change.revise(current))

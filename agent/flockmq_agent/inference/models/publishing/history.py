@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.core.signed_documents.own_documents import MANIFESTS_FOLDER, manifest_files
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
 from flockmq_broker.api.errors import SecretUnusable
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ModelState
     from flockmq_agent.inference.models.manifest import Manifest
 
-FOLDER: Final = "published"
+FOLDER: Final = MANIFESTS_FOLDER
 FROM: Final = ".from"
 UNUSED: Final = ".unused"
 REJECTED: Final = ("failed", "rolled-back", "refused", "held")
@@ -63,7 +64,7 @@ def remember(identity: Path, manifest: Manifest, data: bytes, package: Path | No
     if package is not None:
         write_file(file.with_suffix(FROM), str(package.absolute()).encode())
     write_file(file, data)
-    for old in _files(identity, manifest.site, manifest.name)[:-PUBLISHED_MAX]:
+    for old in manifest_files(identity, manifest.site, manifest.name)[:-PUBLISHED_MAX]:
         for path in (old, old.with_suffix(FROM), old.with_suffix(UNUSED)):
             _delete(path)
 
@@ -105,7 +106,7 @@ def read_published(identity: Path, site: str, name: str) -> list[PublishedVersio
         ModelMissing: This operator has published none.
     """
     found = []
-    for path in _files(identity, site, name):
+    for path in manifest_files(identity, site, name):
         with contextlib.suppress(OSError, InvalidManifestError):
             manifest = read_manifest(path.read_bytes())
             package = _read_beside(path, FROM)
@@ -138,7 +139,3 @@ def find_superseded(identity: Path, current: Manifest) -> Manifest | None:
 
 def _file_of(identity: Path, manifest: Manifest) -> Path:
     return identity / FOLDER / f"{manifest.site}.{manifest.name}.{manifest.counter:016d}.json"
-
-
-def _files(identity: Path, site: str, name: str) -> list[Path]:
-    return sorted((identity / FOLDER).glob(f"{site}.{name}.*.json"))

@@ -29,6 +29,7 @@ from flockmq_agent.inference.models.publishing.signing import (
     topics_of,
 )
 from flockmq_agent.inference.models.publishing.upload import UploadResult, upload
+from flockmq_broker.api.topics import model_topic
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -173,7 +174,9 @@ def _sign_earlier(
     """Find the version to go back to, and sign it with a new counter."""
     known = _with_states(read_published(identity, fleet.site, name), fleet, name)
     signer = Signer(identity, fleet.of_all_sites)
-    current = current_manifest(signer, fleet.site, name) or known[-1].manifest
+    current = current_manifest(signer, fleet.site, name)
+    if current is None or signer.missed(model_topic(site=fleet.site, name=name)):
+        current = known[-1].manifest
     if replaces is not None and current.version != replaces:
         raise ModelUnusable(
             f"version {current.version} of {name} is now current instead of {replaces}; check whether you still want "

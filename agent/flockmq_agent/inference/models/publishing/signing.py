@@ -112,7 +112,7 @@ def sign_version(
         fleet: A device's retained messages on the model's topics (`topics_of`).
         signer: The operator.
         days: For how long devices may adopt the version.
-        counter: The value of --counter; None: one above the current counter.
+        counter: The value of --counter; None: one above the current counter and the operator's own last one.
         replace_cases: Whether the version's own cases replace all earlier ones.
 
     Raises:
@@ -124,7 +124,7 @@ def sign_version(
     topic = model_topic(site=fleet.site, name=draft.name)
     current_counter = signer.highest_counter(topic)
     if counter is None:
-        counter = current_counter + 1
+        counter = signer.next_counter(topic)
     elif counter <= current_counter:
         raise ModelUnusable(
             f"--counter {counter} is not above the current {current_counter}; devices accept only higher ones"
