@@ -464,6 +464,10 @@ class NodeCore:
         """Return the current hybrid clock: milliseconds since 1970 << 16."""
         return self._mesh.clock(time.monotonic_ns())
 
+    def neighbour_lags_ms(self, within_ms: int) -> set[int]:
+        """Return how far the clocks of the neighbours that have linked in the last `within_ms` were behind this one."""
+        return self._mesh.neighbour_lags_ms(time.monotonic_ns(), within_ms)
+
     @property
     def clock_may_lag(self) -> bool:
         """Whether the clock may have stood still while the machine was off, and has not been set since."""

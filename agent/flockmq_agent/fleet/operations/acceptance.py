@@ -5,7 +5,11 @@ already seen it then, whatever the clocks say, or if its stamp is no later than 
 
 The clock of a booting board lags until its first link. So the time of the acceptance is the fleet's time when the
 operation is applied, less the wait, which the machine's uptime measures. After a reboot the wait is unknown. The
-clock's reading at the acceptance is used instead, which errs towards keeping data. This module does no I/O.
+clock's reading at the acceptance is used instead, which errs towards keeping data.
+
+The others may be the ones that lag, as when this device alone has reached a time server. Their writes during the wait
+then have early stamps. So the wait is also placed on the clock of each neighbour that was behind when it linked, and
+the writes with stamps in that span stay. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -56,22 +60,38 @@ class Acceptance:
     """How far the device's clock has stepped since."""
     is_recent: bool
     """Whether the wait is known to have lasted at most BRIEF_WAIT_MS."""
-    is_in_doubt: bool = False
+    lagging_waits_ms: tuple[range, ...]
+    """The span of the wait on each neighbour's clock that was behind."""
+    is_in_doubt: bool
     """Whether the operation may have left an earlier write in place. Writers set this, and the status reports it."""
 
     @classmethod
     def of(
-        cls, then: ClockReading, now: ClockReading, seen: SeenWrites, *, clock_may_lag: bool
+        cls,
+        then: ClockReading,
+        now: ClockReading,
+        seen: SeenWrites,
+        lags_ms: set[int],
+        *,
+        clock_may_lag: bool,
     ) -> Acceptance:
-        """Date an operation from the clocks at its acceptance and at present."""
+        """Date an operation from the clocks at its acceptance and at present, and the lags of the neighbours."""
         passed_ms, waited_ms = now.fleet_ms - then.fleet_ms, now.uptime_ms - then.uptime_ms
-        if then.boot != now.boot or waited_ms < 0:
-            is_recent = 0 <= passed_ms <= BRIEF_WAIT_MS and not clock_may_lag
-            return cls(min(then.fleet_ms, now.fleet_ms), seen, 0, is_recent, is_in_doubt=True)
+        has_rebooted = then.boot != now.boot or waited_ms < 0
+        if has_rebooted:
+            waited_ms = max(passed_ms, 0)
         # The mesh corrects no stamps after a smaller step either, so the device's own writes keep their order.
         step_ms = passed_ms - waited_ms if abs(passed_ms - waited_ms) > CLOCK_STEP_MS else 0
-        return cls(then.fleet_ms + step_ms, seen, step_ms, waited_ms <= BRIEF_WAIT_MS)
+        at_ms = then.fleet_ms + step_ms
+        is_recent = waited_ms <= BRIEF_WAIT_MS and not (has_rebooted and clock_may_lag)
+        waits_ms = tuple(
+            range(at_ms - lag_ms, now.fleet_ms - lag_ms + CLOCK_STEP_MS) for lag_ms in lags_ms
+        )
+        return cls(at_ms, seen, step_ms, is_recent, waits_ms, is_in_doubt=has_rebooted)
 
     def follows(self, stamp: int) -> bool:
         """Return whether the operation was accepted after the write with this stamp."""
-        return wall_ms_of(stamp) <= self.at_ms
+        written_ms = wall_ms_of(stamp)
+        return written_ms <= self.at_ms and not any(
+            written_ms in wait for wait in self.lagging_waits_ms
+        )

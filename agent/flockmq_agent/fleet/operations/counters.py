@@ -172,8 +172,10 @@ class FleetCounters(StateWriter):
             stamps = {
                 device: node.retained_clock(f"{topics}{device}/{counter}") for device in shares
             }
-            clock = accepted.at_ms << LOGICAL_BITS
             replaced = earlier_writes(shares, stamps, node.device, accepted)
+            # This reset must lose against a later one, even if a lagging clock has given that an earlier date.
+            has_lost = replaced.versions != all_writes(shares, node.device).versions
+            clock = 0 if has_lost else accepted.at_ms << LOGICAL_BITS
         self._reset(name, total, clock, replaced)
         self._pending.pop(name, None)  # the new total includes it
 

@@ -28,7 +28,12 @@ from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.core.parts.events import HeldOperationsAppliedEvent
-from flockmq_agent.fleet.operations.acceptance import Acceptance, ClockReading, SeenWrites
+from flockmq_agent.fleet.operations.acceptance import (
+    BRIEF_WAIT_MS,
+    Acceptance,
+    ClockReading,
+    SeenWrites,
+)
 from flockmq_agent.world.kinds.registry import PREFIX, read_operation
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import get_logger, machine_boot, start_task, uptime_ms
@@ -217,10 +222,11 @@ class HeldOperations:
         return self._is_stopping or time.monotonic() >= held.until_s or not self._must_wait()
 
     async def _apply_slice(self, queue: deque[_Held]) -> None:
+        lags_ms = self._node.neighbour_lags_ms(within_ms=BRIEF_WAIT_MS)
         for _ in range(min(SLICE_OPERATIONS, len(queue))):
             held, may_lag = queue[0], self._node.clock_may_lag
             accepted = Acceptance.of(
-                held.clocks, self._read_clocks(), held.seen, clock_may_lag=may_lag
+                held.clocks, self._read_clocks(), held.seen, lags_ms, clock_may_lag=may_lag
             )
             try:
                 if (unfinished := self._apply(held.operation, accepted)) is not None:

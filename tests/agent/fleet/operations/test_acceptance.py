@@ -25,8 +25,15 @@ AFTER_NEW_SHIFT = {"stock": 0, "tasks": [], "jobs": {}, "plan": {"goal": 2}}
 AFTER_LATER = {"stock": 32, "tasks": ["dig"], "jobs": {"new": 3}, "plan": {"dock": 3, "goal": 3}}
 
 
-def run(story, tags=""):
-    run_fleet(story, 1, [release(PRESENT)], tags=tags)
+def run(story, tags="", other_release=PRESENT):
+    run_fleet(story, 1, [release(other_release)], tags=tags)
+
+
+def add_boards(fleet, *names, code=PRESENT):
+    for name in names:
+        board = fleet.add(name, release(code), is_leaf=False)
+        board.observe = lambda: None  # the simulator's judge reads only its own records
+    return fleet.boards
 
 
 async def send(board, *operations):
@@ -49,14 +56,11 @@ def has_note(board):
     return "as in a partition" in str(board.read(lambda device: device.report()["problems"]))
 
 
-async def morning(fleet, *, seen=(), missed=(), rover_error_s=0, base_error_s=0):
+async def morning(fleet, *, seen=(), missed=(), rover_error_s=0, base_error_s=0, code=PRESENT):
     """Return a base, and a rover that has just booted out of range."""
-    boards = base, rover = [
-        fleet.add(name, release(PRESENT), is_leaf=False) for name in ("base", "rover")
-    ]
+    boards = base, rover = add_boards(fleet, "base", "rover", code=code)
     await fleet.set_clock(base, base_error_s)
     for board in boards:
-        board.observe = lambda: None  # the simulator's judge reads only its own records
         await board.start()
     await fleet.wait(3)
     await send(base, *seen)
@@ -122,6 +126,57 @@ def test_later_writes_stay_however_the_wait_ends(end, error_s):
         assert await agreed_state(fleet) == AFTER_LATER
 
     run(story)
+
+
+@pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
+def test_rover_that_alone_has_the_time_tells_earlier_writes_from_later_ones(later, expected):
+    async def story(fleet):
+        base, mate, rover = add_boards(fleet, "base", "mate", "rover")
+        fleet.split(rover)
+        for board in base, mate:
+            await board.start()
+            await fleet.wait(1)
+            await board.end("power")
+            await fleet.set_clock(board, -1)
+        await fleet.wait(HOUR_S)
+        for board in base, mate:
+            await board.start()
+        await fleet.wait(3)
+        await send(base, *YESTERDAY)
+        await rover.start()
+        await send(rover, *NEW_SHIFT)
+        await send(base, *later)
+        assert await agreed_state(fleet) == expected
+
+    run(story)
+
+
+@pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
+def test_operations_that_the_previous_release_has_stored_are_dated_by_their_wall_clock(
+    later, expected
+):
+    async def story(fleet):
+        base, rover = await morning(fleet, missed=YESTERDAY, code="0.11.0")
+        await send(rover, *NEW_SHIFT)
+        await rover.end("kill")
+        await send(base, *later)
+        rover.release = release(PRESENT)
+        await rover.start()
+        assert await agreed_state(fleet) == expected
+
+    run(story, "signed", "0.11.0")
+
+
+def test_previous_release_applies_stored_operations():
+    async def story(fleet):
+        _, rover = await morning(fleet, missed=YESTERDAY)
+        await send(rover, *NEW_SHIFT)
+        await rover.end("kill")
+        rover.release = release("0.11.0")
+        await rover.start()
+        assert await agreed_state(fleet) == AFTER_NEW_SHIFT
+
+    run(story, "", "0.11.0")
 
 
 def test_seen_writes_are_undone_although_their_clock_is_ahead():
