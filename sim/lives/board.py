@@ -137,6 +137,10 @@ class Board:
                 and not self.clock.power_cuts
             ):
                 self.clock.dated_boot = self.clock.boots_ahead[0]
+        has_lagged = any(cut.at_s == self._ended_s for cut in self.clock.lagging_cuts)
+        if has_lagged or not self._fleet.has_real_time_clocks:
+            break_s = now() - self._ended_s + CLOCK_UNSTORED_S
+            self.clock.missed_breaks.append(WrongTime(now(), break_s))
         self.machine.restore_power()
         self.clock.boots_s.append(now())
 
@@ -145,7 +149,6 @@ class Board:
         now, earliest_s = self._fleet.ledger.now, self._ended_s + UPTIME_NS / 1e9
         await asyncio.sleep(earliest_s - now())
         missed_s = now() - earliest_s + self.machine.random.choice(UNSAVED_S)
-        self.clock.missed_breaks.append(WrongTime(now(), now() - self._ended_s + CLOCK_UNSTORED_S))
         self.clock.can_correct_break = not (
             self.clock_error_s or self.clock.unstored_error_s(self._ended_s)
         )
@@ -190,11 +193,11 @@ class Board:
 
     def _note_misdated_cut(self) -> None:
         """Note a power cut if the device or its disk has a wrong time."""
-        has_time = not self.clock_error_s or (
-            self.clock_error_s < 0 and self.can_notice_lag and self.hears()
-        )
-        if not has_time:
-            self.clock.power_cuts.append(self.wrong_time())
+        notices_lag = self.clock_error_s < 0 and self.can_notice_lag
+        if self.clock_error_s and not (notices_lag and self.hears()):
+            self.clock.power_cuts.append(cut := self.wrong_time())
+            if notices_lag:
+                self.clock.lagging_cuts.append(cut)
         now_s = self._fleet.ledger.now()
         if error_s := self.clock.unstored_error_s(now_s):
             self.clock.power_cuts.append(WrongTime(now_s, error_s))

@@ -45,8 +45,10 @@ class ClockRecord:
     """The starts with a lag that the device cannot notice."""
     power_cuts: list[WrongTime] = field(default_factory=list)
     """The power cuts at which the device had a wrong time."""
+    lagging_cuts: list[WrongTime] = field(default_factory=list)
+    """Those at which it could notice its lag. It then resumes its own time, so a lifetime misses only the break."""
     missed_breaks: list[WrongTime] = field(default_factory=list)
-    """The boots with a saved time, each with the length of its break, unless the device could learn that length."""
+    """The boots after a break that the device could not measure, each with the length of that break."""
     can_correct_break: bool = False
     """Whether the clock was right before the last of these breaks, and no process has ended since."""
     correction: WrongTime | None = None
@@ -65,7 +67,7 @@ class ClockRecord:
         return sum(
             each.size_s
             for each in self.boots_ahead + self.power_cuts
-            if made_s <= each.at_s
+            if made_s <= each.at_s and each not in self.lagging_cuts
             if each not in self.corrected_boots or each.at_s < spread_s
         )
 

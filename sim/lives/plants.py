@@ -23,6 +23,8 @@ from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from flockmq_agent.world import shared_obstacles
 from flockmq_agent.world.kinds import counters
+from flockmq_broker.mesh.clock import HybridClock
+from flockmq_broker.mesh.limits import CLOCK_SAVED_MS
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
@@ -32,7 +34,10 @@ from flockmq_broker.mesh.retained.recall import Recall
 from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
+from flockmq_broker.mesh.retained.write_times import WriteTimes
 from flockmq_broker.mesh.spread.newest_events import NewestEvents
+from flockmq_broker.mesh.state import MeshState
+from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from sim.faults.plants import PlantedBug, returns
 
@@ -109,6 +114,10 @@ def _ignores_resets(_: Any) -> Any:
 
 def _takes_oldest(_: Any) -> Any:
     return lambda reports: min(reports, key=lambda each: each.event.at_ms)
+
+
+def _trusts_distant_wall_clock(_: Any) -> Any:
+    return lambda _clock, ahead_ms: ahead_ms <= CLOCK_SAVED_MS
 
 
 PLANTS: Final = {
@@ -223,6 +232,22 @@ PLANTS: Final = {
     "waiting-undoes-later": PlantedBug(
         "an operation that has waited also undoes what others have written since its acknowledgement",
         "latecomer", Acceptance, "follows", returns(value=True), seed=1,
+    ),
+    "shared-value-redated": PlantedBug(
+        "a value from before the first link is redated although other devices have received it since",
+        "barn", WriteTimes, "seal", returns(value=False), seed=1,
+    ),
+    "linked-write-redated": PlantedBug(
+        "a value is redated although its device had a link when it was written",
+        "barn", MeshState, "is_alone", returns(value=True), seed=1,
+    ),
+    "fleet-time-not-resumed": PlantedBug(
+        "a booting device drops the fleet's time if its system clock is over a day behind",
+        "expiry", HybridClock, "_resumes_own_time", _trusts_distant_wall_clock, seed=1,
+    ),
+    "overdue-obstacle-stays": PlantedBug(
+        "the obstacles from before a power cut stay although their device has learnt the true time",
+        "shelf", Mesh, "take_dated_events", returns({}), seed=1,
     ),
     "no-previews": PlantedBug(
         "a returning rover gets the newest event of each obstacle only after the older ones",

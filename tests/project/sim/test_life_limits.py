@@ -205,6 +205,15 @@ def test_missed_break_prolongs_a_lifetime_by_its_length_until_the_device_can_kno
 
 
 @scene
+def test_lag_that_the_device_can_notice_brings_no_expired_obstacle_back(s):
+    s.show(s.write(s.a, ROCK, 1, ago_s=1_000, ttl_s=40))
+    s.a.clock.power_cuts.append(cut := WrongTime(NOW_S - 90, 14 * DAY_S))
+    assert not s.violations()
+    s.a.clock.lagging_cuts.append(cut)
+    assert s.violations() == {"obstacle-overdue"}
+
+
+@scene
 def test_missed_break_shortens_no_lifetime(s):
     s.write(s.a, ROCK, 1, ago_s=1_000, ttl_s=1_100)
     s.a.clock.missed_breaks.append(WrongTime(NOW_S - 90, 900))
