@@ -10,6 +10,7 @@ from flockmq_agent.contract.messages import PayloadInvalid, decode
 from flockmq_agent.contract.typed_names import id_for, read_name
 from flockmq_agent.contract.typed_readings import typed_reading, with_name, without_name
 from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import remember
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -30,8 +31,9 @@ class TypedReadings:
         self.prefix = f"flock/v1/{here.site}/sensor/{here.device}/"
         self._excluded = {self.prefix + id_for(read_name(each)) for each in excluded}
         """The topics that their copies would have."""
-        self._copied: set[str] = set()
-        """The topics of the copies since the last `review`, which the world may not have yet."""
+        self._may_exist: dict[str, bool] = {}
+        """By the topic of a copy: whether the last message under its name was a reading. Until the first message, a
+        reading may exist although the world lacks it: after a power cut, rules and neighbours still know it."""
 
     def on_other(self, message: Delivered, _: object) -> None:
         """Handle a message outside the contract. Only a new one that was published at this device is a reading."""
@@ -41,9 +43,8 @@ class TypedReadings:
         if typed is None or typed.topic in self._excluded:
             return
         copy = with_name(message.payload, typed.name)
-        # An empty message deletes the reading, if there is one.
-        if _is_reading(copy) if copy else self._exists(typed.topic):
-            self._copied.add(typed.topic)
+        deletes = not copy and (self._may_exist.get(typed.topic, True) or self._exists(typed.topic))
+        if remember(self._may_exist, typed.topic, _is_reading(copy)) or deletes:
             with suppress(Refused):  # as for any reading while the mesh is full
                 here.node.publish_nowait(
                     typed.topic, copy, qos=message.qos, properties=message.properties, since_ns=message.made_ns
@@ -51,15 +52,14 @@ class TypedReadings:
 
     def review(self) -> None:
         """Delete the readings from before their exclusion. Call this regularly, since neighbours restore readings."""
-        self._copied.clear()
         for topic in sorted(self._excluded):
             if self._exists(topic):
                 with suppress(Refused):
                     self._here.node.publish_nowait(topic, b"", qos=1)
 
     def _exists(self, topic: str) -> bool:
-        """Return whether there is a reading on a copy's topic, or one is on its way to the world."""
-        return topic in self._copied or any(self._world.newest(topic, time.monotonic_ns()))
+        """Return whether the world has a reading on a copy's topic."""
+        return any(self._world.newest(topic, time.monotonic_ns()))
 
     def current(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield the newest reading for a new subscriber of its typed topic, unless it gets a retained one."""

@@ -31,6 +31,25 @@ async def test_new_subscriber_gets_the_newest_reading_once(payload, retain):
         assert not list(fleet.device("b").node.retained_matching(TOPIC))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("when", ["sensor/a/Tür_1/n", "max(sensor/+/+/n)"])
+async def test_deletion_ends_the_alert_of_a_reading_that_a_power_cut_has_lost(when):
+    publish = [{"topic": "fan", "on": "ON", "off": "OFF", "retain": True}]
+    async with swarm(
+        "a", rule=[{"name": "r", "when": when, "above": 1, "publish": publish}]
+    ) as fleet:
+        for _ in range(30):
+            await fleet.device("a").publish(TOPIC, {"n": 5})
+            await asyncio.sleep(1)
+        await fleet.restart("a")
+        await asyncio.sleep(15)
+        device = fleet.device("a")
+        assert (device.node.retained_value("fan"), dict(device.readings)) == (b"ON", {})
+        await device.publish(TOPIC, b"")
+        await asyncio.sleep(1)
+        assert device.node.retained_value("fan") == b"OFF"
+
+
 async def test_history_and_hourly_counts_take_the_reading():
     hourly = [{"name": "cows", "count": "sensor/{device}/Tür_1/passed"}]
     async with swarm("a", history={}, hourly=hourly) as fleet:
