@@ -22,6 +22,8 @@ class Feature(Enum):
     """It knows tables, typed names, shared obstacles and the resets of counters, and evicts removed obstacles first."""
     NEGATIVE_RESETS = (0, 11)
     """It reads the reset of a counter to a total below 0."""
+    FAILED_MEASUREMENTS = (0, 12)
+    """Its status names its own sensors that send NaN or infinity."""
 
 
 def supports(release: str, feature: Feature) -> bool:

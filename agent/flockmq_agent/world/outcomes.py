@@ -50,6 +50,8 @@ class Outcome(StrEnum):
     """An obstacle event that arrived after its expiry."""
     INVALID = "invalid"
     """The payload is not valid for its topic."""
+    FAILED = "failed"
+    """A reading has nothing but NaN or infinity, so the previous one stays and grows old."""
     IGNORED = "ignored"
     """Another site's message, or a topic that the world does not read."""
 

@@ -10,10 +10,13 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
+from flockmq_agent.contract.failed_fields import OMITTED_KEY, Failure
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.messages import Obstacle
 from flockmq_agent.contract.typed_names import READING_NAME_KEY, name_behind
 from flockmq_agent.world.crdt.registers import Register
+from flockmq_agent.world.failure_log import FailureLog
+from flockmq_agent.world.values.fields import value_at
 from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
 KeyT = TypeVar("KeyT")
@@ -57,6 +60,64 @@ def heard_since(message: ValueT, heard_ns: int, clock: int, made_ns: int) -> Hea
     heard = _Travelled(message, heard_ns, clock)
     heard.travelled_ns = heard_ns - made_ns
     return heard
+
+
+class PartlyFailed(_Travelled[Mapping[str, Any]]):
+    """A reading with a failed measurement beside other fields, which remembers what was measured before.
+
+    After `{"temp": 80, "rms": 1}` and `{"temp": NaN, "rms": 2}`, programs see None and 2. But for rules and functions,
+    `temp` is still 80 and grows old, as if the second reading had been lost.
+    """
+
+    last_values: Mapping[str, Heard[Any]]
+    """By failed field: its last measured value. If this device knows none, it is None, and as old as the failure."""
+    complete_ns: int | None
+    """When the last reading without a failure was made; None if this device has had none."""
+
+
+def last_measured(heard: object, field: str) -> Heard[Any] | None:
+    """Return the last measured value of a field that has failed in this message; None if it has not failed."""
+    if not isinstance(heard, PartlyFailed):
+        return None
+    outer = field
+    while outer and outer not in heard.last_values:
+        outer = outer.rpartition(".")[0]
+    if not outer:
+        return None
+    last = heard.last_values[outer]
+    return _with_message(last, value_at(last.message, field[len(outer) + 1 :]))
+
+
+def complete_ns(reading: Heard[Any]) -> int | None:
+    """Return when the newest reading of a sensor without any failed measurement was made; None if there was none."""
+    return reading.complete_ns if isinstance(reading, PartlyFailed) else reading.made_ns
+
+
+def _partly_failed(
+    reading: Heard[Any], failure: Failure, before: Heard[Any] | None
+) -> PartlyFailed:
+    """Return a reading together with the values that its failed fields had in the previous one."""
+
+    def last_value(field: str) -> Heard[Any]:
+        if before is None:
+            return _with_message(reading, None)
+        return last_measured(before, field) or _with_message(
+            before, value_at(before.message, field)
+        )
+
+    failed = PartlyFailed(_without(reading.message, OMITTED_KEY), reading.heard_ns, reading.clock)
+    failed.travelled_ns = reading.heard_ns - reading.made_ns
+    failed.last_values = {field: last_value(field) for field in failure.fields}
+    failed.complete_ns = None if before is None else complete_ns(before)
+    return failed
+
+
+def _with_message(heard: Heard[Any], message: ValueT) -> Heard[ValueT]:
+    return heard_since(message, heard.heard_ns, heard.clock, heard.made_ns)
+
+
+def _without(fields: Mapping[str, Any], key: str) -> Mapping[str, Any]:
+    return MappingProxyType({field: value for field, value in fields.items() if field != key})
 
 
 class Seen(msgspec.Struct, frozen=True, gc=False):
@@ -119,6 +180,7 @@ class ReadingView:
 
     def __init__(self) -> None:
         self.newest: View[Key, Heard[Mapping[str, Any]]] = View()
+        self.failures = FailureLog()
         self._names: dict[str, EvictionPolicy] = {}
         """By device: the names of its readings."""
         self._registers: dict[str, dict[str, Register[Any]]] = {}
@@ -142,6 +204,7 @@ class ReadingView:
         reading: Heard[Mapping[str, Any]] | None,
         now_ns: int,
         register: Register[Any] | None = None,
+        failure: Failure | None = None,
     ) -> str | None:
         """Store a reading or its deletion, and return the name of the reading that was evicted for it, if any."""
         device, name = key
@@ -152,10 +215,15 @@ class ReadingView:
         evicted = names.use(name, now_ns)
         if evicted is not None:
             self.remove((device, evicted))
+        before, shown = failure and self.get(key), key
         if self._typed or (reading is not None and READING_NAME_KEY in reading.message):
-            self._show_typed(key, reading)
-        else:
-            self.newest.set(key, reading)
+            shown, reading = self._take_name(key, reading)
+        if failure is not None and reading is not None:
+            reading = _partly_failed(reading, failure, before)
+            self.note_failure(key, failure, now_ns)
+        elif self.failures.sensors:
+            self.failures.note_recovery(key)
+        self.newest.set(shown, reading)
         if reading is None:
             self._deleted_ns[key] = now_ns
         if register is not None and register.stamp[2] == device:
@@ -164,21 +232,20 @@ class ReadingView:
             self._registers[device].pop(name, None)
         return evicted
 
-    def _show_typed(self, key: Key, reading: Heard[Mapping[str, Any]] | None) -> None:
-        """Store a reading under the user-given name in its payload, dropping that field, or else under its id."""
+    def note_failure(self, key: Key, failure: Failure, now_ns: int) -> None:
+        """Record a failed measurement for the status."""
+        self.failures.note_failure(key, name_behind(key[1], failure.name), failure, now_ns)
+
+    def _take_name(self, key: Key, reading: Heard[Any] | None) -> tuple[Key, Heard[Any] | None]:
+        """Move the user-given name, if there is one, from a reading's fields into its key, and return both."""
         before, shown = self._typed.pop(key, key), key
         name = "" if reading is None else name_behind(key[1], reading.message.get(READING_NAME_KEY))
         if reading is not None and name != key[1]:
             shown = self._typed[key] = key[0], name
-            fields = {
-                each: value for each, value in reading.message.items() if each != READING_NAME_KEY
-            }
-            reading = heard_since(
-                MappingProxyType(fields), reading.heard_ns, reading.clock, reading.made_ns
-            )
+            reading = _with_message(reading, _without(reading.message, READING_NAME_KEY))
         if before != shown:
             self.newest.set(before, None)
-        self.newest.set(shown, reading)
+        return shown, reading
 
     def remove(self, key: Key) -> None:
         """Remove a reading, if it exists."""
@@ -192,6 +259,7 @@ class ReadingView:
                 self._verified_ns.pop(device, None)
         self.newest.set(self._typed.pop(key, key), None)
         self._deleted_ns.pop(key, None)
+        self.failures.note_recovery(key)
 
     def made_ns(self, key: Key) -> int:
         """Return the monotonic time from which the age of a stored reading or deletion counts."""

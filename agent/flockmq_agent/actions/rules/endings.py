@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.values.floor_values import FAR_M, FloorMoment
 from flockmq_agent.world.values.paths import entry
+from flockmq_agent.world.view import last_measured
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,12 +95,25 @@ class Endings:
             return path.name not in (world.retained if path.kind == "retained" else world.settings)
         return path.kind in {"table", "count"}
 
+    def has_failed_source(self, rule: Rule, sources: Sources) -> bool:
+        """Return whether a function lacks a source that now sends NaN, and whose last value might still count.
+
+        That happens after a restart, since the world does not store the last value of a failed field.
+        """
+        for source in sources if rule.path.kind == "sensor" else ():
+            last = last_measured(self._world.all_readings.get(source), rule.path.field)
+            if last and last.message is None and self._now_ns - last.made_ns <= rule.fresh_ms * 1e6:
+                return True
+        return False
+
     def _has_source_ended(self, rule: Rule, device: str, name: str) -> bool:
         """Return whether a reading was deleted, or has left the fleet together with its device."""
         if self.has_match_ended(rule, device, name):
             return True
         source = rule.path.argument._replace(device=device, name=name)
-        return device not in self._world.status and not any(source.find(self._world, self._now_ns))
+        return device not in self._world.status and not any(
+            source.last_matches(self._world, self._now_ns)
+        )
 
     def _has_obstacle_ended(self, rule: Rule, field: FloorField, sources: Sources) -> bool:
         """Return whether a condition rested on reported obstacles, and no known object fulfils it now.

@@ -57,6 +57,7 @@ from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
+from flockmq_agent.world.view import last_measured
 from flockmq_broker.api.node import wall_ms_of
 from flockmq_broker.api.topics import as_id, is_id
 
@@ -545,15 +546,7 @@ class RuleEngine:
                 continue
             for key, held in now.items():
                 if before.get(key) is not held:
-                    each = entry(kind, key, held)
-                    heard_ns = now_ns if each.heard_ns is None else each.heard_ns
-                    for rule in self._rules_for(kind, each.device, each.name):
-                        value = rule.value_in(each)
-                        if value is not None:
-                            about = (rule.name, each.device, id_for(each.name))
-                            clock = getattr(held, "clock", 0)
-                            self._record_value(rule, about, value, heard_ns, clock)
-                            self._watched[about].name = unless_id(each.name)
+                    self._record_message(kind, key, held, now_ns)
             removed = before.keys() - now.keys()
             if removed and kind == "sensor":
                 self._handle_removed_readings(removed, {device for device, _ in now})
@@ -562,6 +555,19 @@ class RuleEngine:
                 device, name, *_ = entry(kind, key, before[key])
                 for rule in self._rules_for(kind, device, name):
                     self._forget((rule.name, device, id_for(name)))
+
+    def _record_message(self, kind: str, key: Any, item: Any, now_ns: int) -> None:
+        """Record the value that each rule reads in a new item of `mapping_of_kind`."""
+        message = entry(kind, key, item)
+        for rule in self._rules_for(kind, message.device, message.name):
+            value, clock = rule.value_in(message), getattr(item, "clock", 0)
+            heard_ns = now_ns if message.heard_ns is None else message.heard_ns
+            if value is None and (last := last_measured(item, rule.path.field)):
+                value, heard_ns, clock = last  # it may have come since the last evaluation
+            if value is not None:
+                about = (rule.name, message.device, id_for(message.name))
+                self._record_value(rule, about, value, heard_ns, clock)
+                self._watched[about].name = unless_id(message.name)
 
     def _end_matches(self, endings: Endings) -> None:
         """End the alerts of ended values, with their commands and webhooks, and then give the values up."""
@@ -617,6 +623,10 @@ class RuleEngine:
             *self._fleet_values(world, now_ns),
         ):
             watched = self._watched.get(key)
+            if self._is_on(key) and endings.has_failed_source(
+                rule, watched.sources if watched else ()
+            ):
+                continue
             if value is not None:
                 self._record_value(rule, key, value, now_ns)
                 watched = self._watched[key]

@@ -1,6 +1,6 @@
 """Reads `NaN` and `Infinity`, which JSON lacks, but which Python's `json.dumps` writes for an unknown number.
 
-They mean "no value", like `null`. This module does no I/O.
+They are decoded like `null`; `contract/failed_fields.py` tells the two apart. This module does no I/O.
 """
 
 import json

@@ -23,6 +23,8 @@ from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.core.problems.disagreement import disagreement
+from flockmq_agent.core.problems.failing_sensors import failure_problems
+from flockmq_agent.core.problems.problem_list import RECENT_S
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.replica import (
     ALL_QUIET,
@@ -36,6 +38,7 @@ from flockmq_agent.fleet.readings.typed_names import TypedReadings
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.errors import CallError, Refused
 from flockmq_broker.api.node import seconds_to_tick
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -74,7 +77,7 @@ class _Mismatch:
 
 
 class ReadingsPart(Part):
-    """Announces, stores and repairs quiet readings."""
+    """Announces, stores and repairs quiet readings, and names the sensors that fail."""
 
     def __init__(self, context: PartContext) -> None:
         self._here, self._world, config = context.here, context.world, context.config
@@ -127,6 +130,17 @@ class ReadingsPart(Part):
             yield disagreement(
                 "readings", {each.device for each in failed}, topics, after_s=RETRY_S
             )
+        now_ns = time.monotonic_ns()
+        for (device, _), sensor in self._world.readings.failures.sensors.items():
+            is_recent = now_ns - sensor.failed_ns < RECENT_S * 1e9
+            if device == self._here.device or (is_recent and self._must_report_for(device)):
+                yield from failure_problems(device, sensor, now_ns)
+
+    def _must_report_for(self, device: str) -> bool:
+        """Return whether a member of this site does not name its own failures: a program, or an earlier release."""
+        resources = self._world.resources(device)
+        release = "" if resources is None else resources.release
+        return is_id(device) and not supports(release, Feature.FAILED_MEASUREMENTS)
 
     def _review_devices(self) -> None:
         """Update the list of absent devices and their checksum, and drop the mismatches with them."""

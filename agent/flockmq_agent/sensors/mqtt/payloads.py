@@ -1,7 +1,8 @@
 """Parses MQTT payloads from third-party programs and boards: JSON, or one plain value.
 
 `text/written_values.py` decides what a text means. A JSON number stays a number, except that one with more than 64 bits
-is an id and is kept as text. null, NaN and infinity are missing values, and are omitted.
+is an id and is kept as text. null, NaN and infinity are omitted, but the reading remembers which fields were NaN or
+infinite (`contract/failed_fields.py`).
 
 A payload that yields no reading raises `ForeignPayloadError`, which says what is wrong and what to do. This module does
 no I/O.
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
+from flockmq_agent.contract.failed_fields import Failure, ReadingWithOmissions, failure_in
 from flockmq_agent.contract.limits import PAYLOAD_BYTES_MAX, READING_LEVELS_MAX
 from flockmq_agent.contract.text.long_numbers import read_json
 from flockmq_agent.contract.text.printable import one_line
@@ -51,6 +53,14 @@ _NOTHING: Final = object()
 
 class ForeignPayloadError(ValueError):
     """A payload yields no reading. The message says why, and what to do."""
+
+
+class NoValueError(ForeignPayloadError):
+    """A payload has nothing but null, NaN or infinity. `failure` is None if it has only null."""
+
+    def __init__(self, failure: Failure | None) -> None:
+        super().__init__("it has no value (null or NaN); check the sensor behind it")
+        self.failure = failure and failure._replace(is_total=True)
 
 
 class FieldNotations:
@@ -152,13 +162,22 @@ def values_in(
     elif fields or field:
         content = _selected(content, fields or {field: field})
     values: dict[str, Any] = _clean(content, READING_LEVELS_MAX, "", read)
+    failure = None if values == content else failure_in(content)
     if not values:
-        raise ForeignPayloadError("it has no value (null or NaN); check the sensor behind it")
+        raise NoValueError(failure)
+    if failure is not None:
+        values = ReadingWithOmissions(values)
+        values.omitted = failure.fields
     return values
 
 
-def parsed(payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX) -> Any:
-    """Return the JSON value, or the plain text if it is a number or `has_name`. Raises ForeignPayloadError."""
+def parsed(
+    payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX, bare_nan: str = "NaN"
+) -> Any:
+    """Return the JSON value, or the plain text if it is a number or `has_name`. Raises ForeignPayloadError.
+
+    `bare_nan` is the JSON that replaces an unquoted `nan` or `inf`, as C writes them.
+    """
     if len(payload) > bytes_max:
         raise ForeignPayloadError(
             f"it has {len(payload):,} bytes, and the limit for a reading is {bytes_max:,}; choose another topic"
@@ -172,7 +191,7 @@ def parsed(payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX
             "it is not UTF-8 text; send it in that encoding, or choose another topic"
         ) from None
     if text[:1] in {"{", "["}:
-        return _parsed_json(text)
+        return _parsed_json(text, bare_nan)
     if text[:1] == '"' or text in {"true", "false", "null"}:
         with suppress(orjson.JSONDecodeError):
             return orjson.loads(text)
@@ -188,7 +207,7 @@ def parsed(payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX
     return text
 
 
-def _parsed_json(text: str) -> Any:
+def _parsed_json(text: str, bare_nan: str) -> Any:
     """Parse an object or array, tolerating NaN as Python and some boards write it. Raises ForeignPayloadError."""
     try:
         return read_json(text)
@@ -196,7 +215,7 @@ def _parsed_json(text: str) -> Any:
         problem = error
     try:
         return json.loads(
-            re.sub(r"(?<=[:,\[])\s*-?(nan|inf)\s*(?=[,}\]])", "null", text, flags=re.IGNORECASE)
+            re.sub(r"(?<=[:,\[])\s*-?(nan|inf)\s*(?=[,}\]])", bare_nan, text, flags=re.IGNORECASE)
         )
     except RecursionError:
         raise ForeignPayloadError("it is nested too deep; choose another topic") from None

@@ -31,6 +31,7 @@ from flockmq_agent.world.values.aggregates import (
 from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.fleet_values import FLEET_PATHS
 from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
+from flockmq_agent.world.view import last_measured
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -235,9 +236,20 @@ class ValuePath(NamedTuple):
 
     def living_matches(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
         """Yield the values of live devices that the path matches, before its aggregate function is applied."""
-        return (
-            each for each in self.argument.find(world, now_ns) if world.is_up(each.device, now_ns)
-        )
+        matches = self.last_matches(world, now_ns)
+        return (match for match in matches if world.is_up(match.device, now_ns))
+
+    def last_matches(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
+        """Yield what the path matches without its function, with the last measured value in place of a failed one."""
+        if self.kind != "sensor":
+            yield from self.argument.find(world, now_ns)
+            return
+        for device, name, *_ in self._entries(world):
+            reading = world.all_readings[device, name]
+            last = last_measured(reading, self.field)
+            value = value_at(reading.message, self.field) if last is None else last.message
+            if value is not None:
+                yield PathMatch(device, name, value, now_ns - (last or reading).made_ns)
 
     def fresh_matches(self, world: Snapshot, now_ns: int, fresh_ms: int) -> Iterator[PathMatch]:
         """Yield the values that a function combines: those of living devices that are at most `fresh_ms` old."""
@@ -269,6 +281,8 @@ class ValuePath(NamedTuple):
         # A wildcard also matches many messages with other fields.
         for each in self._entries(world) if self.combines_messages and self.name != "+" else ():
             value, source = each.value(self.field), f"{each.device}/{each.name}"
+            if self.kind == "sensor" and last_measured(world.all_readings[each[:2]], self.field):
+                return ""  # the field exists, and the status names its failure
             if value is None:
                 why = why or f"{source} {missing_field_text(self.field, each.message)}"
             elif self.function != "count" and number_in(value) is None:

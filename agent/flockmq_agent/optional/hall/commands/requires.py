@@ -1,7 +1,8 @@
 """Translates the entries of `requires` into deadlines. This module does no I/O and reads no clock.
 
 An entry names an observer or a reading, and only the messages that arrive tell which. An observer is judged by its last
-scan, not by its device's heartbeats: a device whose camera hangs is alive.
+scan, not by its device's heartbeats: a device whose camera hangs is alive. Likewise, a reading with NaN or infinity in
+any field renews nothing, since an entry does not say which of its fields matter.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.optional.hall.decision.deadlines import Deadline, NamedSources
+from flockmq_agent.world.view import complete_ns
 
 if TYPE_CHECKING:
     from flockmq_agent.core.optional_names.commands import ModelCommandConfig
@@ -69,12 +71,14 @@ class Requires:
         if name not in self._scanning and (reading := self._world.reading(device, id_for(sensor))):
             if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
                 return Deadline.missing(flaw)
-            at_ns, evidence = (
-                reading.made_ns + self._age_ns,
-                (f"the reading {name}", reading.made_ns),
-            )
+            if (made_ns := complete_ns(reading)) is not None:
+                at_ns, evidence = made_ns + self._age_ns, (f"the reading {name}", made_ns)
         if at_ns > now_ns:
             self._heard.add(name)
+        if name not in self._scanning and self._world.readings.failures.is_failing(
+            (device, id_for(sensor))
+        ):
+            return Deadline(at_ns, f"the reading {name} has NaN or infinity", *evidence)
         if name in self._heard:
             return Deadline(at_ns, f"no scan has come from {name} for {self._age_ms} ms", *evidence)
         where = "" if self._frame is None else f' in the frame "{self._frame}"'
