@@ -21,7 +21,8 @@ A reading that returns after a restart is no new event. If its alert has been de
 rule ignores it until the next one.
 
 A value that ends, such as a removed record, ends its alert (`endings.py`). If the rule follows messages, whose names
-may never recur, the alert is then deleted too. The removal or revocation of a device ends all its values.
+may never recur, the alert is then deleted too. The removal or revocation of a device ends all its values. An alert
+also ends if its rule has been edited and no longer supports it (`edits.py`).
 
 A rule about the object that is nearest to a device, or with `{device}` in its path, has no standby: each device acts on
 its own value.
@@ -42,6 +43,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from flockmq_agent.actions.rules.edits import Edit, edit_since, renamed, still_reads, successor_of
 from flockmq_agent.actions.rules.endings import Endings, Sources, sources_of
 from flockmq_agent.actions.rules.rule import shown_value
 from flockmq_agent.actions.rules.state_file import SavedRuleValue
@@ -59,7 +61,6 @@ from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
 from flockmq_agent.world.view import last_measured
 from flockmq_broker.api.node import wall_ms_of
-from flockmq_broker.api.topics import as_id, is_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -68,7 +69,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import State
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.snapshot import Heard, Snapshot
-    from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.mqtt import AlertMark
 
 _S: Final = 1_000_000_000
@@ -187,6 +187,14 @@ class RuleEngine:
         self._watched: dict[AlertKey, _WatchedValue] = {}
         self._restored: dict[AlertKey, SavedRuleValue] = {}
         """Restored values that have not been received again since the start."""
+        self._former: dict[AlertKey, SavedRuleValue] = {}
+        """Saved values that their edited rules no longer read. Each stays saved until its alert has been reviewed."""
+        self._new_rules: set[str] = set()
+        """The rules that had no saved values at the start. Any of them may be an earlier rule under a new name."""
+        self._inherited: dict[AlertKey, AlertKey] = {}
+        """The alerts of renamed rules that are not yet published under their new keys, each with its former key."""
+        self._replaced: set[str] = set()
+        """The ids of the former alerts that have been dealt with, until the world shows their deletion."""
         self._evicted: dict[AlertKey, None] = {}
         """Watched values whose readings the world has evicted, oldest first."""
         self._obsolete: list[AlertKey] = []
@@ -220,30 +228,41 @@ class RuleEngine:
 
     # Persistence across restarts.
 
-    def restore(self, known: Iterable[SavedRuleValue], off_ns: int, now_ns: int) -> None:
+    def restore(self, values: Sequence[SavedRuleValue], off_ns: int, now_ns: int) -> None:
         """Restore the state that was saved when this device stopped, `off_ns` ago. Call before `evaluate`."""
-        for each in known:
-            rule, key = self._rules.get(each.rule), (each.rule, each.device, each.name)
-            if rule is None or str(rule.path) != each.when:
-                continue
-            before_ns = now_ns - off_ns
-            watched = self._watched[key] = _WatchedValue(before_ns - int(each.heard_s * _S))
-            watched.value, watched.holds = each.value, each.holds
-            watched.clock, watched.is_dismissed = each.clock, each.is_dismissed
-            watched.name, watched.sources = each.typed_name, each.sources
-            watched.since_ns = before_ns - int(each.since_s * _S)
-            watched.deaf_ns = off_ns + int(each.deaf_s * _S)
-            self._restored[key] = each
-            self._unsettled[key] = None
-            if each.on_s is not None:
-                self._on_ns[key] = before_ns - int(each.on_s * _S)
-            if rule.silent_ns is None and each.value is not None:
-                self._compare(rule, key, watched, now_ns)  # the limit may have changed since
+        self._new_rules = self._rules.keys() - {saved.rule for saved in values}
+        for saved in values:
+            for name in [saved.rule] if saved.rule in self._rules else sorted(self._new_rules):
+                key = name, saved.device, saved.name
+                if still_reads(self._rules[name], saved):
+                    self._restore_value(key, saved, off_ns, now_ns)
+                else:
+                    self._former[key] = saved
+        for key in self._watched:
+            self._former.pop(key, None)
+
+    def _restore_value(
+        self, key: AlertKey, saved: SavedRuleValue, off_ns: int, now_ns: int
+    ) -> None:
+        rule, before_ns = self._rules[key[0]], now_ns - off_ns
+        watched = self._watched[key] = _WatchedValue(before_ns - int(saved.heard_s * _S))
+        watched.value = saved.value
+        watched.clock, watched.is_dismissed = saved.clock, saved.is_dismissed
+        watched.name, watched.sources = saved.typed_name, saved.sources
+        watched.deaf_ns = off_ns + int(saved.deaf_s * _S)
+        self._restored[key] = saved
+        self._unsettled[key] = None
+        if saved.rule == rule.name:  # of a rule with another name, only the value applies
+            watched.holds, watched.since_ns = saved.holds, before_ns - int(saved.since_s * _S)
+            if saved.on_s is not None:
+                self._on_ns[key] = before_ns - int(saved.on_s * _S)
+        if rule.silent_ns is None and saved.value is not None:
+            self._compare(rule, key, watched, now_ns)  # the limit may have changed since
 
     def remember(self, now_ns: int) -> list[SavedRuleValue]:
         """Return the state of all watched values, for `restore` after a restart."""
         self.has_changed = False
-        return [
+        return list(dict.fromkeys(self._former.values())) + [
             SavedRuleValue(
                 rule, str(self._rules[rule].path), device, name, shown_value(watched.value), watched.holds,
                 since_s=(now_ns - watched.since_ns) / _S,
@@ -274,6 +293,7 @@ class RuleEngine:
         self._evaluated_ns, self._statuses, self.next_deadline_ns = now_ns, world.status, None
         self._elect(world, now_ns)
         self._update_alerts(world.alerts, now_ns, clock)
+        self._inherit_alerts(world)
         self._update_values(world, now_ns)
         endings = Endings(world, now_ns, self._is_reading_deleted, has_caught_up=self.has_caught_up)
         self._end_matches(endings)
@@ -285,6 +305,9 @@ class RuleEngine:
             act = self._next_action(key, clock)
             if act is not None:
                 yield act
+        # New alerts come first, so that a fan which one of them needs is not switched off in between.
+        if self._has_come(self._listening_ns + WAIT_NS):
+            yield from self._review_alerts(world, clock)
 
     def would_act(self, kind: str, key: Any, held: Any) -> bool:
         """Return whether a new item of `mapping_of_kind` may lead to an action. Other items can wait."""
@@ -338,14 +361,16 @@ class RuleEngine:
         """Record an alert that this device has published, with the hybrid clock of its message."""
         key = (alert.rule, alert.device, alert.name)
         self._published_clocks[key] = clock
+        if key in self._inherited:
+            self._obsolete.append(self._inherited.pop(key))
         if not alert.again:
             self._alert_received_ns[key] = now_ns
         self._record_alert(key, alert, self._on_ns.get(key, now_ns) if alert.again else now_ns)
 
     def take_obsolete(self) -> list[AlertKey]:
-        """Return and forget the alerts to delete because their values have ended or were evicted."""
+        """Return and forget the alerts to delete because their values or their rules are gone."""
         obsolete, self._obsolete = self._obsolete, []
-        return [key for key in obsolete if self.acts(key[0])]
+        return [key for key in obsolete if key[0] not in self._rules or self.acts(key[0])]
 
     # Webhooks.
 
@@ -496,7 +521,8 @@ class RuleEngine:
             alert = each.message
             is_new = before.get(key) is not each and alert_number(alert.id) < NUMBER_MAX
             is_new = is_new and each.clock >= self._published_clocks.get(key, 0)
-            if is_new and self._is_about_own_rule(key):
+            was_own = key in self._alerts or (alert.by == self._device and key[0] in self._rules)
+            if is_new and (was_own or self._is_about_own_rule(key)):
                 known = self._alerts.get(key)
                 if known is None or known.id != alert.id:
                     at_ns = now_ns - max(0, wall_ms_of(clock) - alert.at_ms) * 1_000_000
@@ -574,8 +600,12 @@ class RuleEngine:
         for key in self._alerts | self._watched:
             rule, watched = self._rules[key[0]], self._watched.get(key)
             name = self._alerts[key].shown_name if watched is None else watched.name or key[2]
-            if rule.is_looked_up or not (
-                key in self._of_removed_devices or endings.has_match_ended(rule, key[1], name)
+            if (
+                rule.is_looked_up
+                or not self._is_about_own_rule(key)
+                or not (
+                    key in self._of_removed_devices or endings.has_match_ended(rule, key[1], name)
+                )
             ):
                 continue
             if self._is_on(key) or key in self._partial or key in self._webhook_pending:
@@ -601,9 +631,8 @@ class RuleEngine:
         """Yield each rule about a floor, with the key of its alert and its value or None."""
         for rule in self._rules.values():
             if (field := rule.floor_field) is not None:
-                about = self._device if rule.is_relative else FLEET, field.zone or "nearest"
                 moment = FloorMoment(floors, rule.path.name, self._device, now_ns)
-                yield rule, (rule.name, *about), moment.value(field)
+                yield rule, rule.only_key, moment.value(field)
 
     def _fleet_values(self, world: Snapshot, now_ns: int) -> Iterator[tuple[Rule, AlertKey, Any]]:
         """Yield (rule, key, value) for the rules that must be polled: looked-up values, and counts that are still 0."""
@@ -613,8 +642,7 @@ class RuleEngine:
             if rule.is_looked_up or is_unwritten:
                 found = next(path.find(world, now_ns, rule.fresh_ms), None)
                 is_known = self.has_caught_up or not is_unwritten
-                key = rule.name, self._device if rule.is_relative else FLEET, _alert_name(path)
-                yield rule, key, found.value if found and is_known else None
+                yield rule, rule.only_key, found.value if found and is_known else None
 
     def _update_derived_values(self, world: Snapshot, endings: Endings, now_ns: int) -> None:
         """Compare derived values with their rules. While a value is unknown, an alert neither begins nor ends."""
@@ -788,11 +816,117 @@ class RuleEngine:
                 due_ns = max(due_ns, self._on_ns[key] + rule.pause_ns)
             if not self._has_come(due_ns):
                 return None
+        return self._build_action(key, self._begin(key, "on" if holds else "off", clock), clock)
+
+    def _begin(self, key: AlertKey, state: State, clock: int) -> _PartialAlert:
         self._last_number = max(clock, self._last_number + 1)
-        state: State = "on" if holds else "off"
-        return self._build_action(
-            key, _PartialAlert(f"{rule.name}-{self._last_number}", state, frozenset()), clock
+        return _PartialAlert(f"{key[0]}-{self._last_number}", state, frozenset())
+
+    def _inherit_alerts(self, world: Snapshot) -> None:
+        """Continue the alerts of renamed rules under their new names."""
+        foreign = {
+            key: heard.message
+            for key, heard in world.alerts.items()
+            if key[0] not in self._rules and heard.message.state == "on"
+        }
+        self._replaced &= {alert.id for alert in foreign.values()}
+        for former_key, alert in foreign.items():
+            if alert.id in self._replaced or not self._is_orphan(alert, world):
+                continue
+            rule = successor_of(alert, self._rules.values(), self._new_rules)
+            if (
+                rule is None
+                or not self.acts(rule.name)
+                or (rule.is_relative and alert.by != self._device)
+            ):
+                continue
+            self._replaced.add(alert.id)
+            key = rule.name, alert.device, alert.name
+            if self._is_on(key):
+                self._obsolete.append(former_key)
+            else:
+                self._inherited[key] = former_key
+                self._record_alert(key, renamed(alert, rule), self._evaluated_ns)
+
+    def _is_orphan(self, alert: Alert, world: Snapshot) -> bool:
+        """Return whether an alert's publisher is known to have dropped its rule, and no live device has that."""
+        if alert.by != self._device:
+            resources = world.resources.get(alert.by)
+            if resources is None or alert.rule in resources.message.rules:
+                return False
+        is_forged = alert_number(alert.id) >= NUMBER_MAX
+        return not is_forged and not any(
+            self._runs(device, alert.rule, world) for device in world.peers
         )
+
+    def _runs(self, device: str, rule: str, world: Snapshot) -> bool:
+        """Return whether another device is alive and has a rule of this name."""
+        resources = world.resources.get(device)
+        has_rule = resources is not None and rule in resources.message.rules
+        return has_rule and device != self._device and world.is_up(device, self._evaluated_ns)
+
+    def _review_alerts(self, world: Snapshot, clock: int) -> Iterator[RuleAction]:
+        """End the alerts that their edited rules do not support, and update those that they do."""
+        for key, alert in tuple(self._alerts.items()):
+            rule, watched = self._rules[key[0]], self._watched.get(key)
+            was_function = (
+                watched is None and key[1] == FLEET != rule.path.device and not rule.is_looked_up
+            )
+            is_watchable = rule.can_watch(*key[1:]) and not was_function
+            if alert.state == "off":
+                is_done = not is_watchable and key not in self._webhook_pending
+                if is_done and self.acts(rule.name) and self._reviews(alert, world):
+                    self._give_up(key)
+                continue
+            edit = (
+                edit_since(alert, rule)
+                if is_watchable and key not in self._former
+                else Edit.MEANING
+            )
+            is_current = edit is Edit.NONE and key not in self._inherited
+            if is_current or key in self._partial or not self._reviews(alert, world):
+                continue
+            if edit is Edit.NONE or self._supports(rule, watched, edit):
+                yield RuleAction([], self._restated(alert, rule, watched))
+                continue
+            if watched is not None and watched.holds:  # that was the former condition
+                self._set_condition(key, watched, holds=None, at_ns=self._evaluated_ns)
+            yield self._build_action(key, self._begin(key, "off", clock), clock, is_withdrawn=True)
+        for key, saved in tuple(self._former.items()):
+            former = world.alerts.get((saved.rule, *key[1:]))
+            is_on = self._is_on(key) or (former is not None and former.message.state == "on")
+            if not is_on or (key in self._watched and self._watched[key].holds):
+                del self._former[key]
+                self.has_changed = True
+
+    def _reviews(self, alert: Alert, world: Snapshot) -> bool:
+        """Return whether this device's version of a rule decides about an alert.
+
+        That of the active device does, except that a device which may act for itself decides about its own values.
+        """
+        if alert.by == alert.device == self._device:
+            return True
+        may_be_relative = alert.by == alert.device or self._rules[alert.rule].is_relative
+        return self.acts(alert.rule) and not (
+            may_be_relative and self._runs(alert.device, alert.rule, world)
+        )
+
+    def _supports(self, rule: Rule, watched: _WatchedValue | None, edit: Edit) -> bool:
+        """Return whether the present value keeps an alert on that the edited rule would not have raised."""
+        if watched is None or watched.value is None:
+            return rule.silent_ns is not None and edit is Edit.LIMIT
+        if rule.silent_ns is not None:
+            return self._evaluated_ns - watched.heard_ns >= rule.silent_ns
+        holds = rule.holds(watched.value)
+        return edit is Edit.LIMIT if holds is None else holds
+
+    def _restated(self, alert: Alert, rule: Rule, watched: _WatchedValue | None) -> Alert:
+        """Return the update of an alert that gives it the field and the limit of today's rule."""
+        return msgspec.structs.replace(
+            alert, again=True, by=self._device,
+            value=shown_value(watched.value) if watched and watched.holds else alert.value,
+            field=rule.path.field[:VALUE_CHARACTERS_MAX], limit=rule.limit[:VALUE_CHARACTERS_MAX],
+        )  # fmt: skip
 
     def _was_deleted(self, key: AlertKey, partial: _PartialAlert) -> bool:
         """Return whether an alert only seems unpublished: neighbours repeat its commands after a start."""
@@ -815,7 +949,9 @@ class RuleEngine:
         self._type_errors.pop(key, None)
         self._set_condition(key, watched, holds=holds, at_ns=self._evaluated_ns)
 
-    def _build_action(self, key: AlertKey, partial: _PartialAlert, clock: int) -> RuleAction:
+    def _build_action(
+        self, key: AlertKey, partial: _PartialAlert, clock: int, *, is_withdrawn: bool = False
+    ) -> RuleAction:
         rule, last, watched = self._rules[key[0]], self._alerts.get(key), self._watched.get(key)
         earlier: tuple[PendingWebhookCall, ...] = ()
         if last is not None and last.webhook == "waiting":
@@ -835,7 +971,10 @@ class RuleEngine:
             earlier=earlier[-CALLS_MAX:] if rule.webhook else (),
         )  # fmt: skip
         commands = rule.commands(alert)
-        if (
+        if is_withdrawn:
+            later = self._commands_of_others(alert)
+            commands = [command for command in commands if command[:2] not in later]
+        elif (
             partial.state == "off"
             and any(each.is_common for each in commands)
             and self._others_are_on(key)
@@ -848,6 +987,18 @@ class RuleEngine:
             [each for each in commands if each.mark.number not in partial.done], alert
         )
 
+    def _commands_of_others(self, off: Alert) -> set[tuple[str, str]]:
+        """Return topic and payload of the commands that the rule's other alerts will publish when they end."""
+        rule = self._rules[off.rule]
+        endings = (
+            msgspec.structs.replace(
+                off, device=other.device, name=other.name, typed_name=other.typed_name
+            )
+            for key, other in self._alerts.items()
+            if key[0] == off.rule and key[1:] != (off.device, off.name) and other.state == "on"
+        )
+        return {command[:2] for ending in endings for command in rule.commands(ending)}
+
     def _others_are_on(self, key: AlertKey) -> bool:
         """Return whether the same rule has another alert that stays on and that a future value can end."""
         return any(
@@ -857,12 +1008,3 @@ class RuleEngine:
             and self._watched[other].holds is not False
             for other in self._watched.keys() - self._evicted.keys()
         )
-
-
-def _alert_name(path: ValuePath) -> str:
-    """Return the last level of the topic for the alert about a path's one value."""
-    if path.function:
-        return path.function
-    if path.kind == "count" or is_id(path.name):
-        return id_for(path.name)
-    return as_id(path.name) or path.kind

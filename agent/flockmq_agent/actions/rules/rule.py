@@ -17,20 +17,22 @@ from flockmq_agent.contract.text.written_values import (
     is_placeholder,
     value_of,
 )
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
 from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
 from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.fleet_values import CATCH_UP_PATHS
 from flockmq_agent.world.values.floor_values import FAR_M
-from flockmq_agent.world.values.paths import DEVICE, parse_path
+from flockmq_agent.world.values.paths import DEVICE, FLEET, parse_path
 from flockmq_broker.api.mqtt import AlertMark
+from flockmq_broker.api.topics import as_id, is_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.contract.payloads.alert import Alert, Value
     from flockmq_agent.core.config.tables.rules import RuleConfig
-    from flockmq_agent.world.values.paths import PathEntry
+    from flockmq_agent.world.values.paths import PathEntry, ValuePath
 
 _S: Final = 1_000_000_000
 SHOWN_CHARACTERS: Final = 32
@@ -77,6 +79,8 @@ class Rule:
         is_foreign = self.is_relative and field is None and path.device != device
         self.is_looked_up = path.is_fleet_value or is_foreign
         """Whether the engine looks the one value up in each evaluation, instead of following messages."""
+        self.only_key = self.name, device if self.is_relative else FLEET, _alert_name(path)
+        """The key of the rule's alert, if it has a single value that no message carries."""
         self.fresh_ms = config.state_age_max_ms
         self.webhook = config.webhook
         self.use(config)
@@ -91,6 +95,14 @@ class Rule:
         self.silent_ns = None if config.silent_s is None else int(config.silent_s * _S)
         self._config = config
         self._equals = _parsed(config.equals)
+        self.tests_equality = config.equals is not None
+
+    def can_watch(self, device: str, name: str) -> bool:
+        """Return whether the rule can have an alert with these last levels in its topic."""
+        if self.is_looked_up or self.floor_field is not None:
+            return (device, name) == self.only_key[1:]
+        path = self.path
+        return path.device in {"+", device} and (path.name == "+" or id_for(path.name) == name)
 
     @property
     def need(self) -> Need | None:
@@ -217,6 +229,17 @@ class Rule:
                 is_common = not _VALUE_SPECIFIC.search(f"{command.topic} {payload}")
                 commands.append(RuleCommand(topic, filled, command.retain, mark, is_common))
         return commands
+
+
+def _alert_name(path: ValuePath) -> str:
+    """Return the last level of the topic for the alert about a path's one value."""
+    if (field := path.floor_field) is not None:
+        return field.zone or "nearest"
+    if path.function:
+        return path.function
+    if path.kind == "count" or is_id(path.name):
+        return id_for(path.name)
+    return as_id(path.name) or path.kind
 
 
 def _filled(text: str, values: Mapping[str, Value]) -> str:

@@ -33,7 +33,7 @@ class SavedRuleValue(msgspec.Struct, frozen=True):
 
     rule: str
     when: str
-    """The rule's value path. If the path has changed, the saved value no longer applies."""
+    """The rule's value path. After an edit, the saved value applies only if the new path reads it too."""
     device: str
     name: str
     value: Value

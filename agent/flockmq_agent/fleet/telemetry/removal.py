@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.contract.messages import CLASSES, DEVICE_OWNED_CLASSES
 from flockmq_agent.core.optional_names.home_assistant import home_assistant_topics
+from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.snapshot import Snapshot
+
+logger = get_logger(__name__)
 
 
 def remove_device(
@@ -80,6 +83,11 @@ def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]
     rules = own_rules | _rules_of(world, world.alive(time.monotonic_ns()))
     for rule, device, name in own:
         if rule not in rules:
+            alert = world.alerts[rule, device, name].message
+            if alert.state == "on" and alert.done:
+                logger.warning(
+                    "the rule %s was removed while its alert was on; it had %s, so undo that by hand", rule, alert.done,
+                )  # fmt: skip
             here.delete(
                 topic_names.alert_topic(site=here.site, rule=rule, device=device, name=name)
             )

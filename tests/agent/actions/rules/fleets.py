@@ -50,6 +50,7 @@ class RuleFleet:
         self.commands = []
         """(device, topic, payload) of all commands."""
         self.alerts, self.marks = [], []
+        self._rule_names, self._deletions = {}, []
         self._at = itertools.count(1)
         for device in devices:
             self.boot(device)
@@ -63,17 +64,18 @@ class RuleFleet:
     def boot(self, device):
         """Start a device that gets what it missed, as after a restart."""
         self.dead.discard(device)
+        self._rule_names[device] = tuple(rule.name for rule in self.rules)
         world = self.worlds[device] = World(SITE, device)
         self.decisions[device] = RuleEngine(
             device,
-            [Rule(r) for r in self.rules],
+            [Rule(rule, device) for rule in self.rules],
             self.now_ns,
             lambda key: world.deleted_clock(alert_topic(*key)),
             world.readings.is_deleted,
         )
         for mark in self.marks:
             self.decisions[device].note(mark)
-        for message in self.alerts:
+        for message in self.alerts + self._deletions:
             self.worlds[device].apply(message, self.now_ns)
 
     def restart(self, device, off_s):
@@ -111,7 +113,7 @@ class RuleFleet:
     def _beat(self):
         for device in self.decisions:
             if device not in self.dead:
-                names = tuple(rule.name for rule in self.rules)
+                names = self._rule_names[device]
                 resources = Resources(
                     cpu_percent=1, rss_mb=2, loop_lag_ms=0, temperature_c=None, at_ms=WALL_MS, rules=names
                 )  # fmt: skip
@@ -140,7 +142,7 @@ class RuleFleet:
         for key in decisions.take_obsolete():
             topic = alert_topic(*key)
             last = next(each for each in reversed(self.alerts) if each.topic == topic)
-            self.tell(replace(last, payload=b""))
+            self._deletions.append(self.tell(replace(last, payload=b"")))
 
     def publish(self, device, alert):
         topic = alert_topic(alert.rule, alert.device, alert.name)
