@@ -66,6 +66,28 @@ def test_newest_events_precede_the_backlog_even_behind_a_relay_that_was_away_too
 
 
 @pytest.mark.interpreted
+@pytest.mark.parametrize(("moves", "topics"), [(1, []), (3, ["cart"]), (300, ["hole", "cart"])])
+def test_short_backlog_is_preceded_only_by_the_events_that_replace_its_own(
+    monkeypatch, moves, topics
+):
+    previewed, encode = [], frame.encode_preview
+    monkeypatch.setattr(
+        frame, "encode_preview", lambda *parts: previewed.extend(parts[-1]) or encode(*parts)
+    )
+    network = Network("ab", [("a", "b")])
+    move(network, 1, 4_000)
+    network.partition([("a", "b")])
+    report(network, "hole", b"deep")
+    network.run(10)
+    move(network, moves)
+    network.run(5_000)
+    network.heal()
+    network.run(5_000)
+    assert previewed == list(map(text_hash, topics))
+    assert network.payloads("b") == network.payloads("a")
+
+
+@pytest.mark.interpreted
 def test_linked_fleet_sends_no_previews(monkeypatch):
     monkeypatch.delattr(frame, "encode_preview")
     network = chain()

@@ -192,7 +192,7 @@ class ControlHandler:
                 positions = [each for each in positions if not passed < each <= low_water]
             if positions and lane == EVENTS_LANE and origin not in previewed:
                 previewed.add(origin)
-                previews.on_request(self._state, peer, origin, positions[0], now_ns)
+                previews.on_request(self._state, peer, origin, positions, now_ns)
             peer.queue_resends([(stream, position) for position in positions], now_ns)
 
     def repair_gaps(self, now_ns: int) -> None:

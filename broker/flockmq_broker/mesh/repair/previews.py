@@ -5,6 +5,9 @@ that have moved or ended since. So a neighbour that is asked for a backlog first
 newest events (`spread/newest_events.py`). Only the world gets these. It then finds the older events stale, and nothing
 has to wait for the end of the backlog. Streams, logs and subscribers are not affected.
 
+A short backlog arrives about as soon as its previews would, and they would nearly double it. So it is preceded only by
+the events that replace one of its own.
+
 A live bundle that waits behind the backlog is a preview, too.
 
 An obstacle that rests may outlive its bundle in all logs. So a while after a link has come up, each side *reviews* the
@@ -16,7 +19,7 @@ Previews are not acknowledged. If a link loses one, it is sent again only when a
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import DeliveryEvent, PreviewEvent
 from flockmq_broker.mesh.limits import (
@@ -42,12 +45,19 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Header, Message, Position
 
+SHORT_BACKLOG_BUNDLES: Final = 128
+"""The most bundles that a link may have to resend for its backlog to count as short. At the usual 500 bytes each, they
+take 50 ms on a 10 Mbit/s radio."""
+
 
 # Sending.
 
 
-def on_request(state: MeshState, peer: Peer, origin: str, first: Position, now_ns: int) -> None:
-    """Queue the newest obstacle events ahead of a backlog that a neighbour has requested from position `first` on."""
+def on_request(
+    state: MeshState, peer: Peer, origin: str, backlog: list[Position], now_ns: int
+) -> None:
+    """Queue the newest obstacle events ahead of a backlog, given the positions that a neighbour has requested."""
+    first, last = backlog[0], backlog[-1]
     stream, queue = (origin, EVENTS_LANE), peer.frame_builder.previews
     oldest = state.log.get(stream, first)
     if oldest is None or not _takes_previews(peer):
@@ -65,7 +75,20 @@ def on_request(state: MeshState, peer: Peer, origin: str, first: Position, now_n
     before = (first[0], first[1] - oldest.skip.bundles) if oldest.skip else oldest.header.previous
     if before > state.log.low_water_marks.get(stream, START):
         bundles = [each for each in bundles if each.position >= first]
+    if before <= peer.progress.position(stream) and _is_short_and_gapless(peer, backlog):
+        bundles = [
+            bundle
+            for bundle in bundles
+            if bundle.replaces >= first or not first <= bundle.position <= last
+        ]
     _queue(state, peer, origin, bundles)
+
+
+def _is_short_and_gapless(peer: Peer, backlog: list[Position]) -> bool:
+    """Return whether a backlog will soon have arrived, and none of it will have to wait for a missing bundle."""
+    incarnation, sequence = backlog[0]
+    is_gapless = backlog[-1] == (incarnation, sequence + len(backlog) - 1)
+    return is_gapless and peer.resend_count + len(backlog) <= SHORT_BACKLOG_BUNDLES
 
 
 def schedule_review(peer: Peer, origins: list[str], now_ns: int) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import StoredEvents
 from flockmq_broker.mesh.limits import MS, NEWEST_BYTES_MAX, NEWEST_ORIGIN_BYTES_MAX
-from flockmq_broker.mesh.wire.bundle import KEPT, URGENT_PRIORITY
+from flockmq_broker.mesh.wire.bundle import KEPT, START, URGENT_PRIORITY
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import HybridClock
@@ -31,7 +31,7 @@ _EVENT_OVERHEAD_BYTES: Final = 300
 class EventBundle:
     """A bundle that has the newest event of at least one obstacle."""
 
-    __slots__ = ("body", "events", "expires_ns", "head", "header", "position")
+    __slots__ = ("body", "events", "expires_ns", "head", "header", "position", "replaces")
 
     def __init__(self, stored: EncodedBundle, expires_ns: int) -> None:
         self.header = stored.header
@@ -41,6 +41,8 @@ class EventBundle:
         self.expires_ns = expires_ns
         self.events: dict[str, Message] = {}
         """By obstacle topic: the events in this bundle that no later event has replaced."""
+        self.replaces = START
+        """The position of the latest other bundle with an event that one of these has replaced."""
 
     @property
     def made_ns(self) -> int:
@@ -63,13 +65,16 @@ class _OriginEvents:
         self.by_topic: dict[str, EventBundle] = {}
         self.size_bytes = 0
 
-    def add(self, stored: EncodedBundle, expires_ns: int, event: Message) -> None:
-        """Add an event on a topic that has none."""
+    def add(
+        self, stored: EncodedBundle, expires_ns: int, event: Message, replaces: Position
+    ) -> None:
+        """Add an event on a topic that has none. The topic's previous event was at the position `replaces`."""
         bundle = self.by_position.get(stored.position)
         if bundle is None:
             bundle = self.by_position[stored.position] = EventBundle(stored, expires_ns)
             self.size_bytes += len(bundle.body) + _BUNDLE_OVERHEAD_BYTES
         bundle.events[event.topic] = event
+        bundle.replaces = max(bundle.replaces, replaces)
         self.by_topic[event.topic] = bundle
         self.size_bytes += len(event.topic) + len(event.payload) + _EVENT_OVERHEAD_BYTES
 
@@ -105,12 +110,14 @@ class NewestEvents:
             row = self._origins[origin] = _OriginEvents()
         before_bytes = row.size_bytes
         for event in reversed(events):  # a bundle may have several on one topic
-            if (known := row.by_topic.get(event.topic)) is not None:
-                if known.position >= position:
-                    continue
-                row.remove(event.topic)
-            row.add(stored, expires_ns, event)
-            added.append(event)
+            newest = row.by_topic.get(event.topic)
+            if newest is None or newest.position < position:
+                if newest is not None:
+                    row.remove(event.topic)
+                row.add(stored, expires_ns, event, START if newest is None else newest.position)
+                added.append(event)
+            elif newest.position > position:
+                newest.replaces = max(newest.replaces, position)
         self.size_bytes += row.size_bytes - before_bytes
         if row.size_bytes > NEWEST_ORIGIN_BYTES_MAX:
             self._shrink(row)
