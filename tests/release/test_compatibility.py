@@ -260,6 +260,10 @@ def test_device_toml_of_release_0_10_0_has_the_same_meaning():
     assert make(config.device, config.model.options).floor is not None
 
 
+def test_device_toml_of_release_0_11_0_has_the_same_meaning():
+    assert load(DATA / "release-0.11.0" / "device.toml").broker.not_readings == ("cpu_temp",)
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -285,7 +289,15 @@ def manual_of(release, folder):
 
 @pytest.mark.parametrize(
     ("release", "files"),
-    [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37), ("0.8.0", 42), ("0.9.0", 51), ("0.10.0", 54)],
+    [
+        ("0.5.0", 41),
+        ("0.6.0", 41),
+        ("0.7.0", 37),
+        ("0.8.0", 42),
+        ("0.9.0", 51),
+        ("0.10.0", 54),
+        ("0.11.0", 54),
+    ],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
     assert len([load(path) for _, path in manual_of(release, tmp_path)]) >= files
