@@ -235,9 +235,9 @@ class NodeCore:
     def take_dated_events(self) -> dict[str, tuple[bytes, int]]:
         """Return by topic this device's newest obstacle events from before a power cut, and when they were published.
 
-        Each is returned once, as soon as a synchronised clock has shown for how long the machine was off.
+        The dates are in ms since 1970. Only the first call returns any, and only if a synchronised clock stored them.
         """
-        return self._mesh.take_dated_events(time.monotonic_ns())
+        return self._mesh.take_dated_events()
 
     def watch_hidden(self, callback: Callable[[Delivered], None]) -> None:
         """Call back with each message that the site filter hides from the subscribers."""
@@ -472,6 +472,11 @@ class NodeCore:
     def clock_may_lag(self) -> bool:
         """Whether the clock may have stood still while the machine was off, and has not been set since."""
         return self._mesh.clock_may_lag
+
+    @property
+    def clock_is_synchronised(self) -> bool:
+        """Whether the clock has the true time, as from NTP."""
+        return self._mesh.clock_is_synchronised
 
     @property
     def incarnation(self) -> int:

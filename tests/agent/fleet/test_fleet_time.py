@@ -213,6 +213,25 @@ def test_obstacles_from_before_a_power_cut_end_everywhere_once_their_rover_has_t
     run(story, tags)
 
 
+@pytest.mark.parametrize("how", ["kill", "power"])
+def test_last_weeks_obstacle_ends_although_the_time_comes_only_after_further_starts(how):
+    async def story(fleet):
+        both = shelved, other = await rovers(fleet)
+        await report(fleet, shelved, "walker", 600)
+        await switch_off(fleet, *both, for_s=7 * DAY_S)
+        await switch_on(fleet, *both)
+        for _ in range(2):
+            await shelved.end(how)
+            await switch_on(fleet, shelved)
+        await report(fleet, shelved, "sitter", 600)
+        assert obstacles(shelved) == obstacles(other) == {"walker", "sitter"}
+        await fleet.set_clock(shelved, 0)
+        await fleet.wait(2)
+        assert obstacles(shelved) == obstacles(other) == {"sitter"}
+
+    run(story)
+
+
 def test_lag_from_before_a_change_of_battery_ends_no_obstacle():
     async def story(fleet):
         (rover,) = await rovers(fleet, "a")

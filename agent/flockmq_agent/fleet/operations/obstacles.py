@@ -42,7 +42,7 @@ from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.age_readers import AgeReaders
-from flockmq_agent.fleet.operations.overdue_obstacles import OverdueObstacles, end_of
+from flockmq_agent.fleet.operations.overdue_obstacles import OverdueObstacles, lifetime_ms
 from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
 from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
@@ -204,7 +204,7 @@ class ReportedObstacles(StateWriter):
                 must_repeat=known.must_repeat or known.event.version < event.version
             )
         elif known is None or known.event.version < event.version:
-            ends_ns = end_of(event, message.made_ns or time.monotonic_ns())
+            ends_ns = (message.made_ns or time.monotonic_ns()) + lifetime_ms(event) * _MS
             known = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
         self._reported[obstacle] = known._replace(
             kept_until_ns=max(known.kept_until_ns, kept_until_ns)

@@ -1,28 +1,45 @@
 """Finds this device's obstacles that have outlived their lifetime because its clock missed a power cut.
 
 A board without a real-time clock resumes the lifetimes of its obstacles where they stopped, and its neighbours take
-them as recent. Once its clock is synchronised, the node can tell when their events were really published
-(`flockmq_broker/mesh/retained/power_cut.py`). A world never shortens a lifetime, so the device must then publish a
-removal: at once for last week's obstacles, and at their true end for those that have some time left.
+them as recent. If its clock was synchronised before the cut, the node knows when their events were really published
+(`flockmq_broker/mesh/retained/power_cut.py`). A world never shortens a lifetime, so once the clock is synchronised
+again, the device must publish a removal: at once for last week's obstacles, and at their true end for the others.
+
+Only the first process after the boot gets these dates. It stores them, since the true time may come some starts later.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+import msgspec
 
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
+from flockmq_broker.api.node import wall_ms_of
 
 if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import BrokerNode
 
-_MS: Final = 1_000_000
+_STORED: Final = "obstacle ends"
 
 
-def end_of(event: Obstacle, published_ns: int) -> int:
-    """Return when the lifetime ends that an obstacle's observer has given its event."""
-    return published_ns + (event.shortened_ms or event.ttl_ms) * _MS
+def lifetime_ms(event: Obstacle) -> int:
+    """Return the lifetime that an obstacle's observer has given its event."""
+    return event.shortened_ms or event.ttl_ms
+
+
+class _TrueEnd(NamedTuple):
+    """When the event with this version and `at_ms` really ends, in milliseconds since 1970."""
+
+    version: int
+    at_ms: int
+    ends_ms: int
+
+    def is_of(self, event: Obstacle) -> bool:
+        """Return whether an event is the dated one, and shows its obstacle."""
+        return (event.state, event.version, event.at_ms) == ("present", self.version, self.at_ms)
 
 
 class OverdueObstacles:
@@ -30,24 +47,40 @@ class OverdueObstacles:
 
     def __init__(self, node: BrokerNode, world: World) -> None:
         self._node, self._world = node, world
-        self._ends: dict[str, tuple[Obstacle, int]] = {}
-        """By topic: the restored event, and when it really ends. An entry is dropped after that end."""
+        self._ends: dict[str, _TrueEnd] = {}
+        """By topic. An entry lasts only while the world shows its event, so the world's quota limits them."""
+        with suppress(msgspec.DecodeError):  # without dates, the obstacles only last longer
+            stored = node.operation_values.restored(_STORED).get("", b"")
+            self._ends = msgspec.json.decode(stored, type=dict[str, _TrueEnd])
 
     def find(self, now_ns: int) -> list[tuple[str, Obstacle, int]]:
         """Return the topic and event of each obstacle that is shown beyond its end, and until when worlds keep it."""
-        if not self._node.has_restored:
+        node = self._node
+        if not node.has_restored:
             return []
-        for topic, (payload, published_ns) in self._node.take_dated_events().items():
+        has_new_dates = self._take_dates()
+        if not self._ends:
+            return []
+        overdue, now_ms = [], wall_ms_of(node.clock())
+        for topic, end in list(self._ends.items()):
+            event, kept_until_ns = self._world.obstacle_event(topic) or (None, 0)
+            if event is None or not end.is_of(event) or kept_until_ns <= now_ns:
+                del self._ends[topic]
+            elif end.ends_ms <= now_ms and node.clock_is_synchronised:
+                overdue.append((topic, event, kept_until_ns))
+        if not self._ends:
+            node.operation_values.set(_STORED, None)
+        elif has_new_dates:
+            node.operation_values.set(_STORED, msgspec.json.encode(self._ends))
+        return overdue
+
+    def _take_dates(self) -> bool:
+        """Add the node's dates, and return whether it had any. A stored one stays, as later ones may omit a cut."""
+        dated = self._node.take_dated_events()
+        for topic, (payload, published_ms) in dated.items():
             with suppress(PayloadInvalid):  # the world has refused that event, too
                 event = cast("Obstacle", decode("obstacle", payload))
-                self._ends[topic] = event, end_of(event, published_ns)
-        overdue = []
-        for topic, (event, ends_ns) in list(self._ends.items()):
-            if ends_ns > now_ns:
-                continue
-            newest, kept_until_ns = self._world.obstacle_event(topic) or (None, 0)
-            if newest == event and event.state == "present" and kept_until_ns > now_ns:
-                overdue.append((topic, event, kept_until_ns))
-            else:
-                del self._ends[topic]
-        return overdue
+                if topic not in self._ends or not self._ends[topic].is_of(event):
+                    ends_ms = published_ms + lifetime_ms(event)
+                    self._ends[topic] = _TrueEnd(event.version, event.at_ms, ends_ms)
+        return bool(dated)

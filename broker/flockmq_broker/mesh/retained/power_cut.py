@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
 from flockmq_broker.mesh.retained.retained_map import retained_message
 
@@ -45,25 +45,14 @@ def dated_values(restored: RestoredState) -> dict[str, tuple[RetainedEntry, int]
 
 
 def dated_events(state: MeshState, step_ms: int) -> dict[str, tuple[bytes, int]]:
-    """Return the newest event of each own obstacle that has just been restored, and the stamp of its publication.
+    """Return the newest event of each own obstacle that has just been restored, and its true date in ms since 1970.
 
     `step_ms` is the step of the clock by which the restored lifetimes were shifted.
     """
     return {
-        topic: (event.payload, state.clock.read(bundle.made_ns) - (step_ms << LOGICAL_BITS))
+        topic: (event.payload, wall_ms_of(state.clock.read(bundle.made_ns)) - step_ms)
         for bundle in state.newest_events.bundles(state.device)
         for topic, event in bundle.events.items()
-    }
-
-
-def take_dated_events(state: MeshState, now_ns: int) -> dict[str, tuple[bytes, int]]:
-    """Return those events with their true monotonic publish times, at the first call with a synchronised clock."""
-    if not state.clock.is_synchronised:
-        return {}
-    events, state.dated_events = state.dated_events, {}
-    return {
-        topic: (payload, now_ns + state.clock.ahead_ms(published, now_ns) * MS)
-        for topic, (payload, published) in events.items()
     }
 
 
