@@ -8,19 +8,23 @@ refers to something which the published version lacks.
 
 from __future__ import annotations
 
+import copy
 import math
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.messages import Inference
 from flockmq_agent.inference.engine.tensors.outputs import OUTPUTS_MAX, published_tensors
 from flockmq_agent.world.values.paths import parse_path
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.world.values.paths import ValuePath
+
+MODEL_INPUT: Final = "an input of [model]"
+"""What messages call a reader in `[model.inputs]`."""
 
 
 class _Place(NamedTuple):
@@ -80,6 +84,14 @@ class Readers:
             self._readers.append(_Reader(who, path.field, equals))
             if path.field.startswith("classes."):
                 self.classes.add(path.field.removeprefix("classes."))
+
+    def with_inputs(self, paths: Iterable[ValuePath]) -> Readers:
+        """Return a copy in which these are the only inputs of `[model]`, since a version may take just some of them."""
+        readers = copy.copy(self)
+        readers._readers = [reader for reader in self._readers if reader.who != MODEL_INPUT]  # noqa: SLF001 - the same class
+        for path in paths:
+            readers.add(MODEL_INPUT, path)
+        return readers
 
     def by_class(self, outputs: Sequence[TensorInfo]) -> Iterator[tuple[str, str]]:
         """Yield (reader, class) for each rule, command or input that reads a single class, by name or by position."""

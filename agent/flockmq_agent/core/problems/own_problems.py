@@ -289,11 +289,11 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
         )  # fmt: skip
     elif report.worker.problem:
         # Without readings, their sensor may just not have started yet.
-        level = BAD if report.worker.unanswered > 1 else NOTE
+        level = BAD if report.worker.unanswered > 1 or report.worker.is_misconfigured else NOTE
         yield ProblemFinding(
             "model", f"model {report.follows} gives no results", report.worker.problem,
             "correct [model] in device.toml, or the readings that the model needs", level,
-            about="results", after_s=NO_RESULT_S,
+            about="results", after_s=0.0 if report.worker.is_misconfigured else NO_RESULT_S,
         )  # fmt: skip
     if report.worker.ended:
         yield ProblemFinding(

@@ -122,6 +122,8 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     ended: str = ""
     problem: str = ""
     """Why the model currently gives no results; empty if no problem is known."""
+    is_misconfigured: bool = False
+    """Whether the settings cause `problem`, so that no reading can end it."""
 
 
 class SensorState(msgspec.Struct, frozen=True):
@@ -430,6 +432,8 @@ class DeviceReport(NodeReport, frozen=True):
     hourly: HourlyStatus | None = None
     follows: str | None = None
     """The model whose versions the device tracks and rolls out, if any."""
+    model_inputs: list[str] = []
+    """The keys of `[model.inputs]`."""
     models: dict[str, ModelState] = {}
     content: ContentState = ContentState()
     runtime: str | None = None

@@ -370,6 +370,18 @@ class ManifestHistory:
         self._history = remembered
 
 
+def read_stored(path: Path, site: str, model: str) -> tuple[bytes | None, bytes | None]:
+    """Return a model's last proven manifest and its last accepted one, each as published, or None.
+
+    Unlike `ManifestHistory`, this leaves an unreadable file alone, so that a command can call it beside the device.
+    """
+    try:
+        history = _for_site(msgspec.json.decode(path.read_bytes(), type=_History), site)
+    except (OSError, ValueError, RecursionError):
+        return None, None
+    return history.good.get(model), history.taken.get(model)
+
+
 def _for_site(stored: _History, site: str) -> _History:
     """Sort a stored history by site, and return that of one site, with the rest in `other_sites`.
 

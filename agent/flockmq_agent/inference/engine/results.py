@@ -34,7 +34,11 @@ class InputRefused(InferenceError):
     """The input has the wrong shape or type, or contains NaN or infinity. Nothing was run."""
 
 
-class InputIncomplete(InputRefused):
+class InputMissing(InputRefused):
+    """A value of the input has not arrived, or is no longer current. That says nothing about whether the model fits."""
+
+
+class InputIncomplete(InputMissing):
     """The input is not complete yet, for example because a sliding window is still filling."""
 
 

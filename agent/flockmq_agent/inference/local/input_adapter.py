@@ -19,6 +19,10 @@ from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.inference.local.reading_ids import id_in, id_of
+from flockmq_agent.inference.models.rollout.input_fit import (
+    InputFit,
+    InputKeys,
+)
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
 from flockmq_broker.api.topics import topic_names
@@ -119,6 +123,11 @@ class InputAdapter(ABC):
     """Whether any input is a sliding window of readings."""
     picture: PictureSource | None = None
     """The input that takes pictures, if there is one."""
+    takes_objects = False
+    """Whether the running version runs once for each object that a camera sees."""
+    keys = InputKeys()
+    misconfigured = ""
+    """Why the settings cannot feed the running version, whatever readings come; empty if they can."""
     drives_commands = False
     """Whether commands take the model's results."""
 
@@ -129,20 +138,37 @@ class InputAdapter(ABC):
         self.paths = paths
         self._fitting = features if isinstance(features, FitsModel) else None
         self._hearing = features if isinstance(features, HearsMessages) else None
-        filters = dict.fromkeys(path.topic_filter(context.here.site) for path in paths)
-        self._matchers = [topic_names.topic_matcher(each) for each in filters]
+        self._matchers = self._matchers_for(paths)
         self._error = ""
         self._logged: set[str] = set()
         self._cause: tuple[str, Any] = "", None
         """Topic and `id` field of the newest reading with an id. They are cleared when the model gets that reading."""
 
+    def _matchers_for(self, paths: Iterable[ValuePath]) -> list[Callable[[str], object]]:
+        filters = dict.fromkeys(path.topic_filter(self._context.here.site) for path in paths)
+        return [topic_names.topic_matcher(topic_filter) for topic_filter in filters]
+
     @abstractmethod
     def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
         """Return why the inputs do not fit the model `info`; empty if they do, or if that is not known yet.
 
-        `running` is the model in the worker, and `is_first` says that no version is active. If named inputs do not fit
-        the running version either, device.toml may be wrong, so the new version must not be marked as failed.
+        `running` is the model in the worker, and `is_first` says that no version is active.
         """
+
+    @abstractmethod
+    def compare(self, info: ModelInfo, replaced: ModelInfo | None) -> InputFit:
+        """Return how the present inputs fit the model `info`, compared with the model that it replaces."""
+
+    def use(self, running: ModelInfo) -> None:  # noqa: B027 - optional
+        """Follow the inputs of the version that runs from now on."""
+
+    def paths_of(self, info: ModelInfo) -> Sequence[ValuePath]:
+        """Return those of `paths` that a version reads."""
+        del info
+        return self.paths
+
+    def note_failure(self) -> None:  # noqa: B027 - optional
+        """Record that a run has given no result."""
 
     @abstractmethod
     def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:

@@ -12,6 +12,12 @@ from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter, Trigger
+from flockmq_agent.inference.models.rollout.input_fit import (
+    FITS,
+    UNKNOWN,
+    WRONG_SHAPE,
+    InputFit,
+)
 from flockmq_broker.api.runtime import reason_of
 
 if TYPE_CHECKING:
@@ -42,6 +48,8 @@ class UserFeatures(InputAdapter):
         self.follows_world = bool(paths)
         self._has_noted = self._has_ignored = False
         """Whether the features have accepted an observation, and whether they have ignored one."""
+        self._has_failed = False
+        """Whether a run has failed since the last comparison of two versions."""
 
     def reads(self, topic: str) -> bool:
         """Return True for every topic below `flock/`, since a user's features may read anything in the world."""
@@ -81,6 +89,21 @@ class UserFeatures(InputAdapter):
         else:
             can_tell = self._has_noted or not is_first
         return self._try_filling(info) if can_tell else ""
+
+    def note_failure(self) -> None:
+        """Allow another comparison of two versions."""
+        self._has_failed = True
+
+    def compare(self, info: ModelInfo, replaced: ModelInfo | None) -> InputFit:
+        """Fill the inputs of both models, but only after a failed run, since a user's code may have side effects."""
+        if not self._has_failed:
+            return UNKNOWN
+        self._has_failed = False
+        if not (misfit := self._try_filling(info)):
+            return FITS
+        if replaced is None or self._try_filling(replaced):
+            return UNKNOWN
+        return InputFit(WRONG_SHAPE, misfit)
 
     def _try_filling(self, info: ModelInfo) -> str:
         """Return why the features cannot fill the inputs of a model now; empty if they can."""

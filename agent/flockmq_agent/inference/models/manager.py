@@ -23,6 +23,9 @@ from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedErr
 from flockmq_agent.inference.models.rollout.canaries.selection import BAD, RUNNING
 from flockmq_agent.inference.models.rollout.follower import ModelFollower
 from flockmq_agent.inference.models.rollout.follower_context import FleetStatus, FollowerContext
+from flockmq_agent.inference.models.rollout.input_fit import (
+    ModelInputs,
+)
 from flockmq_agent.inference.models.rollout.upload_receiver import UploadReceiver
 from flockmq_agent.inference.models.transfer.transfers import Transfers
 from flockmq_broker.api.security import (
@@ -143,6 +146,7 @@ class DeviceModels:
         *,
         describe_misfit: Callable[[ModelInfo], str] = _fits,
         describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = _fits,
+        inputs: ModelInputs | None = None,
         main: bool = False,
     ) -> ModelFollower:
         """Return a follower of a model or of one of its stages. The caller runs it.
@@ -153,6 +157,7 @@ class DeviceModels:
             stage: The stage's name; empty for the whole model.
             describe_misfit: Returns why the device's features do not fit a model.
             describe_silenced: See `FollowerContext`.
+            inputs: The source of the inputs, if this device fills them.
             main: Whether it is the model of `[model]`.
         """
         topic = topic_names.model_topic(site=self._here.site, name=model)
@@ -176,6 +181,7 @@ class DeviceModels:
             partial(self._documents.restore, topic),
             protect,
             describe_silenced,
+            inputs or ModelInputs(),
         )
         follower = ModelFollower(client, self.library, self._accepts(model, stage), context)
         self.clients.append(client)

@@ -101,13 +101,17 @@ class Follower:
         self.status = self.active = self.compared = None
         self.refused, self.last_refused, self.stopped_by = {}, "", ""
 
-    def follow(self, _client, _name, *, describe_misfit, describe_silenced, main):
+    def follow(self, _client, _name, *, describe_misfit, describe_silenced, inputs, main):
         assert main
+        self.inputs = inputs
         self.describe_misfit, self.describe_silenced = describe_misfit, describe_silenced
         return self
 
     async def run(self):
         await asyncio.Event().wait()
+
+    def problems(self):
+        return ()
 
     def version_of(self, sha256):
         return sha256 or None
@@ -163,6 +167,7 @@ class Rig:
     def activate(self, info, version="1"):
         """Run a version."""
         self.worker.in_use = info._replace(sha256=version)
+        self.follower.inputs.on_switch()
         self.follower.status = SimpleNamespace(state="active", version=version, reason="")
         self.follower.active = SimpleNamespace(
             manifest=SimpleNamespace(version=version, variants=()),

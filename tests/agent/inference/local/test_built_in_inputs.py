@@ -97,8 +97,8 @@ async def test_change_of_a_fleet_value_runs_the_model():
 
 async def test_version_is_checked_by_its_input_names_until_values_have_arrived():
     renamed, longer = model(tensor={"name": "renamed"}), model((1, 2))
-    assert Rig(running=None).follower.describe_misfit(renamed) == ""
-    assert Rig(running=renamed).follower.describe_misfit(model(tensor={"name": "third"})) == ""
+    assert "closest key, inputs.x" in Rig(running=None).follower.describe_misfit(renamed)
+    assert Rig(running=renamed).follower.describe_misfit(model()) == ""
     async with Rig() as rig:
         describe = rig.follower.describe_misfit
         assert "renamed" in describe(renamed) and describe(longer) == ""

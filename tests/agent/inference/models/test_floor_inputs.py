@@ -199,7 +199,7 @@ def test_rows_take_the_shape_of_the_model(shape):
         ({"nearest": 4}, "x", (1, 12), "change nearest or of to give 12 values"),
         ({"grid": [8, 8], "cell_m": 1}, "x", (1, 16, 32, 1), "write grid = [16, 32]"),
         ([{"nearest": 1}, f"{ZONE}.count"], "x", (1, 7), "inputs.x has 6 values, but the model takes (1, 7)"),
-        ({"nearest": 4}, "near", (1, 4, 5), "write near; the model takes near (1, 4, 5)"),
+        ({"nearest": 4}, "near", (1, 4, 5), "closest key, inputs.x; the model takes near (1, 4, 5)"),
     ],
 )  # fmt: skip
 def test_misfit_is_refused_with_what_would_fit(source, name, shape, reason):

@@ -13,6 +13,7 @@ from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import trial_runner
 from flockmq_agent.inference.models.rollout import version_switcher as running_module
 from flockmq_agent.inference.models.rollout.follower import IDLE
+from flockmq_agent.inference.models.rollout.input_fit import ModelInputs
 from flockmq_agent.inference.models.rollout.trial_runner import CRASHED_BOOTS_MAX
 from flockmq_agent.inference.models.rollout.version_switcher import VersionSwitcher
 from tests.agent.inference.models.follow import (
@@ -193,7 +194,7 @@ async def test_running_version_keeps_its_name_whatever_is_tried():
         return SimpleNamespace(manifest=manifest, sha256=str(number))
 
     async def story():
-        switcher = VersionSwitcher(client, None, None)
+        switcher = VersionSwitcher(client, ModelInputs(), None, None)
         first = accepted(1)
         switcher.resume(first, loaded)
         for number in range(2, 7):

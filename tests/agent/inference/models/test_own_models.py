@@ -209,15 +209,16 @@ async def test_features_with_fill_refuse_text(tmp_path):
 
 
 @pytest.mark.slow
-async def test_only_a_version_that_breaks_working_settings_is_rejected(tmp_path):
+async def test_version_with_an_input_that_nothing_configures_fails_even_as_the_first(tmp_path):
     classifier = packed(tmp_path / "models", onnx_models.classifier())
     outliers = packed(tmp_path / "models", onnx_models.outlier_detector(), "2")
-    reason = "inputs.X is not an input of the model; write float_input"
+    reason = "inputs.float_input is missing; add its values, or rename the closest key, inputs.X"
 
     async with device(tmp_path, inputs={"X": ["sensor/a/flower/x"]}) as each:
-        await run_version(each, classifier)
-        await each.node.publish(TOPIC, json.dumps({"x": [1, 2]}))
-        await until(lambda: reason in failure(each), reason)
+        await each.publish_model(payload(classifier, 1))
+        await until(
+            lambda: reason in each.report()["models"].get("own", {}).get("reason", ""), reason
+        )
         await run_version(each, outliers, 2)
         await each.node.publish(TOPIC, json.dumps({"x": [1, 2]}))
         await until(lambda: result(each), "a result")

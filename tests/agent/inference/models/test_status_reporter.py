@@ -3,6 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
+from flockmq_agent.inference.models.rollout.input_fit import ModelInputs
 from flockmq_agent.inference.models.rollout.status_reporter import (
     STATUS_INTERVAL_S,
     ModelStatusReporter,
@@ -17,7 +18,7 @@ def test_status_that_a_full_mesh_has_refused_is_published_later():
         tried.append(status.state)
         return len(tried) < 4
 
-    context = SimpleNamespace(publish_status=publish, clock_ms=int)
+    context = SimpleNamespace(inputs=ModelInputs(), publish_status=publish, clock_ms=int)
     accepted = SimpleNamespace(
         manifest=SimpleNamespace(name="m", version="1"),
         sha256="",

@@ -122,5 +122,5 @@ def test_input_that_keras_numbers_again_is_the_same(before, now, same):
         assert fields.inputs() == {now: [0.5]}
         assert arrays_of({before: [0.5]}, tensors)[0].tolist() == [[0.5]]
     else:
-        with pytest.raises(InputRefused, match=f"not an input of the model; write {now}"):
+        with pytest.raises(InputRefused, match=f"is missing; .* the model takes {now}"):
             fields.fit(tensors)

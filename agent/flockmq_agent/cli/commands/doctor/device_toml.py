@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from flockmq_agent.cli.arguments import LOOPBACK
 from flockmq_agent.cli.commands.doctor.finding import Finding, check_port
 from flockmq_agent.cli.commands.doctor.state_folder import check_state_folder
+from flockmq_agent.cli.commands.doctor.stored_model import check_stored_model
 from flockmq_agent.cli.commands.status.report import fetch_report
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.cli.output.problem_text import headline
@@ -107,6 +108,7 @@ def check_device_toml(path: Path, *, with_running_problems: bool = True) -> Iter
             yield _check_factory("features", model.features, config.device, model.options, Features)
         except FactoryFailed as error:
             yield Finding("missing", f"features: {error}")
+        yield from check_stored_model(config, model)
         yield check_models(model.directory)
     for check in load_hooks("doctor checks"):
         yield from check(config)

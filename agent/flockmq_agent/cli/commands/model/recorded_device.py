@@ -118,9 +118,12 @@ class RecordedDevice:
         self._heard_ns = 0
         self._uses_floor = fields.floor is not None
         self._matchers = [
-            topic_names.topic_matcher(path.topic_filter(site)) for path in fields.paths
+            [topic_names.topic_matcher(path.topic_filter(site)) for path in inputs.paths]
+            for inputs, _ in self._versions
         ]
-        fields.look(self._world, 0)  # declares the retained values that it reads
+        """For each version, the topics that it reads. The first version decides when all of them run."""
+        for inputs, _ in self._versions:
+            inputs.look(self._world, 0)  # declares the retained values that it reads
         self._settings: dict[str, Any] = {}
         """By `Setting.key`."""
         self._results_topic = topic_names.inference_topic(
@@ -178,7 +181,7 @@ class RecordedDevice:
         for message in batch:
             self._take_register(message)
         outcomes = world.apply_batch(batch, self._now_ns)
-        if self._uses_floor:
+        if any(fields.floor for fields, _ in self._versions):
             world.floor_state.set_frames_with_agents(
                 frames_with_agents(world.snapshot(), self._now_ns)
             )
@@ -189,15 +192,23 @@ class RecordedDevice:
         ]
         for message in applied:
             self._take_pose(message)
-        values = [each for each in applied if any(match(each.topic) for match in self._matchers)]
+        readings = [
+            [message for message in applied if any(match(message.topic) for match in matchers)]
+            for matchers in self._matchers
+        ]
+        values = readings[0]
         if values:
             if self._now_ns - self._heard_ns > self._model.state_age_max_ms * 1_000_000:
                 self._continued.clear()
             self._heard_ns = self._now_ns
         runs = any(each.topic != self._results_topic for each in values)
-        for fields, _ in self._versions:
-            if values and isinstance(fields, WindowFields):
-                runs = fields.hear(values, world.snapshot(), self._now_ns) and runs
+        are_due = [
+            fields.hear(messages, world.snapshot(), self._now_ns)
+            if messages and isinstance(fields, WindowFields)
+            else True
+            for (fields, _), messages in zip(self._versions, readings, strict=True)
+        ]
+        runs = runs and are_due[0]
         runs = self._versions[0][0].has_new_fleet_values(world, self._now_ns) or runs
         return runs or (self._uses_floor and world.floors() is not self._floors)
 

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from flockmq_agent.inference.models.rollout.input_fit import (
+    ModelInputs,
+)
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
 
@@ -36,3 +40,4 @@ class FollowerContext(NamedTuple):
     """Protects the files with these digests from eviction, because the running version needs them."""
     describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = lambda *_: ""
     """Given the new and the running model, describes a rule, command or input that the change would break, if any."""
+    inputs: ModelInputs = ModelInputs()

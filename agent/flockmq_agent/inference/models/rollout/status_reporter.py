@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
-from flockmq_agent.contract.messages import ModelStatus
+from flockmq_agent.contract.messages import INPUT_KEY_CHARACTERS_MAX, INPUT_KEYS_MAX, ModelStatus
 from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
 from flockmq_broker.api.runtime import get_logger
 
@@ -107,6 +107,7 @@ class ModelStatusReporter:
                 running=self._running_version(),
                 refused=dict(self.refused),
                 errors=self.errors(),
+                unused_inputs=_bounded(self._context.inputs.keys().unused),
             )
             self._needs_republish = self._context.publish_status(self.status)
 
@@ -153,6 +154,7 @@ class ModelStatusReporter:
     def _publish(
         self, published: PublishedManifest, sha256: str, state: ModelState, reason: str
     ) -> None:
+        keys = self._context.inputs.keys()
         self.status = ModelStatus(
             name=published.manifest.name,
             version=published.manifest.version,
@@ -163,6 +165,8 @@ class ModelStatusReporter:
             running=self._running_version(),
             refused=dict(self.refused),
             at_ms=self._context.clock_ms(),
+            inputs=_bounded(keys.configured),
+            unused_inputs=_bounded(keys.unused),
             errors=self.errors(),
         )
         self._needs_republish = self._context.publish_status(self.status)
@@ -170,3 +174,8 @@ class ModelStatusReporter:
     def _running_version(self) -> str | None:
         running = self._running()
         return running.manifest.version if running is not None else None
+
+
+def _bounded(keys: tuple[str, ...]) -> tuple[str, ...]:
+    """Shorten input keys to what a status may hold, since other devices would drop the whole status otherwise."""
+    return tuple(key[:INPUT_KEY_CHARACTERS_MAX] for key in keys[:INPUT_KEYS_MAX])

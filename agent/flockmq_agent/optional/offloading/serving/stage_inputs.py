@@ -65,12 +65,14 @@ class StageInputs:
             and outcome is Outcome.APPLIED
             and self.reads(message.topic)
         ):
-            self._fields.hear([message], self._world.snapshot())
+            world = self._world.snapshot()
+            self._fields.hear([message], world)
+            self._fields.feed_unused_windows([message], world, time.monotonic_ns())
 
     def describe_misfit(self, tensors: Sequence[TensorInfo]) -> str:
         """Return why the settings cannot fill these inputs; empty if they can."""
         try:
-            self._fields.fit(tensors)
+            self._fields.copy_for(tensors).fit(tensors)
         except InputRefused as refused:
             return f"[share]: {refused.reason}"
         return ""
@@ -83,8 +85,8 @@ class StageInputs:
         """Return the present values of some inputs, by name. Raises InputRefused."""
         fields, self._problem = self._fields, ""
         try:
-            fields.look(self._world, time.monotonic_ns())
             fields.fit(tensors)
+            fields.look(self._world, time.monotonic_ns())
             arrays = arrays_of(fields.inputs(), tensors)
         except InputRefused as refused:
             self._problem = "" if isinstance(refused, InputIncomplete) else refused.reason

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -74,6 +75,23 @@ class CanaryGate:
                 level = logging.INFO if clearance.state == "waiting" else logging.WARNING
                 self._reporter.publish(accepted, clearance.state, clearance.reason, level)
             await asyncio.sleep(CHECK_INTERVAL_S)
+
+    def describe_duration(self, accepted: AcceptedManifest) -> str:
+        """Say for how long the canaries will still watch a version.
+
+        A canary's status is dated by its own clock, so a date outside of the health window counts as unknown.
+        """
+        window_s, fleet = accepted.manifest.rollout.health_window_s, self._context.fleet()
+        watched_s = [
+            (self._context.clock_ms() - status.at_ms) / 1000
+            for device, status in fleet.statuses.items()
+            if device in fleet.alive
+            and (status.manifest, status.state, status.reason) == (accepted.sha256, "watched", "")
+        ]
+        if watched_s and 0 <= min(watched_s) < window_s:
+            left_min = math.ceil((window_s - min(watched_s)) / 60)
+            return f"the health window of {window_s:g} s ends within {left_min} min"
+        return f"the health window lasts {window_s:g} s from a canary's first inference"
 
     def has_failed(self, accepted: AcceptedManifest) -> bool:
         """Return whether the version failed on a canary."""

@@ -1,0 +1,71 @@
+"""Checks `[model.inputs]` against the versions in a device's state folder, for `flockmq doctor`.
+
+A device starts with its last proven version, and then tries the last one that was published. The settings are an error
+only if they fit neither, since the device then gives no results.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flockmq_agent.cli.commands.doctor.finding import Finding
+from flockmq_agent.cli.output.text import printable
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.short_forms import SHORT_FORMS
+from flockmq_agent.core.signed_documents.history import read_stored
+from flockmq_agent.core.signed_documents.kinds import MODEL
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import describe_unconfigured
+from flockmq_agent.inference.local import field_inputs
+from flockmq_agent.inference.models.declared_inputs import declared_inputs, joined_names
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
+from flockmq_broker.api.security import ManifestSignatureError, manifest_in, read_envelope
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.models import ModelConfig
+    from flockmq_agent.inference.models.manifest import Manifest
+
+
+def check_stored_model(config: Config, model: ModelConfig) -> list[Finding]:
+    """Name each stored version of the device's own model, and say whether the configured inputs fit it."""
+    findings = []
+    for payload in filter(
+        None, read_stored(Path(config.state) / MODEL.file, config.site, model.name)
+    ):
+        with suppress(ManifestSignatureError, InvalidManifestError):  # the device ignores it, too
+            finding = _check_version(
+                config, model, read_manifest(manifest_in(read_envelope(payload)))
+            )
+            if finding not in findings:
+                findings.append(finding)
+    if not findings:
+        return [Finding("ok", f"model {model.name}: no version is stored here yet")]
+    if any(finding.state == "ok" for finding in findings):
+        return findings
+    return [finding._replace(state="missing") for finding in findings]
+
+
+def _check_version(config: Config, model: ModelConfig, manifest: Manifest) -> Finding:
+    stored = printable(f"model {model.name}: version {manifest.version} is stored")
+    joined = joined_names(manifest) if config.ask is not None and config.ask.stages else ()
+    tensors = [tensor for tensor in declared_inputs(manifest) if tensor.name not in joined]
+    if model.features != SHORT_FORMS["model"]["inputs"] or not tensors:
+        return Finding("ok", stored)
+    try:
+        fields = field_inputs.make(config.device, model.options)
+    except ConfigError:  # the check of the features names this error
+        return Finding("ok", stored)
+    fields.select(tensors)
+    misfit = describe_unconfigured(fields.keys, [tensor.name for tensor in tensors])
+    if not misfit and fields.picture is None:  # only the loaded model says how it takes pictures
+        try:
+            fields.fit(tensors)
+        except InputRefused as refused:
+            misfit = refused.reason
+    if misfit:
+        return Finding("warn", f"{stored}, but [model] does not fit it: {printable(misfit)}")
+    unused = ", ".join(f"inputs.{key}" for key in fields.unused_keys)
+    return Finding("ok", stored + (unused and f", and does not take {printable(unused)}"))
