@@ -3,7 +3,8 @@
 In a split network, two operators may publish the same model or change the same setting. Afterwards all devices use the
 winning document, but the devices that had it from the start would never see the superseded one. So a device that
 replaces a document by a concurrent one publishes the superseded document, with its signature, on `outdone/`. It first
-waits for a random delay, within which another device usually publishes.
+waits for a random delay, within which another device usually publishes. A device that has missed documents in between
+cannot tell whether its own was known to them, so it publishes that too, and the others decide (`lost_documents.py`).
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ import asyncio
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.core.signed_documents.history import is_concurrent_with
+from flockmq_agent.core.signed_documents.lost_documents import LostDocuments, is_revised_by
 from flockmq_agent.core.signed_documents.restorer import random_pause_s
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.api.errors import Refused, SecretUnusable
@@ -54,6 +57,7 @@ class ConflictTracker:
         kind: The topic class of the documents: `model` or `setting`.
         here: This device.
         history: The device's history of these documents.
+        lost: Stores the documents that have lost.
         trust: Verifies signatures; None if there are no identities.
         others: Returns how many other devices are alive.
         on_learnt: Called with the key and the version when this device first learns of a superseded document.
@@ -64,6 +68,7 @@ class ConflictTracker:
         kind: str,
         here: LocalDevice,
         history: ManifestHistory,
+        lost: LostDocuments,
         trust: ModelTrust | None,
         others: Callable[[], int],
         on_learnt: Callable[[str, PastVersion], None],
@@ -71,6 +76,7 @@ class ConflictTracker:
         self._kind = kind
         self._here = here
         self._history = history
+        self._lost = lost
         self._trust = trust
         self._others = others
         self._on_learnt = on_learnt
@@ -102,15 +108,14 @@ class ConflictTracker:
 
     async def learn(self, name: str, payload: bytes) -> None:
         """Add a superseded document to the history, if its signature is valid."""
-        kind = f"device-{self._kind}" if "/" in name else self._kind
-        topic = f"flock/v1/{self._here.site}/{kind}/{name}"
+        topic = self._topic_of(name)
         try:
             version = read_document(self._trust, topic, payload).version
             is_new = await asyncio.to_thread(self._history.store_superseded, name, version, payload)
         except (ManifestSignatureError, SecretUnusable) as error:
             logger.warning("%s: cannot record superseded %s: %s", self._here.device, topic, error)
             return
-        if is_new:
+        if is_new and await asyncio.to_thread(self._lost.review, name, version):
             self._on_learnt(name, version)
 
     def close(self) -> None:
@@ -119,6 +124,10 @@ class ConflictTracker:
             task.cancel()
 
     # Internal.
+
+    def _topic_of(self, name: str) -> str:
+        kind = f"device-{self._kind}" if "/" in name else self._kind
+        return f"flock/v1/{self._here.site}/{kind}/{name}"
 
     def _on_conflict(self, name: str, payload: bytes) -> None:
         is_stage = self._kind == "model" and "/" in name  # announced with its model
@@ -134,6 +143,14 @@ class ConflictTracker:
         task.add_done_callback(self._tasks.discard)
 
     async def _announce(self, name: str, payload: bytes) -> None:
+        try:
+            replaced = read_document(self._trust, self._topic_of(name), payload).version
+        except ManifestSignatureError:  # its operator is revoked
+            return
+        current = self._history.past()[name][-1]
+        if is_revised_by(replaced, current) and not is_concurrent_with(current, replaced):
+            return
+        await asyncio.to_thread(self._lost.review, name, replaced)
         await asyncio.sleep(random_pause_s(self._others()))
         if sha256(payload).hexdigest() in self._announced:
             return

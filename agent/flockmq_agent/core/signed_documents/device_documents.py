@@ -10,6 +10,7 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.signed_documents.conflicts import ConflictTracker
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import format_key
+from flockmq_agent.core.signed_documents.lost_documents import Conflict, LostDocuments
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
 from flockmq_broker.api.errors import NotBelieved, Refused
 from flockmq_broker.api.runtime import get_logger
@@ -54,8 +55,9 @@ class DeviceDocuments:
         self._note = note
         self.trust = trust
         self.history = ManifestHistory(state / kind.file, self._is_revoked, here.site)
+        self._lost = LostDocuments(state / f"lost-{kind.file}", self.history)
         self.conflicts = ConflictTracker(
-            kind.name, here, self.history, trust, self._others, self._on_lost
+            kind.name, here, self.history, self._lost, trust, self._others, self._on_lost
         )
         self._restorers: dict[str, ManifestRestorer] = {}
         """The restorer of each topic."""
@@ -63,7 +65,7 @@ class DeviceDocuments:
         """Keys of the current problems, which have already been logged."""
 
     def problems(self, more: Iterable[ProblemFinding] = ()) -> list[ProblemFinding]:
-        """Return `more`, followed by a problem for each other document of a revoked operator. Log each once."""
+        """Return `more`, and problems for the documents of revoked operators and for lost conflicts. Log each once."""
         kind, findings = self._kind, [*more]
         given = {each.key for each in findings}
         for key, last in self.history.of_revoked().items():
@@ -73,6 +75,8 @@ class DeviceDocuments:
             do = f"let another operator run `{kind.command}`"
             found = ProblemFinding("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}")
             findings += [] if found.key in given else [found]
+        for key, conflicts in self._lost.open_conflicts().items():
+            findings += [self._conflict_problem(key, conflict) for conflict in conflicts]
         for each in findings:
             if each.key not in self._logged:
                 logger.warning("%s: %s: %s", self._node.device, each.what, each.do)
@@ -105,6 +109,18 @@ class DeviceDocuments:
             self._node.publish_nowait(topic, payload)
         except (Refused, NotBelieved) as error:
             logger.warning("%s: %s was not restored: %s", self._node.device, topic, error)
+
+    def _conflict_problem(self, key: str, conflict: Conflict) -> ProblemFinding:
+        kind, loser, winner = self._kind, conflict.loser, conflict.winner
+        what = kind.is_overridden.format(
+            about=format_key(key), version=loser.version, by=loser.operator or "a program",
+            winner=winner.version, winner_by=winner.operator or "a program",
+        )  # fmt: skip
+        return ProblemFinding(
+            "signed", what, "the winner was published at a device that did not have the other one",
+            f"run `{kind.command}` again with the one that should apply", NOTE,
+            about=f"{kind.name} {key} {loser.sha256[:8]}",
+        )  # fmt: skip
 
     def _on_lost(self, key: str, version: PastVersion) -> None:
         by = version.operator or "a program"

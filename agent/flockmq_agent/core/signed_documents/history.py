@@ -178,8 +178,8 @@ class ManifestHistory:
         self._history = _for_site(self._file.stored, site) if site else self._file.stored
         self._lock = threading.Lock()
         self.on_conflict: Callable[[str, bytes], None] = lambda _, __: None
-        """Called when an accepted manifest replaces a concurrent one, with the model's name and the replaced manifest.
-        Runs in the thread that called `store_accepted`."""
+        """Called when an accepted manifest replaces one that it does not name, with the model's name and the
+        replaced manifest. Runs in the thread that called `store_accepted`."""
 
     @property
     def keys(self) -> Mapping[str, OperatorKey]:
@@ -277,7 +277,7 @@ class ManifestHistory:
             if counts_at_once:
                 self._history = new
             self._commit(new)
-        if past is not known and known and is_concurrent_with(version, known[-1]):
+        if past is not known and known and version.replaces != known[-1].sha256:
             self.on_conflict(model, old.taken.get(model, b""))
 
     def store_superseded(self, model: str, version: PastVersion, payload: bytes = b"") -> bool:

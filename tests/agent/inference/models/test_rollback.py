@@ -176,3 +176,21 @@ def test_rollback_undoes_a_version_that_has_only_another_usage(tmp_path, monkeyp
         signer = Signer(desk.identity, desk.fleet.retained)
         desk.add(sign_version(draft, desk.fleet, signer, days=1), "active")
     assert desk.roll_back() == "1"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rolls_back", [False, True])
+def test_version_at_a_device_that_was_away_follows_the_operators_last_one(
+    tmp_path, monkeypatch, rolls_back
+):
+    desk = Desk(tmp_path, monkeypatch)
+    desk.publish("1", "active")
+    retained_before = dict(desk.fleet.retained)
+    desk.publish("2", "active")
+    desk.publish("3", "active")
+    desk.fleet.retained.update(retained_before)
+    if rolls_back:
+        assert desk.roll_back() == "2"
+    else:
+        desk.publish("4", "active")
+    assert Signer(None, desk.fleet.retained).highest_counter("flock/v1/town/model/forecast") == 4
