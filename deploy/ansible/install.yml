@@ -15,6 +15,11 @@
     swarm: "{{ flockmq_swarm | default('') }}"
     # Only an enrolled device can run a swarm.
     has_swarm: "{{ swarm != '' and config.stat.exists }}"
+    force: "{{ '--force' if flockmq_force | default(false) | bool else '' }}"
+    # A device that already has the wheel keeps its installation, including what --camera has added.
+    what_to_install: >-
+      {{ options ~ ' ./' ~ (wheel.stat.path | basename ~ extras) | quote if installed is changed
+      else options | replace('--camera', '') ~ ' --folder-only' }}
     # The same files give the same archive. Environments and private keys stay on this machine.
     pack_swarm: >-
       tar -C {{ swarm | expanduser | realpath | quote }} -c --dereference --sort=name --mtime=@0 --owner=0 --group=0
@@ -82,7 +87,7 @@
             src: "{{ item }}"
             dest: "{{ folder }}/"
             mode: "0700"
-          loop: ["{{ playbook_dir }}/../pi/", "{{ wheel.stat.path }}"]
+          loop: "{{ [playbook_dir ~ '/../pi/'] + ([wheel.stat.path] if installed is changed else []) }}"
 
         - name: Copy the swarm's folder
           when: has_swarm | bool
@@ -110,9 +115,10 @@
               delegate_to: localhost
               become: false
 
+        # If a rover no longer works, the installer undoes the update and fails, which ends the play.
         - name: Run the installer
           ansible.builtin.command:
-            cmd: ./install {{ options }} {{ '--swarm swarm' if has_swarm | bool else '' }} ./{{ (wheel.stat.path | basename ~ extras) | quote }}
+            cmd: ./install {{ force }} {{ '--swarm swarm' if has_swarm | bool else '' }} {{ what_to_install }}
             chdir: "{{ folder }}"
           async: 3600  # The installer goes on if SSH is interrupted. It takes some minutes.
           poll: 15

@@ -13,6 +13,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+import pytest
+
 from tests.release.clone import copy_clone
 from tests.support.paths import ROOT
 from tests.support.program import poll_until
@@ -34,6 +36,15 @@ OFFLINE = "[global]\nno-index = true\nfind-links = /home/pi/wheels\n"
 LITTLE_MEMORY = """sed 's/^MemAvailable:.*/MemAvailable: 400000 kB/' /proc/meminfo >meminfo
 sudo mount --bind meminfo /proc/meminfo"""
 """The installer then does not compile, which would take minutes."""
+MARKS = [
+    pytest.mark.long,
+    pytest.mark.timeout(3600),
+    pytest.mark.skipif(
+        os.geteuid() != 0 or not all(map(shutil.which, ("systemd-nspawn", "debootstrap", "ip"))),
+        reason="needs root, and apt install debootstrap systemd-container iproute2",
+    ),
+]
+"""The marks of every test that boots a board."""
 
 
 def output_of(command, *, fails=False, **options):

@@ -3,26 +3,16 @@
 The commands are those of the page, except that `cp` stands in for `scp`, and addresses for the boards' names.
 """
 
-import os
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
 from tests.project.docs.pages import append, commands, edit
-from tests.release.deploy.boards import DEADLINE_S, REQUIREMENT, board_network, output_of
+from tests.release.deploy.boards import DEADLINE_S, MARKS, REQUIREMENT, board_network, output_of
 from tests.support.paths import ROOT
 from tests.support.program import started
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.timeout(3600),
-    pytest.mark.skipif(
-        os.geteuid() != 0 or not all(map(shutil.which, ("systemd-nspawn", "debootstrap", "ip"))),
-        reason="needs root, and apt install debootstrap systemd-container iproute2",
-    ),
-]
+pytestmark = MARKS
 
 INIT, ISSUE, COPY, INVITE, INSTALL, PACK, PUBLISH, UPDATE, LOG = commands(
     "docs/guide/swarm.md", "Put it on boards"
@@ -118,7 +108,10 @@ def use_the_services_files(board):
     assert "systemctl" in board.shell("flockmq run", fails=True)
     board.shell("echo a-long-password | sudo flockmq user add anna --role viewer")
     assert "anna" in board.shell("sudo -u flockmq flockmq user list")
-    assert board.shell("sudo find /var/lib/flockmq ! -user flockmq") == ""
+    assert (
+        board.shell("sudo find /var/lib/flockmq -name agent-home -prune -o ! -user flockmq -print")
+        == ""
+    )
 
 
 def test_page_leads_to_two_driving_rovers(tmp_path):

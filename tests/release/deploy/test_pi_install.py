@@ -15,6 +15,8 @@ from tests.support.paths import ROOT
 UNIT = "/etc/systemd/system/flockmq.service"
 RULES = "/etc/udev/rules.d/60-flockmq-edgetpu.rules"
 WIFI = "/etc/NetworkManager/conf.d/flockmq-wifi.conf"
+RETRIES = "/etc/NetworkManager/conf.d/flockmq-retries.conf"
+ENROL = "sudo flockmq fleet enroll CODE"
 GET_COMPILER = "apt-get install -y -qq --no-install-recommends gcc python3-dev"
 WRITE_CONFIG = "runuser -u flockmq -- sh -c 'echo 1 >/var/lib/flockmq/device.toml'"
 
@@ -52,7 +54,7 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     told = done(machine.install(make_wheel(tmp_path, "1")))
     assert "apex" in done(machine.shell("id -nG flockmq"))
     assert "flockmq 1" in told  # doctor
-    assert "sudo flockmq fleet enroll CODE" in told
+    assert ENROL in told
     assert done(machine.shell("flockmq status")) == "flockmq 1 status\n"
     assert "systemctl restart flockmq" not in machine.calls()
     done(machine.shell(WRITE_CONFIG))
@@ -61,7 +63,7 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
 
     told = done(machine.install(make_wheel(tmp_path, "2")))
     assert "flockmq 2 doctor --config /var/lib/flockmq/device.toml" in told
-    assert "flockmq enroll" not in told
+    assert ENROL not in told
     assert "systemctl restart flockmq" in machine.calls()
     assert done(machine.shell("ls -lRn --time-style=full-iso /var/lib/flockmq")) == state
     assert done(machine.shell("grep include-system /opt/flockmq/pyvenv.cfg")).endswith("true\n")
@@ -178,27 +180,54 @@ def test_unsuitable_machine_is_explained_before_anything_changes(machine, tmp_pa
     assert machine.files() == before
 
 
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        ("--folder-only", "need --swarm FOLDER"),
+        ("--agent-user", "need --swarm FOLDER"),
+        ("--swarm . --folder-only new.whl", "leave out new.whl"),
+        ("--swarm . --folder-only --camera", "leave out --camera"),
+        ("--swarm . --folder-only", "leave out --folder-only"),
+    ],
+)
+def test_option_that_cannot_apply_is_explained(machine, arguments, reason):
+    assert reason in failed(machine.install(*arguments.split()))
+    assert machine.calls() == []
+
+
 @pytest.mark.slow
-def test_wifi_power_saving_is_switched_off_once(machine, tmp_path):
+def test_wifi_power_saving_and_pauses_are_switched_off_once(machine, tmp_path):
     (tmp_path / "net/wlan0/phy80211").mkdir(parents=True)
     done(machine.shell("mkdir -p /etc/NetworkManager/conf.d"))
     before, wheel = machine.files(), make_wheel(tmp_path, "1")
     assert "switching Wi-Fi power saving off" in done(machine.install(wheel))
     assert "iw dev wlan0 set power_save off" in machine.calls()
     assert "wifi.powersave=2" in done(machine.shell(f"cat {WIFI}; sed -i s/=2/=3/ {WIFI}"))
+    done(machine.shell(f"rm {RETRIES}"))  # as on a board of release 0.11.0
     assert "power saving" not in done(machine.install(wheel))
+    assert "[main]\nautoconnect-retries-default=0\n" in done(machine.shell(f"cat {RETRIES}"))
     assert "wifi.powersave=3" in done(machine.shell(f"cat {WIFI}"))
     done(machine.install("--remove", "--yes"))
     assert machine.files() == before
 
 
-@pytest.mark.slow
-def test_pins_beside_the_picamera2_of_debian_12_accept_numpy_1():
+def constraints_on(suite, folder):
+    """Return the installer's pins on a release of Debian that has no numpy yet."""
+    (folder / "os-release").write_text(f"VERSION_CODENAME={suite}\n")
     functions = INSTALL.read_text().rpartition('\nmain "$@"')[0]
-    script = f"{functions}\nPYTHON=true\nconstraints_for ."  # `true` has picamera2 and numpy 1
-    printed = subprocess.run(
-        ["bash", "-c", script], cwd=ROOT, capture_output=True, text=True, check=True
-    ).stdout
+    functions = functions.replace("/etc/os-release", str(folder / "os-release"))
+    script = f"{functions}\nPYTHON=false\nconstraints_for ."
+    return subprocess.check_output(["bash", "-c", script], cwd=ROOT, text=True)
+
+
+def test_debian_13_gets_the_tested_pins(tmp_path):
+    assert constraints_on("trixie", tmp_path) == (ROOT / "constraints.txt").read_text()
+
+
+@pytest.mark.slow
+def test_pins_on_debian_12_accept_the_numpy_1_that_its_packages_need(tmp_path):
+    printed = constraints_on("bookworm", tmp_path)
     pins = [
         Requirement(text)
         for line in printed.splitlines()
@@ -217,7 +246,7 @@ def test_pins_beside_the_picamera2_of_debian_12_accept_numpy_1():
     assert refusing == []
 
 
-def install_source(machine, source, free_mb):
+def install_source(machine, source, *options, free_mb):
     """Run the installer with this much free memory, where Python's headers are missing."""
     (machine.folder / "meminfo").write_text(f"MemAvailable: {free_mb * 1024} kB\n")
     (machine.folder / "headers").mkdir(exist_ok=True)
@@ -225,7 +254,7 @@ def install_source(machine, source, free_mb):
         f"""mount --bind {machine.folder}/meminfo /proc/meminfo
         headers=$(/usr/bin/python3 -Ic 'import sysconfig; print(sysconfig.get_path("include"))')
         [ ! -e "$headers" ] || mount --bind {machine.folder}/headers "$headers"
-        {shlex.join([str(INSTALL), str(source)])}"""
+        {shlex.join([str(INSTALL), str(source), *options])}"""
     )
 
 
@@ -236,6 +265,9 @@ def test_source_becomes_machine_code_where_that_is_possible(machine, tmp_path):
     told = done(install_source(machine, source, free_mb=849))
     assert "installing plain Python: machine code takes 850 MB of free memory" in told
     assert "flockmq 1 doctor" in told
+    assert GET_COMPILER not in machine.calls()
+
+    assert "flockmq 1 doctor" in done(install_source(machine, source, "--plain", free_mb=850))
     assert GET_COMPILER not in machine.calls()
 
     assert "flockmq 2 doctor" in done(install_source(machine, source, free_mb=850))

@@ -3,12 +3,16 @@
     enrol                   stores the identity that `accept_invitation.py` has received, from standard input
     check NEW INSTALLED     checks device.toml with the swarm's folder NEW, and writes device.toml.next, which names the
                             folder INSTALLED. Prints the agent's arguments: the device's name and its MQTT port
+    watchdog                prints the arguments of the agent's watchdog, if the settings ask for one
+    signs                   prints the signs that the running rover works: its heartbeats and results
+    trial SIGNS             waits until the restarted rover shows these signs again
 
 A step that fails prints the reason, and exits with status 1, or with 3 if the invitation is unusable.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import re
@@ -19,6 +23,12 @@ from typing import Final
 import msgspec
 
 from flockmq_agent.cli.board.service_files import CONFIG
+from flockmq_agent.cli.board.update_trial import (
+    SignsOfWork,
+    ask_for_signs,
+    signs_in,
+    wait_for_signs,
+)
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
 from flockmq_agent.cli.commands.fleet.enroll import store_answer
 from flockmq_agent.cli.commands.fleet.own_device import IDENTITY
@@ -27,6 +37,7 @@ from flockmq_agent.core.config.default_ports import without_replaced_tables
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.file import BYTES_MAX, read_table
 from flockmq_agent.core.config.swarm_folder import SETTINGS, merge_swarm
+from flockmq_agent.core.reports.activity import FILE, read_activity
 from flockmq_broker.api.errors import EnrolmentFailed, FlockmqError
 from flockmq_broker.api.runtime import read_text, write_file
 from flockmq_broker.api.security import KEY_FILE, EnrolmentAnswer
@@ -82,6 +93,33 @@ def check(new: str, installed: str) -> str:
     return f"{config.device} {(config.amqtt and config.amqtt.port) or config.broker.port}"
 
 
+def watchdog_arguments() -> str:
+    """Return the times for `watchdog.py`, or an empty string if the agent runs without it."""
+    agent = load(CONFIG).agent
+    return f"{agent.restart_after_s} {agent.start_s}" if agent.restart_after_s else ""
+
+
+def current_signs() -> SignsOfWork:
+    """Return the signs of work of the running rover.
+
+    Raises:
+        AgentError: The device records nothing, and cannot be asked either.
+    """
+    activity = read_activity(FILE)
+    return signs_in(activity) if activity else asyncio.run(ask_for_signs(load(CONFIG)))
+
+
+def run_trial(before: SignsOfWork) -> str:
+    """Return what the restarted rover lacks, or an empty string."""
+    agent = load(CONFIG).agent
+    if (
+        agent.restart_after_s and not before.agents
+    ):  # the watchdog would restart a silent agent for ever
+        required = "agent.py, although [agent] has restart_after_s"
+        before = msgspec.structs.replace(before, agents=(required,))
+    return asyncio.run(wait_for_signs(before, agent.start_s, FILE))
+
+
 def main() -> None:
     """Run the step that the command line names."""
     try:
@@ -92,6 +130,12 @@ def main() -> None:
                 with contextlib.redirect_stdout(sys.stderr):  # the user's modules may print
                     arguments = check(new, installed)
                 sys.stdout.write(f"{arguments}\n")
+            case ["watchdog"]:
+                sys.stdout.write(watchdog_arguments())
+            case ["signs"]:
+                sys.stdout.buffer.write(msgspec.json.encode(current_signs()))
+            case ["trial", signs]:
+                sys.exit(run_trial(msgspec.json.decode(signs, type=SignsOfWork)) or 0)
             case _:
                 sys.exit(__doc__)
     except EnrolmentFailed as error:

@@ -1,0 +1,140 @@
+"""A rover on a booted board works again by itself, after a bad update and after its agent has hung.
+
+The tests share one board, and each leaves it working. They judge that by the agent's commands for its pump.
+"""
+
+import shutil
+
+import pytest
+
+from tests.project.docs.pages import edit
+from tests.release.deploy.boards import DEADLINE_S, MARKS, board_network, output_of
+from tests.support.paths import ROOT
+from tests.support.program import started
+
+pytestmark = MARKS
+
+UPDATE = "sudo deploy/pi/install --swarm ~/sprayer --folder-only"
+LOG = "sudo journalctl -u flockmq-agent"
+MODEL = f"{ROOT}/deploy/swarm/drive-1.tflite --name dose --version 1 --task dose"
+KEY = "/var/lib/flockmq/identity/own.key"
+
+
+def copy_folder(board):
+    shutil.copytree(ROOT / "tests/data/sprayer", board.home / "sprayer", dirs_exist_ok=True)
+
+
+def until_spraying(board, *, other_than=None):
+    """Wait until an agent turns results into commands, and return its process."""
+    return board.until_message("pump", lambda command: command["process"] != other_than)["process"]
+
+
+@pytest.fixture(scope="module")
+def installed_board(tmp_path_factory):
+    laptop = tmp_path_factory.mktemp("laptop")
+    with board_network() as network:
+        board = network.boot("apple", "bookworm")
+        copy_folder(board)
+        create = "flockmq fleet init --site orchard && flockmq fleet issue desk --role operator"
+        output_of(network.on_laptop(create), cwd=laptop)
+        with started(network.on_laptop("exec flockmq fleet invite apple"), cwd=laptop) as inviting:
+            line = next(line for line in inviting.stdout if "--join" in line)
+            invitation = line.partition("--join")[2].strip()
+            board.shell(f"sudo deploy/pi/install --plain --swarm ~/sprayer --join {invitation}")
+            assert inviting.wait(DEADLINE_S) == 0
+        for line in (
+            f"flockmq model pack {MODEL} -o dose",
+            "flockmq model publish dose --host apple.local --identity identity-desk --wait-for 1",
+        ):
+            output_of(network.on_laptop(line), cwd=laptop)
+        yield board
+
+
+@pytest.fixture
+def board(installed_board):
+    copy_folder(installed_board)
+    until_spraying(installed_board)
+    return installed_board
+
+
+def test_update_with_a_misspelt_input_is_undone(board):
+    edit(board.home / "sprayer/rover.toml", "inputs.tasks", "inputs.tsaks")
+    assert "tsaks" in board.shell(UPDATE, fails=True)
+    until_spraying(board)
+
+
+def test_update_whose_agent_blocks_at_its_start_is_undone(board):
+    edit(board.home / "sprayer/agent.py", "asyncio.run(main())", "time.sleep(3600)")
+    assert "no heartbeats come from sprayer" in board.shell(UPDATE, fails=True)
+    until_spraying(board)
+
+
+def test_agent_that_hangs_later_stops_its_pump_and_is_restarted(board):
+    process = until_spraying(board)
+    board.shell("mosquitto_pub -q 1 -t hang -m now")
+    until_spraying(board, other_than=process)
+    assert f"process {process} has stopped the pump" in board.shell(LOG)
+
+
+def test_agent_that_blocks_after_a_boot_is_restarted(board):
+    board.shell("sudo touch /var/lib/flockmq/agent-home/block-once")
+    board.switch_off()
+    board.switch_on()
+    until_spraying(board)
+
+
+def test_lost_agent_is_the_only_problem(board):
+    def has_lasted(report):  # longer than the status waits before it names missing results
+        return any(problem.get("for_s", 0) > 35 for problem in report["problems"])
+
+    board.shell("sudo systemctl stop flockmq-agent")
+    report = board.until_message("local/flockmq/status", has_lasted)
+    board.shell("sudo systemctl start flockmq-agent")
+    assert [problem["what"] for problem in report["problems"]] == ["the agent sprayer is lost"]
+
+
+def test_deliberate_change_is_kept_with_force(board):
+    edit(board.home / "sprayer/rover.toml", '"dose"', '"unpublished"')
+    board.shell(f"{UPDATE} --force")
+    board.until_message("local/flockmq/status", lambda report: report["follows"] == "unpublished")
+    copy_folder(board)
+    board.shell(UPDATE)
+
+
+def test_new_flockmq_that_stops_the_rover_is_undone_and_folder_only_ignores_it(board):
+    source = board.home / "flockmq/agent/flockmq_agent/fleet/operations/agents.py"
+    original = source.read_text()
+    source.write_text(f"{original}\nLocalAgents.heartbeat = lambda *_: None\n")
+    try:
+        board.shell(UPDATE)
+        assert "no heartbeats" in board.shell("sudo deploy/pi/install --plain", fails=True)
+    finally:
+        source.write_text(original)
+    until_spraying(board)
+
+
+def test_agent_can_neither_read_the_key_nor_change_the_devices_settings(board):
+    agent = until_spraying(board)
+    user = board.shell(f"stat -c %U /proc/{agent}").strip()
+    as_agent = f"sudo nsenter --target {agent} --mount runuser -u {user} --"
+    device = board.shell("systemctl show --value --property=MainPID flockmq").strip()
+    for path in KEY, f"/proc/{device}/root{KEY}":
+        board.shell(f"sudo test -r {path}")
+        board.shell(f"{as_agent} test -r {path}", fails=True)
+    board.shell(f"{as_agent} touch /opt/flockmq-swarm/folder/module.py")
+    board.shell(f"sudo test ! -e /proc/{device}/root/opt/flockmq-swarm/folder/module.py")
+
+
+def test_agent_of_an_earlier_installation_keeps_its_user_until_that_is_changed(board):
+    def user():
+        return board.shell(f"stat -c %U /proc/{until_spraying(board)}").strip()
+
+    board.shell("sudo cp deploy/systemd/flockmq-agent.service /etc/systemd/system")
+    assert "--agent-user" in board.shell(UPDATE)
+    assert user() == "flockmq"
+    edit(board.home / "sprayer/agent.py", "import json", "import jsno")
+    assert "jsno" in board.shell(f"{UPDATE} --agent-user", fails=True)
+    assert user() == "flockmq"
+    copy_folder(board)
+    assert "--agent-user" not in board.shell(f"{UPDATE} --agent-user")
+    assert user() == "flockmq-agent"
