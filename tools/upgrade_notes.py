@@ -21,6 +21,7 @@ HEADING: Final = "| if you have | then | flockmq says | what to do |"
 WORDS_MIN: Final = 4
 """A shorter quotation is in the code by chance."""
 _SHIPPED: Final = [Path(__file__).parents[1] / each for each in ("flockmq", "agent", "broker")]
+_INSTALLER: Final = Path(__file__).parents[1] / "deploy/pi/install"
 _ADMISSION: Final = re.compile(
     r"(?i)(?:not|n't|never|no)\s+(?:be\s+)?warn\w*|without\s+(?:a\s+|any\s+)?warning|unwarned"
 )
@@ -79,7 +80,8 @@ def is_said(pieces: list[str]) -> bool:
             ]
             if all(any(piece in text for text in texts) for piece in pieces):
                 return True
-    return False
+    messages = re.findall(r'\b(?:say|fail) "([^"]*)', _INSTALLER.read_text())
+    return any(all(piece in message for piece in pieces) for message in messages)
 
 
 @cache

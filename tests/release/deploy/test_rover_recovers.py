@@ -38,8 +38,8 @@ def installed_board(tmp_path_factory):
         create = "flockmq fleet init --site orchard && flockmq fleet issue desk --role operator"
         output_of(network.on_laptop(create), cwd=laptop)
         with started(network.on_laptop("exec flockmq fleet invite apple"), cwd=laptop) as inviting:
-            line = next(line for line in inviting.stdout if "--join" in line)
-            invitation = line.partition("--join")[2].strip()
+            line = next(line for line in inviting.stdout if " --at " in line)
+            invitation = " ".join(line.split()[-3:])  # CODE --at ADDRESS
             board.shell(f"sudo deploy/pi/install --plain --swarm ~/sprayer --join {invitation}")
             assert inviting.wait(DEADLINE_S) == 0
         for line in (

@@ -10,7 +10,6 @@ import pytest
 from flockmq_agent.apps.swarm.layout import AMQTT_PORT
 from tests.agent.apps.swarm.live import calm_swarm
 from tests.project.docs.pages import commands, section
-from tests.support.paths import ROOT
 from tests.support.program import output_of, poll_until
 from tools.upgrade_notes import is_said
 
@@ -47,10 +46,8 @@ EXPECTED = [
 @pytest.mark.slow
 def test_index_quotes_messages_of_the_code():
     index = "".join(section(PAGE, each) for each in ("Warnings", "Refusals", "On a board"))
-    installer = (ROOT / "deploy/pi/install").read_text()
     quoted = re.findall(r'(?m)^\| "(.*?)" \|', index)
     assert len(quoted) >= 20
-    quoted = [each for each in quoted if each not in installer]
     assert [each for each in quoted if not is_said([one.strip() for one in each.split("…")])] == []
 
 
