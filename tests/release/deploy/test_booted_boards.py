@@ -1,4 +1,4 @@
-"""The last section of docs/guide/swarm.md, on two booted boards with Debian 12 and 13.
+"""The last two sections of docs/guide/swarm.md, on two booted boards with Debian 12 and 13.
 
 The commands are those of the page, except that `cp` stands in for `scp`, and addresses for the boards' names.
 """
@@ -17,6 +17,7 @@ pytestmark = MARKS
 INIT, ISSUE, COPY, INVITE, INSTALL, PACK, PUBLISH, UPDATE, LOG = commands(
     "docs/guide/swarm.md", "Put it on boards"
 )
+STATUS, SUBSCRIBE, _ = commands("docs/guide/swarm.md", "Watch from the laptop")
 PROCESSES = "systemctl show --property=InvocationID flockmq flockmq-agent"
 
 
@@ -25,7 +26,7 @@ class Laptop:
 
     def __init__(self, network, folder):
         self.network, self.folder = network, folder
-        self.swarm = folder / "deploy/my-swarm"
+        self.swarm = folder / "my-swarm"
         shutil.copytree(ROOT / "deploy/swarm", self.swarm, dirs_exist_ok=True)
 
     def shell(self, line):
@@ -75,7 +76,7 @@ def edit_the_folder(laptop, boards):
     shutil.copytree(laptop.folder / "ca", laptop.swarm / "ca")
     for board in boards:
         laptop.copy_to(board)
-        assert "writing bytecode" not in board.shell(UPDATE)  # flockmq itself is unchanged
+        assert "writing bytecode" not in board.shell(UPDATE)
         assert f"this is {board.name} of site swarm" in board.shell(LOG)
         board.until_printed(
             "mosquitto_sub -C 1 -t local/flockmq/agents", f'{board.name}/pilot":"up"'
@@ -122,6 +123,8 @@ def test_page_leads_to_two_driving_rovers(tmp_path):
         install(laptop, boards)
         laptop.shell(f"{PACK} && {PUBLISH}")
         until_driving(boards, "1")
+        assert "scout" in laptop.shell(STATUS)
+        assert "speed" in laptop.shell(SUBSCRIBE)
 
         rock = '{"kind": "rock", "x_m": 30, "y_m": 30, "ttl_s": 600}'
         first.shell(f"mosquitto_pub -q 1 -t local/flockmq/obstacle/granite/report -m '{rock}'")

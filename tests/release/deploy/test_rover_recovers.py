@@ -57,9 +57,10 @@ def board(installed_board):
     return installed_board
 
 
-def test_update_with_a_misspelt_input_is_undone(board):
-    edit(board.home / "sprayer/rover.toml", "inputs.tasks", "inputs.tsaks")
-    assert "tsaks" in board.shell(UPDATE, fails=True)
+@pytest.mark.parametrize(("right", "wrong"), [("tasks", "tsaks"), ("distance_m", "distnace_m")])
+def test_update_with_a_misspelt_input_or_path_is_not_kept(board, right, wrong):
+    edit(board.home / "sprayer/rover.toml", right, wrong)
+    assert wrong in board.shell(UPDATE, fails=True)
     until_spraying(board)
 
 
@@ -94,9 +95,11 @@ def test_lost_agent_is_the_only_problem(board):
 
 
 def test_deliberate_change_is_kept_with_force(board):
-    edit(board.home / "sprayer/rover.toml", '"dose"', '"unpublished"')
+    edit(board.home / "sprayer/rover.toml", "inputs.tasks", "inputs.rows")
     board.shell(f"{UPDATE} --force")
-    board.until_message("local/flockmq/status", lambda report: report["follows"] == "unpublished")
+    board.until_message(
+        "local/flockmq/status", lambda report: "rows" in report["worker"]["problem"]
+    )
     copy_folder(board)
     board.shell(UPDATE)
 

@@ -2,7 +2,8 @@
 
     enrol                   stores the identity that `accept_invitation.py` has received, from standard input
     check NEW INSTALLED     checks device.toml with the swarm's folder NEW, and writes device.toml.next, which names the
-                            folder INSTALLED. Prints the agent's arguments: the device's name and its MQTT port
+                            folder INSTALLED. Prints the agent's arguments: the device's name and its MQTT port.
+                            With --force at the end, the settings need not fit the model that the device has
     watchdog                prints the arguments of the agent's watchdog, if the settings ask for one
     signs                   prints the signs that the running rover works: its heartbeats and results
     trial SIGNS             waits until the restarted rover shows these signs again
@@ -18,7 +19,7 @@ import json
 import re
 import sys
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -30,6 +31,7 @@ from flockmq_agent.cli.board.update_trial import (
     wait_for_signs,
 )
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
+from flockmq_agent.cli.commands.doctor.stored_model import check_stored_model
 from flockmq_agent.cli.commands.fleet.enroll import store_answer
 from flockmq_agent.cli.commands.fleet.own_device import IDENTITY
 from flockmq_agent.contract.errors import AgentError, ConfigError
@@ -41,6 +43,9 @@ from flockmq_agent.core.reports.activity import FILE, read_activity
 from flockmq_broker.api.errors import EnrolmentFailed, FlockmqError
 from flockmq_broker.api.runtime import read_text, write_file
 from flockmq_broker.api.security import KEY_FILE, EnrolmentAnswer
+
+if TYPE_CHECKING:
+    from flockmq_agent.cli.commands.doctor.finding import Finding
 
 NEXT_CONFIG: Final = Path("device.toml.next")
 
@@ -64,7 +69,7 @@ def enrol(saved: bytes) -> None:
     store_answer(accepted.answer, key, IDENTITY, CONFIG, needs_device=True)
 
 
-def check(new: str, installed: str) -> str:
+def check(new: str, installed: str, *, force: bool = False) -> str:
     """Check the device with a new swarm folder, write NEXT_CONFIG, and return the agent's arguments.
 
     Raises:
@@ -80,9 +85,13 @@ def check(new: str, installed: str) -> str:
 
     write_with(new)
     findings = check_device_toml(NEXT_CONFIG, with_running_problems=False)
-    if problems := [each for each in findings if each.state == "missing"]:
+    problems = [finding for finding in findings if finding.state == "missing"]
+    is_only_misfit = bool(problems) and problems == _model_findings()
+    if problems and not (force and is_only_misfit):
         NEXT_CONFIG.unlink()
         lines = "\n".join(f"{each.what}; {each.advice}".rstrip("; ") for each in problems)
+        if is_only_misfit:
+            lines += "\nIf these settings are for a version that you will publish next, add --force"
         raise ConfigError(lines.replace(NEXT_CONFIG.name, str(CONFIG.absolute())))
     config = load(NEXT_CONFIG)
     for key, (ours, theirs) in merge_swarm(own, Path(new)).overridden.items():
@@ -91,6 +100,15 @@ def check(new: str, installed: str) -> str:
         )
     write_with(installed)
     return f"{config.device} {(config.amqtt and config.amqtt.port) or config.broker.port}"
+
+
+def _model_findings() -> list[Finding]:
+    """Return whether NEXT_CONFIG fits each stored version of the model."""
+    try:
+        config = load(NEXT_CONFIG)
+    except ConfigError:
+        return []
+    return check_stored_model(config, config.model) if config.model else []
 
 
 def watchdog_arguments() -> str:
@@ -126,9 +144,9 @@ def main() -> None:
         match sys.argv[1:]:
             case ["enrol"]:
                 enrol(sys.stdin.buffer.read())
-            case ["check", new, installed]:
+            case ["check", new, installed, *options]:
                 with contextlib.redirect_stdout(sys.stderr):  # the user's modules may print
-                    arguments = check(new, installed)
+                    arguments = check(new, installed, force="--force" in options)
                 sys.stdout.write(f"{arguments}\n")
             case ["watchdog"]:
                 sys.stdout.write(watchdog_arguments())
