@@ -76,6 +76,14 @@ def read_failure(payload: bytes) -> Failure | None:
     return failure and failure._replace(name=name)
 
 
+def failed_fields_of_record(text: str) -> tuple[str, ...]:
+    """Return the dotted names of a record's failed fields. A record that is a single NaN has the empty name."""
+    if not _may_have_failed(text.encode()):
+        return ()
+    failure = failure_in({"": json.loads(text)})
+    return tuple(field.removeprefix(".") for field in failure.fields) if failure else ()
+
+
 def failure_in(reading: Mapping[str, Any]) -> Failure | None:
     """Return the failed measurements among fields as `json.loads` gives them; None if there are none."""
     fields: list[str] = []

@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from flockmq_agent.world.failed_records import last_values_in
 from flockmq_agent.world.retained_values import decode_value
 from flockmq_agent.world.values.aggregates import RunningStatistics
 from flockmq_agent.world.values.fields import value_at
@@ -30,6 +31,10 @@ class StoredRecord(Protocol):
     def payload(self) -> bytes:
         """The encoded record."""
 
+    @property
+    def properties(self) -> bytes:
+        """The encoded MQTT 5 properties of its message."""
+
 
 class TableSummary(NamedTuple):
     """The summary of a table that a snapshot contains in place of its records."""
@@ -48,6 +53,8 @@ class TableQuery(NamedTuple):
     """The key of the record to read, or `+` for all records."""
     field: str
     """The dotted name of the field to read; empty for the whole record."""
+    takes_last_measured: bool = False
+    """Whether a field that was put as NaN counts with its last measured value (`failed_records.py`)."""
 
 
 class Tables:
@@ -81,7 +88,7 @@ class Tables:
         queries[query] = None
         if query.key == "+":
             records = self.records(query.table).values()
-            queries[query] = RunningStatistics(_value_in(each, query.field) for each in records)
+            queries[query] = RunningStatistics(_value_in(each, query) for each in records)
         self._changed.add(query.table)
 
     def set(self, table: str, key: str, record: StoredRecord | None) -> bool:
@@ -98,8 +105,8 @@ class Tables:
         self._changed.add(table)
         for query, statistics in self._queries.get(table, {}).items():
             if statistics is not None:
-                statistics.remove(_value_in(before, query.field))
-                statistics.add(_value_in(record, query.field))
+                statistics.remove(_value_in(before, query))
+                statistics.add(_value_in(record, query))
         return True
 
     def frozen(self) -> tuple[Mapping[str, TableSummary], Mapping[TableQuery, Any]]:
@@ -120,10 +127,14 @@ class Tables:
         self._summaries.set(table, TableSummary(len(keys), first) if keys else None)
         for query, statistics in self._queries.get(table, {}).items():
             if statistics is None:
-                self._results.set(query, _value_in(records.get(query.key), query.field))
+                self._results.set(query, _value_in(records.get(query.key), query))
             else:
                 self._results.set(query, statistics.frozen())
 
 
-def _value_in(record: StoredRecord | None, field: str) -> Any:
-    return None if record is None else value_at(decode_value(record.payload), field)
+def _value_in(record: StoredRecord | None, query: TableQuery) -> Any:
+    if record is None:
+        return None
+    if query.takes_last_measured and query.field in (last_values := last_values_in(record)):
+        return last_values[query.field]
+    return value_at(decode_value(record.payload), query.field)

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+import msgspec
+
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.values.floor_values import FAR_M, FloorMoment
 from flockmq_agent.world.values.paths import entry
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.actions.rules.rule import Rule
     from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_agent.world.tables import TableQuery
     from flockmq_agent.world.values.floor_values import FloorField
 
 Sources: TypeAlias = tuple[tuple[str, str], ...]
@@ -41,6 +44,23 @@ def sources_of(rule: Rule, world: Snapshot, now_ns: int) -> Sources:
     moment = FloorMoment(world.floors, path.name, world.device, now_ns)
     nearest = next(moment.nearby((field.kind,) if field.kind else ()), None)
     return tuple((each.device, each.sensor) for each in nearest.source.members) if nearest else ()
+
+
+def last_measured_query(rule: Rule) -> TableQuery:
+    """Return the query that a world must watch for `rests_on_failed_record`."""
+    return rule.path.table_query._replace(takes_last_measured=True)
+
+
+def rests_on_failed_record(rule: Rule, world: Snapshot) -> bool:
+    """Return whether a rule reads records with NaN, whose last measured values would keep its alert on."""
+    path = rule.path
+    if path.kind != "table":
+        return False
+    last = world.table_values.get(last_measured_query(rule))
+    if last is None or last == world.table_values.get(path.table_query):
+        return False
+    as_measured = msgspec.structs.replace(world, table_values={path.table_query: last})
+    return any(rule.holds(match.value) is not False for match in path.find(as_measured, 0))
 
 
 class Endings:
@@ -96,15 +116,15 @@ class Endings:
         return path.kind in {"table", "count"}
 
     def has_failed_source(self, rule: Rule, sources: Sources) -> bool:
-        """Return whether a function lacks a source that now sends NaN, and whose last value might still count.
+        """Return whether a rule's value lacks a source that now has NaN, and whose last value might still count.
 
-        That happens after a restart, since the world does not store the last value of a failed field.
+        For a reading, that happens only after a restart, since the world does not store its last values.
         """
         for source in sources if rule.path.kind == "sensor" else ():
             last = last_measured(self._world.all_readings.get(source), rule.path.field)
             if last and last.message is None and self._now_ns - last.made_ns <= rule.fresh_ms * 1e6:
                 return True
-        return False
+        return rests_on_failed_record(rule, self._world)
 
     def _has_source_ended(self, rule: Rule, device: str, name: str) -> bool:
         """Return whether a reading was deleted, or has left the fleet together with its device."""

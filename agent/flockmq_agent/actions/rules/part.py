@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq_agent.actions.rules.endings import last_measured_query, rests_on_failed_record
 from flockmq_agent.actions.rules.engine import RuleAction, RuleEngine
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.actions.rules.state_file import RuleStateFile
@@ -101,6 +102,8 @@ class RulesPart(Part):
         self._has_fleet_values = any(rule.is_looked_up for rule in rules)
         for rule in rules:
             rule.path.watch(self._world)
+            if rule.path.kind == "table":
+                self._world.tables.watch(last_measured_query(rule))
         self._left_out = [
             LeftOutReadings(rule.path, rule.fresh_ms, "rule", f"the rule {rule.name}")
             for rule in rules
@@ -256,6 +259,10 @@ class RulesPart(Part):
             problem = (
                 problem
                 or f"{rule.path} is unknown until this new board has caught up with a neighbour"
+            )
+        elif on and rests_on_failed_record(rule, self._world.snapshot()):
+            problem = (
+                f"a record at {rule.path} has NaN or infinity, so the alert rests on its last value"
             )
         elif unused := rule.path.explain_unused(self._world.snapshot()):
             problem = problem or unused

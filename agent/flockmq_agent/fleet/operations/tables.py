@@ -24,7 +24,8 @@ from flockmq_agent.core.parts.events import RecordsChangedEvent
 from flockmq_agent.fleet.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
-from flockmq_agent.world.kinds.tables import KIND
+from flockmq_agent.world.failed_records import last_measured_property
+from flockmq_agent.world.kinds.tables import KIND, RecordToPut
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import (
     LOGICAL_BITS,
@@ -97,12 +98,13 @@ class SharedTables(StateWriter):
         self,
         table: str,
         key: str,
-        given: tuple[bytes, float | None],
+        content: RecordToPut,
         accepted: Acceptance | None = None,
     ) -> None:
         """Write a record, which is given with its lifetime."""
-        topic, (record, ttl_s) = self._topic(table, key), given
+        topic, (record, ttl_s, failed_fields) = self._topic(table, key), content
         properties = b"" if ttl_s is None else with_expiry(ttl_s)
+        properties += last_measured_property(self._tables.records(table).get(key), failed_fields)
         if not self._node.can_retain(topic, record, properties):
             raise OperationRefused(
                 f"the fleet's tables are full, with {RETAINED_RECORDS_MAX:,} records or "

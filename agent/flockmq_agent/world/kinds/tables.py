@@ -8,12 +8,13 @@ and `world/tables.py` only indexes them.
 
 import re
 from collections.abc import Mapping
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.failed_fields import failed_fields_of_record
 from flockmq_agent.contract.limits import RECORD_TTL_S_MAX
 from flockmq_agent.contract.operations import (
     Form,
@@ -46,7 +47,16 @@ class _Record(msgspec.Struct):
     ttl_s: Annotated[float, Meta(ge=1, le=RECORD_TTL_S_MAX)] | None = None
 
 
-def _read_record(text: str) -> tuple[bytes, float | None] | WithWarning:
+class RecordToPut(NamedTuple):
+    """The payload of the verb `put`."""
+
+    payload: bytes
+    ttl_s: float | None = None
+    failed_fields: tuple[str, ...] = ()
+    """The fields that were NaN or infinite."""
+
+
+def _read_record(text: str) -> RecordToPut | WithWarning:
     """Return a record and its lifetime. JSON stays as typed, other text becomes a string, and empty text `{}`."""
     try:
         value = read_free_form(text := text or "{}")
@@ -59,7 +69,8 @@ def _read_record(text: str) -> tuple[bytes, float | None] | WithWarning:
     if value is None:
         return _as_text(text)
     fields = value if isinstance(value, dict) else {}
-    record = with_nulls(text.encode()), read_struct(fields, text, _Record).ttl_s
+    ttl_s = read_struct(fields, text, _Record).ttl_s
+    record = RecordToPut(with_nulls(text.encode()), ttl_s, failed_fields_of_record(text))
     if not (other := near_miss(fields, "ttl_s")):
         return record
     remedy = 'give the lifetime as ttl_s, or add "ttl_s": null if the record has none'
@@ -69,8 +80,9 @@ def _read_record(text: str) -> tuple[bytes, float | None] | WithWarning:
     return WithWarning(record, InputWarning(reason, remedy))
 
 
-def _as_text(text: str) -> tuple[bytes, None] | WithWarning:
-    record = msgspec.json.encode(text), None
+def _as_text(text: str) -> RecordToPut | WithWarning:
+    payload = msgspec.json.encode(text)
+    record = RecordToPut(payload, None, failed_fields_of_record(payload.decode()))
     if not _LIKE_JSON.fullmatch(text):
         return record
     reason = f"{text!r:.60} is not valid JSON, so it is stored as text"

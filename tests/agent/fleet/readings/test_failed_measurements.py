@@ -172,3 +172,31 @@ async def test_restart_during_a_failure_does_not_end_the_alert_sooner():
         assert cooling(fleet) == b"ON"
         await measure(fleet, *FAILURES[0], 25)
         assert cooling(fleet) == b"OFF"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("when", "form", "ending"),
+    [
+        ("table/motors/pump/temp", b'{"temp": %s}', b"null"),
+        ("max(table/motors/+/temp)", b'{"temp": %s, "ttl_s": 600}', b"20"),
+        ("max(table/motors/+)", b"%s", b"20"),
+    ],
+)
+async def test_nan_in_a_record_does_not_end_an_alert(when, form, ending):
+    async def put(key, value):
+        await fleet.device("pump").publish(f"local/flockmq/table/motors/{key}/put", form % value)
+        await asyncio.sleep(6)
+
+    async with LocalFleet() as fleet:
+        await start(fleet, "base", rule=[COOLING | {"when": when}])
+        for key, value in [("fan", b"20"), ("pump", b"80"), ("pump", b"NaN")]:
+            await put(key, value)
+        await fleet.restart("base")
+        for value in (b"Infinity", b"NaN"):
+            await put("pump", value)
+        assert cooling(fleet) == b"ON"
+        assert "NaN" in fleet.device("base").report()["rules"]["hot"]["problem"]
+        await put("fan", b"NaN")  # its last value supports no alert
+        await put("pump", ending)
+        assert cooling(fleet) == b"OFF"

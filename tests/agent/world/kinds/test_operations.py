@@ -7,6 +7,7 @@ import pytest
 
 from flockmq_agent.world.kinds.obstacles import ReportObstacle
 from flockmq_agent.world.kinds.registry import message_for, read_operation
+from flockmq_agent.world.kinds.tables import RecordToPut
 
 ROCK = ReportObstacle("rock", (3.0, 1.0), "", 60_000)
 
@@ -58,17 +59,25 @@ ROCK = ReportObstacle("rock", (3.0, 1.0), "", 60_000)
             b'{"kind": "rock", "lat": 3, "lon": 1}',
             ("a", ROCK._replace(is_geodetic=True, fields={"lat": 3, "lon": 1})),
         ),
-        ("table/t/3,4/put", b' {"a": 1.50}\n', ("t", "3,4", (b'{"a": 1.50}', None))),
-        ("table/t/k/put", b'{"ttl_s": 9}', ("t", "k", (b'{"ttl_s": 9}', 9))),
-        ("table/t/k/put", b"007", ("t", "k", (b'"007"', None))),
-        ("table/t/k/put", b"", ("t", "k", (b"{}", None))),
+        ("table/t/3,4/put", b' {"a": 1.50}\n', ("t", "3,4", RecordToPut(b'{"a": 1.50}', None))),
+        ("table/t/k/put", b'{"ttl_s": 9}', ("t", "k", RecordToPut(b'{"ttl_s": 9}', 9))),
+        ("table/t/k/put", b"007", ("t", "k", RecordToPut(b'"007"', None))),
+        ("table/t/k/put", b"", ("t", "k", RecordToPut(b"{}", None))),
         ("table/t/clear/remove", b"", ("t", "clear")),
         ("table/t/clear", b"", ("t",)),
         ("table/t/clear", b"PRESS", ("t",)),
-        ("table/t/k/put", b"4.5\0", ("t", "k", (b"4.5", None))),
-        ("table/t/k/put", b"it's #1", ("t", "k", (b'"it\'s #1"', None))),
-        ("table/t/k/put", b'{"ttl":4,"ttl_s":NaN}', ("t", "k", (b'{"ttl":4,"ttl_s":null}', None))),
-        ("table/t/k/put", rb'["\"NaN",-Infinity]', ("t", "k", (rb'["\"NaN",null]', None))),
+        ("table/t/k/put", b"4.5\0", ("t", "k", RecordToPut(b"4.5", None))),
+        ("table/t/k/put", b"it's #1", ("t", "k", RecordToPut(b'"it\'s #1"', None))),
+        (
+            "table/t/k/put",
+            b'{"ttl":4,"ttl_s":NaN}',
+            ("t", "k", RecordToPut(b'{"ttl":4,"ttl_s":null}', None, ("ttl_s",))),
+        ),
+        (
+            "table/t/k/put",
+            rb'["\"NaN",-Infinity]',
+            ("t", "k", RecordToPut(rb'["\"NaN",null]', None, ("1",))),
+        ),
         ("count/a/add", b"1\r\n\0", ("a", (1, ""))),
         ("agent/a/heartbeat", b"30\0", ("a", 30)),
         ("agent/a/heartbeat", b"1798301002\0", ("a", 5)),

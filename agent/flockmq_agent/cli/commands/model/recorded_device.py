@@ -29,6 +29,7 @@ from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, Win
 from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.fleet_frames import frames_with_agents
+from flockmq_agent.world.outcomes import Outcome
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.floor_trigger import FLOOR_PERIOD_NS
 from flockmq_broker.api.node import LOGICAL_BITS, is_record_topic
@@ -73,6 +74,7 @@ class _Record(NamedTuple):
 
     payload: bytes
     version: tuple[int, int, str]
+    properties: bytes = b""
 
 
 class RecordedDevice:
@@ -190,8 +192,11 @@ class RecordedDevice:
             for each, outcome in zip(batch, outcomes, strict=True)
             if is_new_reading(each, outcome)
         ]
-        for message in applied:
-            self._take_pose(message)
+        for message, outcome in zip(batch, outcomes, strict=True):
+            if outcome in {Outcome.APPLIED, Outcome.FAILED}:
+                self._take_pose(message)
+            for fields, _ in self._versions if outcome is Outcome.FAILED else ():
+                fields.note_lost(message.topic, leaves_pause=True)
         readings = [
             [message for message in applied if any(match(message.topic) for match in matchers)]
             for matchers in self._matchers
