@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -49,7 +50,7 @@ class FailureLog:
         if len(self.sensors) > SENSORS_MAX:
             del self.sensors[next(iter(self.sensors))]
 
-    def note_recovery(self, key: tuple[str, str]) -> None:
-        """Record that a sensor no longer fails, since it has sent a good reading or was removed."""
-        if key in self.sensors:
+    def note_recovery(self, key: tuple[str, str], at_ns: float = math.inf) -> None:
+        """Record a good reading, or the sensor's removal. A repaired reading from before the failure proves nothing."""
+        if key in self.sensors and at_ns >= self.sensors[key].failed_ns:
             self.sensors[key].since_ns = None

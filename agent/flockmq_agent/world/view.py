@@ -222,7 +222,7 @@ class ReadingView:
             reading = _partly_failed(reading, failure, before)
             self.note_failure(key, failure, now_ns)
         elif self.failures.sensors:
-            self.failures.note_recovery(key)
+            self.failures.note_recovery(key, now_ns)
         self.newest.set(shown, reading)
         if reading is None:
             self._deleted_ns[key] = now_ns

@@ -225,7 +225,9 @@ class InputAdapter(ABC):
         for message, outcome in zip(batch.messages, batch.outcomes, strict=True):
             if is_new_reading(message, outcome) and self.is_triggered_by(message.topic):
                 messages.append(message)
-            elif outcome is Outcome.INVALID and self.is_triggered_by(message.topic):
+            elif outcome in {Outcome.INVALID, Outcome.FAILED} and self.is_triggered_by(
+                message.topic
+            ):
                 self._context.note_invalid(message.topic)
         if not messages:
             return

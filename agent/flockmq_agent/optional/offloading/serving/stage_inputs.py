@@ -60,11 +60,11 @@ class StageInputs:
 
     def hear(self, message: Delivered, outcome: Outcome) -> None:
         """Feed a message to the windows."""
-        if (
-            isinstance(self._fields, WindowFields)
-            and outcome is Outcome.APPLIED
-            and self.reads(message.topic)
-        ):
+        if not (isinstance(self._fields, WindowFields) and self.reads(message.topic)):
+            return
+        if outcome is Outcome.FAILED:
+            self._fields.note_lost(message.topic, leaves_pause=True)
+        elif outcome is Outcome.APPLIED:
             world = self._world.snapshot()
             self._fields.hear([message], world)
             self._fields.feed_unused_windows([message], world, time.monotonic_ns())
