@@ -16,8 +16,6 @@ from flockmq_agent.world.values.fields import value_at
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq_agent.world.tables import StoredRecord
-
 VALUES_BYTES_MAX: Final = 4_096
 """The size of the property, which holds about 200 numbers. It counts towards the size of the tables."""
 _PROPERTY_PREFIX: Final = b"\x26\x00\x0dlast_measured"
@@ -25,11 +23,11 @@ _PROPERTY_PREFIX: Final = b"\x26\x00\x0dlast_measured"
 _LENGTH_BYTES: Final = 2
 
 
-def last_measured_property(previous: StoredRecord | None, failed_fields: Sequence[str]) -> bytes:
-    """Return the property for a record that replaces `previous`; empty if no failed field has had a value."""
-    if previous is None or not failed_fields:
-        return b""
-    earlier, record = last_values_in(previous), decode_value(previous.payload)
+def last_measured_property(
+    payload: bytes, properties: bytes, failed_fields: Sequence[str]
+) -> bytes:
+    """Return the property for the successor of this record; empty if no failed field has had a value."""
+    earlier, record = last_values_in(properties), decode_value(payload)
     values, size_bytes = {}, 0
     for field in failed_fields:
         value = earlier.get(field, value_at(record, field))
@@ -37,13 +35,12 @@ def last_measured_property(previous: StoredRecord | None, failed_fields: Sequenc
         if value is not None and size_bytes + value_bytes <= VALUES_BYTES_MAX:
             values[field] = value
             size_bytes += value_bytes
-    text = json.dumps(
-        values, separators=(",", ":")
-    ).encode()  # ASCII, since MQTT forbids some characters
+    # Unlike orjson, `json` escapes the characters that MQTT forbids in a property.
+    text = json.dumps(values, separators=(",", ":")).encode()
     return _PROPERTY_PREFIX + len(text).to_bytes(_LENGTH_BYTES, "big") + text if values else b""
 
 
-def last_values_in(record: StoredRecord) -> dict[str, Any]:
+def last_values_in(properties: bytes) -> dict[str, Any]:
     """Return the last measured values of a record's failed fields, by dotted name."""
-    values = decode_value(record.properties.partition(_PROPERTY_PREFIX)[2][_LENGTH_BYTES:])
+    values = decode_value(properties.partition(_PROPERTY_PREFIX)[2][_LENGTH_BYTES:])
     return values if isinstance(values, dict) else {}

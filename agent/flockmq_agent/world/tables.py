@@ -135,6 +135,7 @@ class Tables:
 def _value_in(record: StoredRecord | None, query: TableQuery) -> Any:
     if record is None:
         return None
-    if query.takes_last_measured and query.field in (last_values := last_values_in(record)):
+    last_values = last_values_in(record.properties) if query.takes_last_measured else {}
+    if query.field in last_values:
         return last_values[query.field]
     return value_at(decode_value(record.payload), query.field)

@@ -104,7 +104,8 @@ class SharedTables(StateWriter):
         """Write a record, which is given with its lifetime."""
         topic, (record, ttl_s, failed_fields) = self._topic(table, key), content
         properties = b"" if ttl_s is None else with_expiry(ttl_s)
-        properties += last_measured_property(self._tables.records(table).get(key), failed_fields)
+        if failed_fields and (before := self._tables.records(table).get(key)):
+            properties += last_measured_property(before.payload, before.properties, failed_fields)
         if not self._node.can_retain(topic, record, properties):
             raise OperationRefused(
                 f"the fleet's tables are full, with {RETAINED_RECORDS_MAX:,} records or "
