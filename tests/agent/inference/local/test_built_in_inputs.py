@@ -216,7 +216,7 @@ async def test_only_commands_get_a_result_on_the_last_known_values(drives):
         assert await rig.results() == [6]
         (result,) = rig.emitted(ResultEvent)
         assert (result.captured_ns, rig.published[0]["state_age_ms"]) == (now_ns, 30)
-        assert checked == ([result.basis] if drives else [])
+        assert checked == [result.basis]
         assert await rig.send(None) == []
         assert type(rig.events[-1]) is (ResultEvent if drives else NoResultEvent)
         assert "there is no value" in (rig.events[-1].lacks if drives else rig.events[-1].reason)
