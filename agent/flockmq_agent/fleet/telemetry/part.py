@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Final, Literal
 from flockmq.version import version
 from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
-from flockmq_agent.contract.messages import Heartbeat, Resources
-from flockmq_agent.contract.releases import Feature, supports
+from flockmq_agent.contract.messages import Resources
+from flockmq_agent.contract.releases import Feature
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
 from flockmq_agent.fleet.operations.counters import FleetCounters
+from flockmq_agent.fleet.telemetry.heartbeat import HeartbeatPublisher
 from flockmq_agent.fleet.telemetry.link_topics import LinkTopics
 from flockmq_agent.fleet.telemetry.presence import Presence
 from flockmq_agent.fleet.telemetry.removal import (
@@ -25,7 +26,6 @@ from flockmq_agent.fleet.telemetry.removal import (
     remove_device,
 )
 from flockmq_agent.world.agreement import shared_digest
-from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.topics import topic_names
 
@@ -67,9 +67,7 @@ class TelemetryPart(Part):
         )
         """Neighbours without a link, which this device declares lost if they are silent."""
         self._counters = context.parts.require(FleetCounters)
-        self._sequence = 0
-        self._seconds_silent = 0
-        """Seconds since this device's last heartbeat."""
+        self._heartbeat = HeartbeatPublisher(here, world)
         self._loop_lag_ms = 0.0
         self._cpu = CpuMeter()
         self._must_announce_rules = False
@@ -144,10 +142,7 @@ class TelemetryPart(Part):
         now_ms = self._here.now_ms()
         self._world.expire_until(time.monotonic_ns())
         self._node.set_fleet_size(len(self._world.liveness.peers.frozen()) + 1)
-        self._seconds_silent += 1
-        if self._seconds_silent >= self._heartbeat_seconds():
-            self._seconds_silent = 0
-            self._publish_heartbeat(now_ms)
+        self._heartbeat.on_second(uptime_s=self.uptime_s, links=len(self._links_up))
         self._publish_presence(now_ms)
         # A new disk is about to get its old share. Subscribers of the topic would otherwise see less for a moment.
         is_syncing = self._node.joining and self._links_up
@@ -157,32 +152,6 @@ class TelemetryPart(Part):
                 self._counters.restate_resets()
         if self._must_announce_rules:
             self._publish_resources()
-
-    def _heartbeat_seconds(self) -> int:
-        """Return the interval of this device's heartbeats, in seconds: 1 while a live peer needs that."""
-        world, peers = self._world, self._world.liveness.peers.frozen()
-        old = {
-            each
-            for each in peers
-            if (sent := world.resources(each))
-            and not supports(sent.release, Feature.SLOW_HEARTBEATS)
-        }
-        if old and not old.isdisjoint(world.snapshot().alive(time.monotonic_ns())):
-            return 1
-        return heartbeat_seconds(len(peers))
-
-    def _publish_heartbeat(self, now_ms: int) -> None:
-        self._sequence += 1
-        self._here.publish(
-            topic_names.heartbeat_topic(site=self._site, device=self._device),
-            Heartbeat(
-                at_ms=now_ms,
-                incarnation=self._node.incarnation,
-                uptime_s=self.uptime_s,
-                links=len(self._links_up),
-                sequence=self._sequence,
-            ),
-        )
 
     def _publish_presence(self, now_ms: int) -> None:
         """Refute a wrong status of this device, and declare silent neighbours lost."""

@@ -1,0 +1,53 @@
+"""How often a device sends its heartbeat."""
+
+import time
+
+import pytest
+
+from flockmq import Device
+from flockmq_agent.contract.messages import Resources
+from flockmq_agent.fleet.telemetry.heartbeat import HeartbeatPublisher
+from flockmq_agent.world.reducer import World
+from tests.agent.world.world_inputs import SITE, clock, delivered
+
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.fixture
+def heartbeats(tmp_path, monkeypatch):
+    async def count(others, *, releases=()):
+        """Return how many heartbeats a device sends in 12 s beside `others` live devices."""
+        world, topics, now_ns = World(SITE, "a"), [], time.monotonic_ns()
+        for number in range(others):
+            world.liveness.heartbeat(f"d{number}", 1, now_ns)
+        for number, release in enumerate(releases):
+            topic = f"flock/v1/{SITE}/resources/d{number}"
+            world.apply(
+                delivered(
+                    f"d{number}", clock(), topic, Resources(0, 0, 0, None, 0, release=release)
+                ),
+                now_ns,
+            )
+        device = Device({"device": "a", "site": SITE, "state": str(tmp_path)})
+        local_device = device._context.here
+        monkeypatch.setattr(local_device, "publish", lambda topic, _: topics.append(topic))
+        publisher = HeartbeatPublisher(local_device, world)
+        for second in range(12):
+            publisher.on_second(uptime_s=second, links=1)
+        await device.stop()
+        return topics.count(f"flock/v1/{SITE}/heartbeat/a")
+
+    return count
+
+
+@pytest.mark.parametrize(("others", "expected"), [(15, 12), (16, 6), (49, 4), (500, 4)])
+async def test_heartbeats_are_rarer_in_a_large_fleet(heartbeats, others, expected):
+    assert await heartbeats(others) == expected
+
+
+async def test_heartbeats_come_every_second_while_release_0_1_0_is_there(heartbeats):
+    """When a link breaks, it declares a device lost whose heartbeats have just become rarer."""
+    assert await heartbeats(49, releases=("0.2.0", "0.2.0")) == 4
+    assert await heartbeats(49, releases=("0.2.0", "")) == 12
+    gone = ("0.2.0",) * 49 + ("",)  # without a heartbeat
+    assert await heartbeats(49, releases=gone) == 4
