@@ -57,7 +57,7 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     rss_mb: Megabytes
     """Resident memory, with all workers, in units of 10**6 bytes."""
     loop_lag_ms: DurationMs
-    """The event loop's greatest delay in the last interval."""
+    """The event loop's greatest delay in the last interval, sampled once a second."""
     temperature_c: Annotated[float, Meta(ge=-100, le=200)] | None
     """CPU temperature, degrees Celsius; null without a sensor."""
     at_ms: AtMs

@@ -69,6 +69,7 @@ class TelemetryPart(Part):
         self._counters = context.parts.require(FleetCounters)
         self._heartbeat = HeartbeatPublisher(here, world)
         self._loop_lag_ms = 0.0
+        """The event loop's greatest delay since the last periodic resources message."""
         self._cpu = CpuMeter()
         self._must_announce_rules = False
         """Whether to publish resources early, because a new neighbour may not know this device's rules."""
@@ -133,7 +134,7 @@ class TelemetryPart(Part):
                 self._publish_slow()
             await asyncio.sleep(before + period_s - time.monotonic())
             lag_s = max(0.0, time.monotonic() - before - period_s)
-            self._loop_lag_ms = lag_s * 1000
+            self._loop_lag_ms = max(self._loop_lag_ms, lag_s * 1000)
             self._world.liveness.loop_lag(int(lag_s * 1e9))
             if lag_s > HEARTBEAT_S:
                 self._world.liveness.exclude_pause(int(lag_s * 1e9), time.monotonic_ns())
@@ -169,6 +170,7 @@ class TelemetryPart(Part):
 
     def _publish_slow(self) -> None:
         self._publish_resources()
+        self._loop_lag_ms = 0.0
         self._links.publish_changes()
         in_use = self._parts.names()
         if in_use is not None:
