@@ -28,7 +28,7 @@ REPLAYS := frames tracker floor calibration
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels release clean
+.PHONY: help install develop demo bench fuzz test test-quick test-slow test-demos test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels release clean
 
 help:
 	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C stops them"
@@ -37,7 +37,8 @@ help:
 	@echo "make test      lint, types and the tests that are quick"
 	@echo "make test-quick only those tests"
 	@echo "make test-slow the slow tests"
-	@echo "make test-all  both"
+	@echo "make test-demos the tests of the real-time demos, one at a time"
+	@echo "make test-all  all of these"
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
 	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
@@ -143,14 +144,19 @@ test-quick: develop
 
 # Hypothesis's tests are among them, since `make test` draws only a fifth of their examples.
 test-slow: develop
-	$(BIN)/pytest $(PARALLEL) -m "(slow or hypothesis) and not long and $(HERE)"
+	$(BIN)/pytest $(PARALLEL) -m "(slow or hypothesis) and not long and not demo and $(HERE)"
+
+# A demo runs up to a dozen processes in real time. Beside other tests, they would miss their deadlines.
+test-demos: develop
+	$(BIN)/pytest -m "demo and not long"
 
 test-all: test
 	$(MAKE) test-slow
+	$(MAKE) test-demos
 
 test-long: develop
-	$(BIN)/pytest $(PARALLEL) -m "long and not docker"
-	$(BIN)/pytest -m "long and docker"
+	$(BIN)/pytest $(PARALLEL) -m "long and not docker and not demo"
+	$(BIN)/pytest -m "long and (docker or demo)"
 	tools/check_upgrade.sh -q -m long
 	tools/check_sklearn.sh -q
 	tools/check_tritonclient.sh -q

@@ -26,6 +26,7 @@ jobs:
           - { check: test, python: "3.13" }
           - { check: test, python: "3.14" }
           - { check: test-slow, python: "3.11" }
+          - { check: test-demos, python: "3.11" }
     steps:
       - uses: actions/checkout@v5
         with:
@@ -37,7 +38,7 @@ jobs:
         env:
           PYTHON: python
       - run: make demo OPTIONS=--headless
-        if: matrix.check == 'test-slow'
+        if: matrix.check == 'test-demos'
 
   # Left out: the job above covers `newer-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.
   nightly:

@@ -97,6 +97,7 @@ def page():
     assert not problems
 
 
+@pytest.mark.demo
 def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
     page.goto(city)
     rows = page.locator("#devices tbody tr")
@@ -141,6 +142,7 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
         assert page.locator("header").evaluate("header => header.scrollWidth") <= width
 
 
+@pytest.mark.demo
 def test_hall_has_its_shelves_robots_with_their_speeds_and_devices_that_agree(hall, page):
     page.goto(hall)
     page.locator("#map").get_by_text("12 solids").wait_for()
@@ -156,6 +158,7 @@ def test_hall_has_its_shelves_robots_with_their_speeds_and_devices_that_agree(ha
     assert (PICTURES / "hall.png").stat().st_size <= PICTURE_BYTES_MAX
 
 
+@pytest.mark.demo
 def test_swarm_has_its_three_rocks_under_their_ids(swarm, page):
     page.set_viewport_size({"width": 1200, "height": 776})
     page.goto(swarm)

@@ -19,6 +19,7 @@ PAGE = "docs/features/junctions.md"
 
 @pytest.mark.slow
 @needs_mosquitto
+@pytest.mark.demo
 def test_looking_inside_the_demo(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     vehicles, subscribe, publish, find, with_tls, check = commands(PAGE)

@@ -87,6 +87,7 @@ async def test_violation_fails_the_check_although_every_step_has_happened(monkey
 
 
 @pytest.mark.slow
+@pytest.mark.demo
 def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
     port = free_ports(10, beside=TLS_PORT_OFFSET)
     ended = subprocess.run(
@@ -102,6 +103,7 @@ def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.timeout(400)
+@pytest.mark.demo
 def test_real_robots_without_watched_fail_the_check():
     command = [sys.executable, "-c", UNGUARDED, str(free_ports(10, beside=TLS_PORT_OFFSET))]
     ended = subprocess.run(command, capture_output=True, text=True, check=False, **OWN_CPU_SHARE)

@@ -122,6 +122,7 @@ def wait_gone(processes):
 
 
 @pytest.mark.slow
+@pytest.mark.demo
 def test_headless_run_with_all_faults_passes_and_cleans_up(start, port, tmp_path):
     process = start("headless=True", "seconds=9", "json_output=True")
     output, errors = process.communicate()
@@ -266,6 +267,7 @@ def test_port_beyond_the_valid_range_is_rejected(start):
 
 
 @pytest.mark.long
+@pytest.mark.demo
 def test_three_devices_share_a_model_in_stages(start, port, tmp_path):
     """The camera j-1-1 asks the gateway j-0-1, which asks the traffic light j-2-1."""
     process = start("headless=True", "calm=True", "speed=1.0", "seconds=600", "stages=True")
