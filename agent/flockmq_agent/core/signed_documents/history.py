@@ -91,6 +91,8 @@ class PastVersion(msgspec.Struct, frozen=True):
     sha256: str
     replaces: str = ""
     """Digest of the document that the operator meant to replace."""
+    file: str | msgspec.UnsetType = msgspec.UNSET
+    """Digest of a model's first file; unset for other documents, and in the entries of releases up to 0.11.0."""
 
     @property
     def is_shortened(self) -> bool:

@@ -18,7 +18,7 @@ from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import is_of_other_site, parse
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from flockmq_agent.core.signed_documents.access import FleetAccess
 
@@ -41,6 +41,8 @@ class FleetSnapshot(NamedTuple):
     """The models that this device tracks."""
     other_sites: tuple[tuple[str, bytes], ...] = ()
     """Topic and payload of the other sites' values, such as those from before a change of site."""
+    model_inputs: Mapping[str, tuple[str, ...]] = {}
+    """The keys of the device's `[model.inputs]`, under the name of its model."""
 
     @property
     def of_all_sites(self) -> dict[str, bytes]:
@@ -53,6 +55,7 @@ class _Report(msgspec.Struct):
     device: str
     follows: str | None = None
     shares: tuple[str, ...] = ()
+    model_inputs: tuple[str, ...] = ()
 
 
 async def fetch_retained(access: FleetAccess, filters: Sequence[str]) -> FleetSnapshot:
@@ -87,7 +90,8 @@ def _snapshot(report: _Report, values: dict[str, bytes]) -> FleetSnapshot:
     own = {at: each for at, each in values.items() if not is_of_other_site(at, report.site)}
     others = tuple((at, each) for at, each in values.items() if at not in own)
     follows = frozenset(filter(None, (report.follows, *report.shares)))
-    return FleetSnapshot(report.site, report.device, own, follows, others)
+    inputs = {report.follows: report.model_inputs} if report.follows else {}
+    return FleetSnapshot(report.site, report.device, own, follows, others, inputs)
 
 
 async def publish_retained(

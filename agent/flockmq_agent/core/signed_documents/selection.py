@@ -102,8 +102,16 @@ def signature_text(signer: str) -> str:
     return f"signed by {signer}"
 
 
+class _Content(msgspec.Struct, frozen=True):
+    sha256: str = ""
+
+
+class _Variant(msgspec.Struct):
+    content: _Content = _Content()
+
+
 class _Head(msgspec.Struct):
-    """The fields that all kinds of document have in common."""
+    """The fields of any kind of document that its history needs."""
 
     counter: int
     made_ms: int
@@ -111,6 +119,7 @@ class _Head(msgspec.Struct):
     value: msgspec.Raw = msgspec.Raw(b"")
     replaces: str = ""
     device: str = ""
+    variants: tuple[_Variant, ...] = ()
 
 
 _read_head: Final = msgspec.json.Decoder(_Head).decode
@@ -133,8 +142,15 @@ def read_document(trust: ModelTrust | None, topic: str, payload: bytes) -> Docum
     if len(value) > VALUE_CHARACTERS:
         value = f"{value[:VALUE_CHARACTERS]}…"
     operator, digest = "" if signature is None else signature.operator, sha256(data).hexdigest()
+    file = next(filter(None, (variant.content.sha256[:64] for variant in head.variants)), "")
     version = PastVersion(
-        head.version or value, head.counter, operator, head.made_ms, digest, head.replaces
+        head.version or value,
+        head.counter,
+        operator,
+        head.made_ms,
+        digest,
+        head.replaces,
+        file=file or msgspec.UNSET,
     )
     return Document(payload, data, version, signature, head.device)
 

@@ -149,7 +149,7 @@ async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
             raise NoDevice("the broker closed the connection")
 
     earlier = (SignedVersion(manifest(version="1"), b"", b"", Signer(None, {})), None, None)
-    prepared = PreparedRollback(Access(), earlier, 1.0, None, "")
+    prepared = PreparedRollback(Access(), FleetSnapshot("town", "a", {}), earlier, 1.0, None, "")
     with pytest.raises(NoDevice) as told:
         await prepared.publish()
     assert str(told.value) == (

@@ -364,19 +364,23 @@ def rollback(
     ] = None,
     days: Days = 365,
     ignore_readers: IgnoreReaders = False,
+    wait_for: Wait = 0,
+    within: Within = 300,
     json: Json = False,
 ) -> None:
     """Publish an earlier version again.
 
     Requires the --identity of the operator who published it. All devices switch at once, without canaries or a health
-    window, unless that version has never run.
+    window, unless that version has never run. The command fails if the connected device refuses the version.
     """
     from flockmq_agent.cli.commands.model import publish as model_publish
     from flockmq_agent.cli.output.text import print_result
 
     target = connection.target()
     print_result(
-        lambda: model_publish.rollback(name, to, target, days, ignores_readers=ignore_readers),
+        lambda: model_publish.rollback(
+            name, to, target, days, ignores_readers=ignore_readers, devices=wait_for, wait_s=within
+        ),
         as_json=json,
     )
 

@@ -59,7 +59,7 @@ def print_history(
             table.add_row(
                 escaped(subject),
                 str(each.counter),
-                escaped(each.version),
+                escaped(_label(each, versions)),
                 escaped(each.operator) or "(unsigned)",
                 signed_at,
                 escaped(_conflict(before, each)),
@@ -69,6 +69,16 @@ def print_history(
         console_for_tables().print(table)
     else:
         print_line(f"this device knows no {version} yet")
+
+
+def _label(version: PastVersion, versions: Sequence[PastVersion]) -> str:
+    """Return a version's name, with the beginning of its file's digest if other bytes have had the same name."""
+    files = {other.file for other in versions if other.version == version.version and other.file}
+    return (
+        f"{version.version} (file {version.file[:8]})"
+        if version.file and len(files) > 1
+        else version.version
+    )
 
 
 def _conflict(before: PastVersion | None, version: PastVersion) -> str:

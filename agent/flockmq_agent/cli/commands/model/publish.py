@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.cli.commands.model.package_names import find_package
-from flockmq_agent.cli.commands.model.wait import wait_for_version
+from flockmq_agent.cli.commands.model.version_notes import notes_on
+from flockmq_agent.cli.commands.model.wait import wait_for_verdict, wait_for_version
 from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import ModelUnusable, NoDevice
 from flockmq_agent.core.signed_documents.retained import fetch_retained
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.inference.models.manifest import Draft
     from flockmq_agent.inference.models.packages.package import Package
-    from flockmq_agent.inference.models.publishing.rollback import RollbackResult
     from flockmq_agent.inference.models.publishing.signing import SignedVersion
 
 __all__ = ["PublishResult", "PublishSettings", "publish", "rollback"]
@@ -91,6 +91,8 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
     rollout = msgspec.structs.replace(loaded.draft.rollout, **settings.rollout)
     draft = msgspec.structs.replace(loaded.draft, rollout=rollout)
     signed = _sign(draft, fleet, target, settings)
+    for note in notes_on(draft, fleet, target.identity):
+        print_line(note)
     uploaded_bytes = 0
     if settings.upload:
         try:
@@ -115,14 +117,18 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
     print_line(published.describe(settings.days))
     published.uploaded_bytes = uploaded_bytes
     if settings.devices:
-        digest = sha256_of(signed.data)
-        published.running = asyncio.run(
-            wait_for_version(
-                target, fleet.site, draft.name, settings.devices, settings.wait_s, digest
-            )
-        )
-        print_line(f"{count_of(published.running, 'device')} running it")
+        published.running = _wait(signed, target, settings.devices, settings.wait_s)
     return published
+
+
+def _wait(signed: SignedVersion, target: Target, devices: int, wait_s: float) -> int:
+    """Wait until enough devices run a version, and print and return their number."""
+    site, name = signed.manifest.site, signed.manifest.name
+    running = asyncio.run(
+        wait_for_version(target, site, name, devices, wait_s, sha256_of(signed.data))
+    )
+    print_line(f"{count_of(running, 'device')} running it")
+    return running
 
 
 def _publish_to_sites(package: Package, target: Target, settings: PublishSettings) -> PublishResult:
@@ -149,11 +155,19 @@ def _publish_to_sites(package: Package, target: Target, settings: PublishSetting
 
 
 def rollback(
-    name: str, version: str | None, target: Target, days: float, *, ignores_readers: bool = False
+    name: str,
+    version: str | None,
+    target: Target,
+    days: float,
+    *,
+    ignores_readers: bool = False,
+    devices: int,
+    wait_s: float,
 ) -> PublishResult:
-    """Publish an earlier version with a new counter.
+    """Publish an earlier version with a new counter, and wait for the connected device and for `devices` in all.
 
     Raises:
+        ModelUnusable: The connected device does not take the version, or too few devices run it in time.
         ModelMissing: The operator's identity folder has no such version.
         IdentityUnusable: There is no identity, or it is not an operator's.
         NoDevice: No device answers, or the device refuses the version.
@@ -165,15 +179,21 @@ def rollback(
             "the old package again with `flockmq model publish`"
         )
 
-    async def run() -> RollbackResult:
-        prepared = await prepare_rollback(
+    prepared = asyncio.run(
+        prepare_rollback(
             name, target, identity, version=version, days=days, ignores_readers=ignores_readers
         )
-        return await prepared.publish()
-
-    published, lines = asyncio.run(run())
-    for line in lines:
+    )
+    signed, fleet = prepared.earlier.signed, prepared.fleet
+    notes = notes_on(signed.manifest, fleet, identity)
+    published, lines = asyncio.run(prepared.publish())
+    for line in (*lines, *notes):
         print_line(line)
+    if name in fleet.follows:
+        digest = sha256_of(signed.data)
+        asyncio.run(wait_for_verdict(target, fleet.device, signed.manifest, digest, wait_s))
+    if devices:
+        published.running = _wait(signed, target, devices, wait_s)
     return published
 
 

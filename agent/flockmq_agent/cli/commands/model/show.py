@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from rich.table import Table
 
+from flockmq_agent.cli.commands.model.rollout_view import absence_in
 from flockmq_agent.cli.commands.model.wait import wait_for_version
 from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json, print_line, printable
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 
 MODELS: Final = "flock/v1/+/model/+"
+LIVENESS: Final = "flock/v1/+/status/+"
 STATUSES: Final = "flock/v1/+/model-status/+/+"
 
 
@@ -58,9 +60,12 @@ class DeviceModel(msgspec.Struct):
     version: str
     """The version that `state` and `reason` refer to."""
     state: str
+    """The state that the device reports, or `down` or `lost` if the device is."""
     reason: str
     refused: dict[str, int]
     """How many versions were refused, by reason."""
+    unused_inputs: tuple[str, ...] = ()
+    """The keys of `[model.inputs]` that the running version does not take."""
 
 
 def list_models(target: Target, *, as_json: bool = False) -> None:
@@ -137,7 +142,7 @@ def status(
             raise ModelUnusable("--wait-for needs the name of a model")
         site = asyncio.run(fetch_retained(target, [])).site
         asyncio.run(wait_for_version(target, site, name, devices, wait_s))
-    fleet = asyncio.run(fetch_retained(target, [MODELS, STATUSES]))
+    fleet = asyncio.run(fetch_retained(target, [MODELS, LIVENESS, STATUSES]))
     names = {name, *_stages_of(name, fleet, target)} if name is not None else None
     statuses = _read_statuses(fleet, names, _others_manifests(name, fleet))
     published = [
@@ -152,13 +157,15 @@ def status(
     table = Table("device", "model", "running", "version", "state", "reason", box=None)
     for each in statuses:
         refused = ", ".join(f"{reason} ({count})" for reason, count in each.refused.items())
+        unused = ", ".join(f"inputs.{key}" for key in each.unused_inputs)
+        notes = each.reason, unused and f"unused: {unused}", refused and f"refused: {refused}"
         table.add_row(
             escaped(each.device),
             each.model,
-            escaped(each.running or "none"),
+            escaped(each.running or ("unknown" if each.state == "lost" else "none")),
             escaped(each.version),
             each.state if each.state == "active" else f"[yellow]{each.state}[/yellow]",
-            escaped("; ".join(filter(None, (each.reason, refused and f"refused: {refused}")))),
+            escaped("; ".join(filter(None, notes))),
         )
     which = "a model" if name is None else f"model {name}; `flockmq model list` shows all"
     _print_table(table, f"no device has published the status of {which}")
@@ -179,19 +186,30 @@ def _read_statuses(
         if not isinstance(each, ModelStatus) or each.manifest in others:
             continue
         if names is None or each.name in names:
-            running = each.running or (each.version if each.state == "active" else None)
-            statuses.append(
-                DeviceModel(
-                    parse(topic)["device"],
-                    each.name,
-                    running,
-                    each.version,
-                    each.state,
-                    each.reason,
-                    each.refused,
-                )
-            )
+            device = parse(topic)["device"]
+            absence = absence_in(fleet.retained.get(f"flock/v1/{fleet.site}/status/{device}", b""))
+            statuses.append(_device_model(device, each, absence))
     return statuses
+
+
+def _device_model(device: str, status: ModelStatus, absence: str) -> DeviceModel:
+    """Return a device's row. The status of a device that is `down` or `lost` is only its last word."""
+    running = status.running or (status.version if status.state == "active" else None)
+    if absence:
+        reason = f"it last ran version {running}" if running else ""
+        return DeviceModel(
+            device, status.name, None, status.version, absence, reason, status.refused
+        )
+    return DeviceModel(
+        device,
+        status.name,
+        running,
+        status.version,
+        status.state,
+        status.reason,
+        status.refused,
+        status.unused_inputs,
+    )
 
 
 def _stages_of(name: str, fleet: FleetSnapshot, target: Target) -> list[str]:

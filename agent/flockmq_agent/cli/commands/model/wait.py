@@ -1,9 +1,7 @@
-"""Waits until devices run the published version, for `--wait-for` of `flockmq model status` and `publish`.
+"""Waits until devices run the published version, for `flockmq model status`, `publish` and `rollback`.
 
-A device is counted if the model, or each stage of it that the device runs, is `active` with the currently published
-manifest. Manifest and statuses are retained, so none is missed. If another version is published meanwhile, the wait
-continues for the new version. The wait ends early if a device has rejected the version and no device is still adopting
-it.
+Manifest and statuses are retained, so none is missed. If another version is published meanwhile, the wait continues for
+the new version. The wait ends early if a device has rejected the version and no device is still adopting it.
 
 Devices that only read the model's results check each version against their rules, commands and inputs. The wait prints
 what they find.
@@ -12,31 +10,21 @@ what they find.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
+from flockmq_agent.cli.commands.model.rollout_view import ADOPTING, RolloutView
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import print_line, printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.local_topics import READERS_TOPIC
-from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, decode
-from flockmq_agent.contract.payloads.problem import READER
-from flockmq_agent.inference.models.content import sha256_of
-from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
-from flockmq_broker.api.runtime import time_limit_at
-from flockmq_broker.api.security import (
-    ManifestSignatureError,
-    manifest_in,
-    read_envelope,
-)
-from flockmq_broker.api.topics import classify, parse
+from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
+from flockmq_agent.inference.models.rollout.input_fit import NO_INPUT
+from flockmq_broker.api.runtime import time_limit, time_limit_at
+from flockmq_broker.api.topics import classify
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.inference.models.manifest import Manifest
 
@@ -46,111 +34,52 @@ GIVE_UP_S: Final = 5.0
 estimate, not measured."""
 READERS_S: Final = 6.0
 """How long the verdict of a reading device may take: it is sent at once, and if that is lost, again within 5 s."""
-ADOPTING: Final = {"missing": "fetching", "waiting": "waiting", "watched": "testing"}
-"""The states from which a device may still come to run the version, each with its display text."""
 
 
-class _Rollout:
-    """Collects the published manifest of a model, and the status of each device."""
+def _topics_of(site: str, name: str) -> list[str]:
+    """Return the topics of a rollout. The devices' liveness comes first, so that no absent device is ever counted."""
+    return [f"flock/v1/{site}/{rest}" for rest in ("status/+", f"model/{name}", "model-status/+/+")]
 
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self.manifest: Manifest | None = None
-        self.digest = ""
-        """Digest of the encoded manifest."""
-        self._statuses: dict[tuple[str, str], ModelStatus] = {}
-        """The statuses of all models and stages, by device and name."""
-        self._readers: dict[str, Resources] = {}
-        """The newest resources of each device."""
 
-    def update(self, topic: str, payload: bytes) -> None:
-        """Store a received value; invalid ones are ignored."""
-        kind = classify(topic).name
-        try:
-            if topic == READERS_TOPIC:
-                self._readers = (
-                    msgspec.json.decode(payload, type=dict[str, Resources]) | self._readers
-                )
-            elif kind == "resources":
-                if isinstance(resources := decode(kind, payload), Resources):
-                    self._readers[parse(topic)["device"]] = resources
-            elif kind == "model":
-                data = manifest_in(read_envelope(payload))
-                self.manifest, self.digest = read_manifest(data), sha256_of(data)
-            elif kind == "model-status":
-                status = decode(kind, payload)
-                if isinstance(status, ModelStatus):
-                    ids = parse(topic)
-                    self._statuses[ids["device"], ids["name"]] = status
-        except (ManifestSignatureError, InvalidManifestError, PayloadInvalid, msgspec.DecodeError):
-            pass
+async def wait_for_verdict(
+    target: Target, device: str, manifest: Manifest, digest: str, wait_s: float
+) -> None:
+    """Wait until one device has tried a version that was just published, or says that it cannot try it yet.
 
-    @property
-    def statuses(self) -> dict[str, ModelStatus]:
-        """The status of each device. Of one with several stages, it is that of a stage which is not running yet."""
-        stages = self.manifest.stages if self.manifest is not None else ()
-        names = {self._name, *(status_name(self._name, stage.name) for stage in stages)}
-        found: dict[str, ModelStatus] = {}
-        for (device, name), status in list(self._statuses.items()):
-            runs = (status.state, status.manifest) == ("active", self.digest)
-            if name in names and not (runs and device in found):
-                found[device] = status
-        return found
-
-    def running(self) -> set[str]:
-        """Return the devices that run the published version."""
-        return {device for device, status in self._current_statuses() if status.state == "active"}
-
-    def unchecked(self) -> list[str]:
-        """Return the devices that read the model's results, and have not yet judged the published version."""
-        counter = self.manifest.counter if self.manifest is not None else 0
-        readers = sorted(self._readers.items())
-        return [device for device, each in readers if each.reads.get(self._name, counter) < counter]
-
-    def warnings(self) -> Iterator[str]:
-        """Describe each reader that the published version does not serve."""
-        unchecked = self.unchecked()
-        for device, resources in sorted(self._readers.items()):
-            if device in unchecked:
-                yield f"{device} reads this model, and has not checked this version yet; see `flockmq status`"
-                continue
-            for each in resources.problems:
-                if each.kind == READER and each.about.partition("/")[0] in {self._name, "+"}:
-                    yield printable(f"{device}: {each.what}: {each.why}; {each.do}")
-
-    def check_manifest(self, digest: str) -> None:
-        """Raise `ModelUnusable` if the published manifest has another digest. An empty `digest` matches any."""
-        if digest and digest != self.digest and self.manifest is not None:
-            raise ModelUnusable(
-                f"devices run version {printable(self.manifest.version)} of {self.manifest.name}, which another "
-                "operator published later or at the same time; to use yours, publish it again"
-            )
-
-    def has_failed(self) -> bool:
-        """Return whether a device has rejected the version, and no device is still adopting it."""
-        states = {status.state for _, status in self._current_statuses()}
-        return bool(states - {"active"}) and not states & ADOPTING.keys()
-
-    def describe(self, name: str, devices: int) -> tuple[str, float]:
-        """Return a progress text for the rollout, and the completed fraction."""
-        running = len(self.running())
-        doing = Counter(ADOPTING.get(status.state, "") for _, status in self._current_statuses())
-        others = "".join(f", {count} {what}" for what, count in doing.items() if what)
-        return f"{name}: {running} of {devices} devices run it{others}", min(1, running / devices)
-
-    def _current_statuses(self) -> list[tuple[str, ModelStatus]]:
-        """Return the statuses that refer to the published manifest."""
-        statuses = self.statuses.items()
-        return [(device, status) for device, status in statuses if status.manifest == self.digest]
-
-    def describe_others(self) -> str:
-        """Return the statuses of all devices that do not run the published version, as text."""
-        running = self.running()
-        return "; ".join(
-            f"{device}: {status.version} {status.state} {printable(status.reason)}".rstrip()
-            for device, status in sorted(self.statuses.items())
-            if device not in running
-        )
+    Raises:
+        ModelUnusable: The device refuses the version, or does not come to run it in time.
+        NoDevice: No device answers, or the connection breaks.
+    """
+    rollout = RolloutView(manifest.name)
+    version = f"version {printable(manifest.version)} of {manifest.name}"
+    async with connect(target) as client:
+        await client.subscribe(*_topics_of(manifest.site, manifest.name))
+        with suppress(TimeoutError), progress(lambda: (f"waiting until {device} runs it", None)):
+            async with time_limit(wait_s):
+                async for message in client.messages:
+                    rollout.update(message.topic, message.payload)
+                    rollout.check_manifest(digest)
+                    if (status := rollout.current_statuses().get(device)) is None:
+                        continue
+                    if status.state in RUNNING:
+                        print_line(f"{device} runs it")
+                        return
+                    if status.state not in ADOPTING or status.reason.startswith(NO_INPUT):
+                        break
+                    if status.state == "missing" or manifest.rollout.canary_share:
+                        print_line(
+                            f"warning: it does not run yet on {rollout.describe_device(device)}"
+                        )
+                        return
+    status = rollout.statuses.get(device)
+    runs = (
+        f"still runs version {printable(status.running)}"
+        if status and status.running
+        else "runs no version"
+    )
+    raise ModelUnusable(
+        f"{version} is published, but {device} {runs}; {rollout.describe_device(device)}"
+    )
 
 
 async def wait_for_version(
@@ -173,10 +102,11 @@ async def wait_for_version(
         ModelUnusable: Too few devices run the version in time, or they run another version.
         NoDevice: No device answers, or the connection breaks.
     """
-    rollout = _Rollout(name)
+    rollout = RolloutView(name)
     async with connect(target) as client:
         await client.subscribe(READERS_TOPIC, f"flock/v1/{site}/resources/+")
-        await client.subscribe(f"flock/v1/{site}/model/{name}", f"flock/v1/{site}/model-status/+/+")
+        for topic in _topics_of(site, name):
+            await client.subscribe(topic)
         try:
             with progress(lambda: rollout.describe(name, devices)):
                 clock = asyncio.get_running_loop().time

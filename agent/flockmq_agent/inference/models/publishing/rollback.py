@@ -74,6 +74,7 @@ class PreparedRollback(NamedTuple):
     """An earlier version that is signed and uploaded, but not published."""
 
     access: FleetAccess
+    fleet: FleetSnapshot
     earlier: _Earlier
     days: float
     uploaded: UploadResult | None
@@ -157,8 +158,8 @@ async def prepare_rollback(
     try:
         uploaded = await upload(access, fleet, signed.payload, signed.manifest, package)
     except NoDevice as error:
-        return PreparedRollback(access, earlier, days, None, str(error))
-    return PreparedRollback(access, earlier, days, uploaded, "")
+        return PreparedRollback(access, fleet, earlier, days, None, str(error))
+    return PreparedRollback(access, fleet, earlier, days, uploaded, "")
 
 
 def _sign_earlier(

@@ -1,0 +1,112 @@
+"""Compares a version that is about to be published with the fleet's settings and with earlier versions.
+
+Nothing here stops a publication. The devices decide whether a version fits them, but they cannot know which outputs
+other programs read, or what an operator means by a version's name.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.cli.commands.model.rollout_view import RolloutView
+from flockmq_agent.cli.output.text import printable
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
+from flockmq_agent.core.signed_documents.history import PastVersion
+from flockmq_agent.inference.engine.tensors.named_arrays import describe_unconfigured, match_keys
+from flockmq_agent.inference.models.declared_inputs import declared_inputs, joined_names
+from flockmq_agent.inference.models.publishing.history import read_published
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.inference.models.manifest import Draft, Manifest
+
+NAMED_MAX: Final = 5
+"""Maximum number of devices that one line names."""
+
+
+def notes_on(draft: Draft, fleet: FleetSnapshot, identity: Path | None) -> list[str]:
+    """Return the lines to print about a version. `fleet` and the identity folder are from before its publication."""
+    rollout = RolloutView.of_retained(draft.name, fleet.retained)
+    earlier: list[Manifest] = []
+    if identity is not None:
+        with suppress(ModelMissing):
+            earlier += [
+                version.manifest for version in read_published(identity, fleet.site, draft.name)
+            ]
+    if rollout.manifest is not None:
+        earlier.append(rollout.manifest)
+    keys = {device: status.inputs for device, status in rollout.statuses.items()}
+    if (
+        draft.name in fleet.model_inputs
+    ):  # the connected device has no status before its first version
+        keys[fleet.device] = fleet.model_inputs[draft.name]
+    notes = (
+        *_reused_name(draft, earlier, fleet),
+        *_lost_outputs(draft, earlier, rollout),
+        *_input_notes(draft, keys),
+    )
+    return [printable(note) for note in notes]
+
+
+def _reused_name(draft: Draft, earlier: Sequence[Manifest], fleet: FleetSnapshot) -> Iterator[str]:
+    """Warn if this operator, or anybody whom the device remembers, has used the version's name for another file."""
+    files = {
+        old.counter: old.variants[0].content.sha256
+        for old in earlier
+        if old.version == draft.version
+    }
+    with suppress(msgspec.DecodeError):
+        past = msgspec.json.decode(
+            fleet.retained.get(VERSIONS_TOPIC, b"{}"), type=dict[str, list[PastVersion]]
+        )
+        files |= {
+            old.counter: old.file
+            for old in past.get(draft.name, ())
+            if old.version == draft.version and old.file
+        }
+    own = {variant.content.sha256 for variant in draft.variants}
+    if counters := [counter for counter, file in files.items() if file not in own]:
+        yield (
+            f"warning: version {draft.version} was already published with other bytes, under counter {max(counters)}; "
+            "results do not tell them apart, and `rollback --to` takes the later one, so give each version its own name"
+        )
+
+
+def _lost_outputs(draft: Draft, earlier: Sequence[Manifest], rollout: RolloutView) -> Iterator[str]:
+    """Warn of the outputs that a running version has, and the new one lacks."""
+    by_version = {old.version: old for old in earlier}
+    names = {status.running for status in rollout.statuses.values()}
+    running = [old for version, old in by_version.items() if version in names] or earlier[-1:]
+    outputs = [output.name for output in draft.results]
+    for old in running:
+        lost = [output.name for output in old.results if output.name and output.name not in outputs]
+        if lost and all(outputs):
+            yield (
+                f"warning: version {draft.version} lacks the output {', '.join(lost)} of version {old.version}, and "
+                f"gives {', '.join(outputs)}; programs that read results by name must be changed"
+            )
+
+
+def _input_notes(draft: Draft, keys_by_device: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Name the configured inputs that the version does not take, and warn of its inputs that a device lacks."""
+    names = [tensor.name for tensor in declared_inputs(draft)]
+    required = [name for name in names if name not in joined_names(draft)]
+    devices_by_keys = defaultdict(list)
+    for device, keys in sorted(keys_by_device.items()):
+        if keys and names:
+            devices_by_keys[tuple(keys)].append(device)
+    for keys, devices in devices_by_keys.items():
+        more = f" and {len(devices) - NAMED_MAX} more" if len(devices) > NAMED_MAX else ""
+        where = ", ".join(devices[:NAMED_MAX]) + more
+        if missing := describe_unconfigured(keys, required):
+            yield f"warning: version {draft.version} cannot run on {where}: {missing}"
+        elif unused := [f"inputs.{key}" for key in keys if key not in match_keys(keys, names)]:
+            yield f"version {draft.version} does not take {', '.join(unused)} of {where}"
