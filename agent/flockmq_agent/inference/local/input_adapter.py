@@ -28,7 +28,7 @@ from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.messages import DetectedObject
     from flockmq_agent.core.parts.events import BatchEvent
@@ -166,6 +166,10 @@ class InputAdapter(ABC):
         """Return those of `paths` that a version reads."""
         del info
         return self.paths
+
+    def own_distances(self) -> Mapping[str, Sequence[float]]:
+        """Return, by input, the distances that the floor map has supplied for the last run."""
+        return {}
 
     def note_failure(self) -> None:  # noqa: B027 - optional
         """Record that a run has given no result."""

@@ -2,10 +2,14 @@
 
 Unscaled bytes or raw samples nearly all exceed the quantised range, so that the model sees, for example, a white
 picture. These inputs are not refused, since a real anomaly may also lie far outside the range.
+
+The distances that flockmq itself supplies are left out. They are in metres, and the one for "nothing near" is meant to
+saturate.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
@@ -18,12 +22,20 @@ from flockmq_agent.inference.engine.tensors.named_arrays import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping, Sequence
 
+    from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.inference.engine.results import ModelInfo
 
 LASTING_S: Final = 5.0
 """Time for which inputs must saturate before that is a problem. An estimate."""
+
+
+def _without(array: Array, values: Sequence[float]) -> Array:
+    """Return an array without one occurrence of each of some values."""
+    for value, times in Counter(values).items():
+        array = np.delete(array, np.flatnonzero(array == value)[:times])
+    return array
 
 
 class SaturationCheck:
@@ -34,7 +46,9 @@ class SaturationCheck:
         self._found = ""
         self.is_due = True
 
-    def examine(self, given: Any, model: ModelInfo) -> None:
+    def examine(
+        self, given: Any, model: ModelInfo, own_distances: Mapping[str, Sequence[float]]
+    ) -> None:
         """Check named inputs or a flat array for saturation. Raises ValueError or TypeError for non-numeric data."""
         self.is_due, self._found = False, ""
         tensors = model.inputs if isinstance(given, dict) else (model.input,)
@@ -45,7 +59,7 @@ class SaturationCheck:
         )
         for tensor in tensors:
             if tensor.scale and tensor.name in named:
-                array = np.asarray(named[tensor.name])
+                array = _without(np.asarray(named[tensor.name]), own_distances.get(tensor.name, ()))
                 if (found := describe_saturation(array, tensor)) and not (array % 1).any():
                     self._found = f"inputs.{tensor.name} {found}"
 

@@ -229,3 +229,12 @@ async def test_scan_beyond_the_age_limit_gives_no_decision(drives):
         seen = replace(scan(thing(1, 3, 4)), made_ns=time.monotonic_ns() - 30 * MS)
         rig.deliver(layout("pi", (0, 0, 0)), seen)
         assert (await rig.results(), rig.status.stale) == ([], 1)
+
+
+@pytest.mark.parametrize(("reading", "problems"), [(1, []), (100, ["range"])])
+async def test_own_distance_for_nothing_near_may_exceed_a_quantised_range(reading, problems):
+    quantised = model((1, 2), "int8", tensor={"scale": 0.1})
+    async with Rig(fields([PATH, "floor/map/nearest.rock.distance_m"]), quantised) as rig:
+        rig.deliver(layout("pi", (0, 0, 0)), scan(), rig.reading(reading))
+        assert await rig.results() == [100 + reading]
+        assert list(rig.problems) == problems

@@ -432,6 +432,6 @@ def test_saturation_is_found_in_any_quantised_input_that_is_given():
     base = model()
     quantised = [base.input._replace(name=each, dtype="int8", scale=1 / 128) for each in "yz"]
     check = SaturationCheck("m")
-    check.examine({"x": [[200]], "z": [[200]]}, base._replace(inputs=(base.input, *quantised)))
+    check.examine({"x": [[200]], "z": [[200]]}, base._replace(inputs=(base.input, *quantised)), {})
     (problem,) = check.problems()
     assert "inputs.z " in str(problem)
