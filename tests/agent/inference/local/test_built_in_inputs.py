@@ -234,7 +234,7 @@ async def test_scan_beyond_the_age_limit_gives_no_decision(drives):
 @pytest.mark.parametrize(("reading", "problems"), [(1, []), (100, ["range"])])
 async def test_own_distance_for_nothing_near_may_exceed_a_quantised_range(reading, problems):
     quantised = model((1, 2), "int8", tensor={"scale": 0.1})
-    async with Rig(fields([PATH, "floor/map/nearest.rock.distance_m"]), quantised) as rig:
+    async with Rig(fields([PATH, "floor/hall/nearest.rock.distance_m"]), quantised) as rig:
         rig.deliver(layout("pi", (0, 0, 0)), scan(), rig.reading(reading))
         assert await rig.results() == [100 + reading]
         assert list(rig.problems) == problems
