@@ -140,7 +140,9 @@ class Board:
         has_lagged = any(cut.at_s == self._ended_s for cut in self.clock.lagging_cuts)
         if has_lagged or not self._fleet.has_real_time_clocks:
             break_s = now() - self._ended_s + CLOCK_UNSTORED_S
-            self.clock.missed_breaks.append(WrongTime(now(), break_s))
+            self.clock.missed_breaks.append(boot := WrongTime(now(), break_s))
+            if self.clock.can_correct_break:
+                self.clock.dated_breaks.append(boot)
         self.machine.restore_power()
         self.clock.boots_s.append(now())
 
@@ -216,12 +218,6 @@ class Board:
         """Return the other devices that are alive for this one."""
         return set(self.read(lambda device: device.world.snapshot().alive(time.monotonic_ns())))
 
-    def _hears_right_clock(self) -> bool:
-        names = self.hears()
-        return any(
-            board.name in names and not board.clock_error_s for board in self._fleet.all_boards
-        )
-
     def observe(self) -> None:
         """Note which writes the device shows, and which orders it has delivered or reports as missing."""
         history, reader, now_s = self._fleet.history, self.reader, self._fleet.ledger.now()
@@ -229,8 +225,11 @@ class Board:
             self.joined_s = min(self.joined_s, now_s)
         if self.has_old_release:
             self.ran_old_release_s = now_s
-        if self.hears():
-            if not self._hears_right_clock():  # the writes leave the device with a wrong date
+        if heard := self.hears():
+            # The first link makes a date final, and that link may have been to a clock that lags too.
+            if any(
+                board.name in heard and board.clock_error_s < 0 for board in self._fleet.running
+            ):
                 history.misdated.update(self.undated)
             self.undated = [
                 each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]

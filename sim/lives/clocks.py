@@ -49,6 +49,8 @@ class ClockRecord:
     """Those at which it could notice its lag. It then resumes its own time, so a lifetime misses only the break."""
     missed_breaks: list[WrongTime] = field(default_factory=list)
     """The boots after a break that the device could not measure, each with the length of that break."""
+    dated_breaks: list[WrongTime] = field(default_factory=list)
+    """Those before whose break the clock was right."""
     can_correct_break: bool = False
     """Whether the clock was right before the last of these breaks, and no process has ended since."""
     correction: WrongTime | None = None
@@ -74,6 +76,11 @@ class ClockRecord:
     def missed_s(self, made_s: float) -> float:
         """Return by how much the breaks since a write can have prolonged its lifetime on this board."""
         return sum(boot.size_s for boot in self.missed_breaks if made_s <= boot.at_s)
+
+    def has_dated(self, made_s: float) -> bool:
+        """Return whether the clock was right before the first missed break since a write, which gives its true date."""
+        first = next((boot for boot in self.missed_breaks if made_s <= boot.at_s), None)
+        return first in self.dated_breaks
 
     def note_right_time(self) -> None:
         """Note that the clock has been synchronised, which may tell the device how long its last break was."""

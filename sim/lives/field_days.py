@@ -77,7 +77,9 @@ class FieldDay(SeasonStep):
             fleet.history.ordered_keys.add(key)
         await self._change_set(base, "add", self._key("set", "jobs/dig").name)
         if self._pick([False, False, True]):
-            await self._end(rover)
+            # A clean stop would end the wait, and leave an ordinary partition.
+            self._tell(f"{rover.name} ends ({(how := self._pick(['kill', 'power']))})")
+            await rover.end(how)
             await self._start(rover)
         else:
             rover.holdings |= dict.fromkeys(deletions, 0)
@@ -160,13 +162,16 @@ class FieldDay(SeasonStep):
         self._expect_shown_until_end(lasting)
 
     async def _shelf(self) -> None:
-        """A rover gets the time just after a week on the shelf. Its obstacles must end on all boards."""
+        """A rover gets the time after a week on the shelf. Its obstacles must end on all boards."""
         scout, *_ = await self._cast()
         await self._ntp(scout)
         walker = await self._write(scout, self._obstacle_key(scout, "walker"), ttl_s=HOUR_S)
         await self._fleet.wait(STORED_S)
         await self._take_break(7 * DAY_S)
         await (self._gather() if self._pick([True, False]) else self._start(scout))
+        if self._pick([True, False]):
+            await self._end(scout)
+            await self._start(scout)
         await self._ntp(scout)
         await self._gather()
         self._expect_gone([walker])

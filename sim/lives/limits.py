@@ -272,12 +272,16 @@ class _Case(NamedTuple):
         )
 
     def is_lifetime_resumed(self) -> bool:
-        """Return whether a lifetime has ended, but would not have without the breaks that a clock has missed."""
+        """Return whether a lifetime has ended, but would not have without the breaks that a clock has missed.
+
+        A device remembers the true ends of its own obstacles across restarts, but not those of records.
+        """
         now_s = self.fleet.ledger.now()
         return any(
             write.may_be_absent(now_s) and not write.is_overdue(now_s - missed_s)
             for write, board in self._stored_copies()
             if (missed_s := board.clock.missed_s(write.at_s))
+            if write.key.kind == "record" or not board.clock.has_dated(write.at_s)
         )
 
     def _stored_copies(self) -> list[tuple[Write, Board]]:

@@ -214,6 +214,16 @@ def test_lag_that_the_device_can_notice_brings_no_expired_obstacle_back(s):
 
 
 @scene
+def test_further_boot_excuses_a_record_with_a_true_date_but_no_obstacle(s):
+    for key in ROCK, CELL:
+        s.show(s.write(s.a, key, 1, ago_s=1_000, ttl_s=40))
+    s.a.clock.missed_breaks += [WrongTime(NOW_S - 90, 900), WrongTime(NOW_S - 10, 70)]
+    assert not s.violations()
+    s.a.clock.dated_breaks.append(s.a.clock.missed_breaks[0])
+    assert s.violations() == {"obstacle-overdue"}
+
+
+@scene
 def test_missed_break_shortens_no_lifetime(s):
     s.write(s.a, ROCK, 1, ago_s=1_000, ttl_s=1_100)
     s.a.clock.missed_breaks.append(WrongTime(NOW_S - 90, 900))
