@@ -267,7 +267,7 @@ class ValuePath(NamedTuple):
         if not self.function or not self.field:
             return ""
         if self.kind == "table":
-            table, key, _ = query = self.table_query
+            table, key, *_ = query = self.table_query
             # A count of the records with a field, such as the claimed ones, may well be 0.
             if key != "+" or self.function == "count" or table not in world.tables:
                 return ""
