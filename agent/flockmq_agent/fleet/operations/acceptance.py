@@ -9,7 +9,8 @@ clock's reading at the acceptance is used instead, which errs towards keeping da
 
 The others may be the ones that lag, as when this device alone has reached a time server. Their writes during the wait
 then have early stamps. So the wait is also placed on the clock of each neighbour that was behind when it linked, and
-the writes with stamps in that span stay. This module does no I/O.
+the writes with stamps in that span stay. If this device's clock has stood still during a reboot, the span has no known
+beginning, so all missed writes up to its end stay. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -83,9 +84,11 @@ class Acceptance:
         # The mesh corrects no stamps after a smaller step either, so the device's own writes keep their order.
         step_ms = passed_ms - waited_ms if abs(passed_ms - waited_ms) > CLOCK_STEP_MS else 0
         at_ms = then.fleet_ms + step_ms
-        is_recent = waited_ms <= BRIEF_WAIT_MS and not (has_rebooted and clock_may_lag)
+        is_measured = not (has_rebooted and clock_may_lag)
+        is_recent = is_measured and waited_ms <= BRIEF_WAIT_MS
         waits_ms = tuple(
-            range(at_ms - lag_ms, now.fleet_ms - lag_ms + CLOCK_STEP_MS) for lag_ms in lags_ms
+            range(at_ms - lag_ms if is_measured else 0, now.fleet_ms - lag_ms + CLOCK_STEP_MS)
+            for lag_ms in lags_ms
         )
         return cls(at_ms, seen, step_ms, is_recent, waits_ms, is_in_doubt=has_rebooted)
 

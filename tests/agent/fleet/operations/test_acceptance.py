@@ -128,22 +128,44 @@ def test_later_writes_stay_however_the_wait_ends(end, error_s):
     run(story)
 
 
+async def morning_of_a_lagging_fleet(fleet):
+    """Return a base that has missed an hour, and a rover that has just booted out of range with the right time."""
+    base, mate, rover = add_boards(fleet, "base", "mate", "rover")
+    fleet.split(rover)
+    for board in base, mate:
+        await board.start()
+        await fleet.wait(1)
+        await board.end("power")
+        await fleet.set_clock(board, -1)
+    await fleet.wait(HOUR_S)
+    for board in base, mate:
+        await board.start()
+    await fleet.wait(3)
+    await send(base, *YESTERDAY)
+    await rover.start()
+    return base, rover
+
+
+def test_later_writes_of_a_lagging_fleet_stay_if_the_rover_misses_the_time_of_a_reboot():
+    async def story(fleet):
+        base, rover = await morning_of_a_lagging_fleet(fleet)
+        await send(rover, *NEW_SHIFT)
+        await send(base, *LATER)
+        expected = base.read(state_of)
+        await rover.end("power")
+        await fleet.set_clock(rover, -1)
+        await fleet.wait(20)
+        await rover.start()
+        assert await agreed_state(fleet) == expected
+        assert has_note(rover)
+
+    run(story)
+
+
 @pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
 def test_rover_that_alone_has_the_time_tells_earlier_writes_from_later_ones(later, expected):
     async def story(fleet):
-        base, mate, rover = add_boards(fleet, "base", "mate", "rover")
-        fleet.split(rover)
-        for board in base, mate:
-            await board.start()
-            await fleet.wait(1)
-            await board.end("power")
-            await fleet.set_clock(board, -1)
-        await fleet.wait(HOUR_S)
-        for board in base, mate:
-            await board.start()
-        await fleet.wait(3)
-        await send(base, *YESTERDAY)
-        await rover.start()
+        base, rover = await morning_of_a_lagging_fleet(fleet)
         await send(rover, *NEW_SHIFT)
         await send(base, *later)
         assert await agreed_state(fleet) == expected
