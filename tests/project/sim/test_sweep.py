@@ -18,7 +18,7 @@ SELDOM = {
     "dropped": Options(5, faults="tight,clog,burst"),
     "gaps": Options(41, faults="tight,restart,partition"),
     "incarnation_raised": Options(11, faults="restart"),
-    "restamped": Options(10, faults="clock"),
+    "restamped": Options(1, nodes=2, faults="clock,partition,restart"),
     "spares_used": Options(0, faults="leaves,restart,partition"),  # one seed in eight has it
     "suspended": Options(6, faults="clog,burst"),
 }
