@@ -69,7 +69,7 @@ class DeviceProblems:
         own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
         found = *own, *overload_problems(fields, load), *of_parts
         named = [self._localise(finding) for finding in found]
-        named = self._lost_agents.fold(named, now_ns / 1e9)
+        named = self._lost_agents.fold(named, fields.worker, now_ns / 1e9)
         self._own = frozenset((each.kind, each.device, each.about) for each in named)
         findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
         explained = [_blame_path(each, fields.black_holes) for each in findings]

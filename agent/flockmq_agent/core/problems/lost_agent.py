@@ -2,7 +2,8 @@
 
 Without its agent, a rover has no pose and no readings, and so its model gives no results. Listed separately, these
 problems would advise changing settings that are correct. The device does not know which client publishes which reading,
-so time decides: a problem that was listed while the agent still lived has another cause, and stays.
+so time decides: a problem that was listed while the agent still lived has another cause, and stays. So does that of
+a model whose settings do not fit it.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.core.reports.fields import WorkerStatus
 
 _NO_RESULTS: Final = "the model gives no results"
 _CONSEQUENCES: Final = {
@@ -30,12 +32,15 @@ class LostAgentFolding:
     def __init__(self) -> None:
         self._listed_from_s: dict[tuple[str, str], float] = {}
 
-    def fold(self, findings: Sequence[ProblemFinding], now_s: float) -> list[ProblemFinding]:
+    def fold(
+        self, findings: Sequence[ProblemFinding], worker: WorkerStatus, now_s: float
+    ) -> list[ProblemFinding]:
         """Return a device's own findings without those that a lost agent explains, whose reason then names them."""
         self._listed_from_s = {
             key: self._listed_from_s.get(key, now_s + finding.after_s)
             for finding in findings
             if (key := (finding.kind, finding.about)) in _CONSEQUENCES
+            and not (finding.kind == "model" and worker.is_misconfigured)
         }
         explained = {key for finding in findings for key in self._explained_by(finding)}
         return [

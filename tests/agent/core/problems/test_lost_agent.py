@@ -6,6 +6,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.core.problems.lost_agent import LostAgentFolding
+from flockmq_agent.core.problems.own_problems import own_problems
+from flockmq_agent.core.reports.fields import DeviceReport, WorkerStatus
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
@@ -51,6 +55,18 @@ async def test_lost_agent_is_one_problem_on_every_device_also_after_a_restart():
                 ]
                 assert "the position is unknown" in problems(fleet, name)[0]["why"]
             await fleet.restart("a")
+
+
+@pytest.mark.parametrize(
+    ("is_misconfigured", "kinds"), [(False, ["agent"]), (True, ["agent", "model"])]
+)
+async def test_lost_agent_explains_missing_results_unless_the_settings_are_wrong(
+    is_misconfigured, kinds
+):
+    worker = WorkerStatus(problem="an input has no value", is_misconfigured=is_misconfigured)
+    lost = ProblemFinding("agent", "is lost", explains_s=(0, 60))
+    findings = [lost, *own_problems(DeviceReport("a", 1, 10, worker=worker), {})]
+    assert [finding.kind for finding in LostAgentFolding().fold(findings, worker, 10)] == kinds
 
 
 async def test_problem_from_before_the_loss_stays():
