@@ -67,7 +67,9 @@ services:
       - sh
       - -ec
       - |
-        name=$$(python3 -c "import tomllib; print(tomllib.loads(open('rover.toml', encoding='utf-8-sig').read())['model']['name'])")
+        name=$$(python3 -c "import tomllib; settings = tomllib.loads(open('rover.toml', encoding='utf-8-sig').read())
+        print(settings.get('model', {}).get('name', ''))")
+        [ "$$name" ] || { echo "rover.toml names no model, so nothing is published"; exit; }
         version=$${0:-$$(ls | sed -nE "s/^$$name-(.+)\.(tflite|onnx)$$/\1/p" | sort -V | head -1)}
         files=$$(ls | grep -Fx -e "$$name-$$version.tflite" -e "$$name-$$version.onnx") ||
           { echo "the folder has no $$name-$${version:-1}.tflite or .onnx" >&2; exit 2; }

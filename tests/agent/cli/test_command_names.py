@@ -123,7 +123,7 @@ def test_status_shows_one_thing_at_a_time(monkeypatch, capsys):
     assert "use only one of --check" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("group", ["", "messages", "fleet", "model", "setting", "user"])
+@pytest.mark.parametrize("group", ["", "swarm", "messages", "fleet", "model", "setting", "user"])
 def test_no_line_of_a_list_of_commands_is_cut(group, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     assert "..." not in output_of("help", *group.split()).partition("Commands:")[2]

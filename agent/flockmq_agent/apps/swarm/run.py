@@ -62,6 +62,8 @@ class _LiveSwarm:
         self._published: set[tuple[str, str]] = set()
         """Each site and model that has got its first version. The user may rename both."""
         self._log_positions: Counter[str] = Counter()
+        self._operating = asyncio.Lock()
+        """Keeps a button from killing the device at which a version is being published."""
 
     async def run(self) -> None:
         """Run until cancelled. Each round of the loop is one life of the devices."""
@@ -124,7 +126,9 @@ class _LiveSwarm:
             return
         versions = self._folder.versions(fleet.model)
         if (fleet.site, fleet.model) not in self._published:
-            await fleet.publish_first_version()
+            write_line(f"Publishing version {next(iter(versions))} of {fleet.model}.")
+            async with self._operating:
+                await fleet.publish_first_version()
             self._published.add((fleet.site, fleet.model))
         saved = [version for version, files in versions.items() if {*files} & {*saved_files}]
         for version in saved if saved_files else list(versions)[-1:]:
@@ -151,7 +155,8 @@ class _LiveSwarm:
     async def _serve_buttons(self) -> None:
         while True:
             for request in take_requests(self._fleet):
-                await perform(request, self._fleet, write_line)
+                async with self._operating:
+                    await perform(request, self._fleet, write_line)
             await asyncio.sleep(POLL_S)
 
     def _show(self, rover: str, line: str) -> None:

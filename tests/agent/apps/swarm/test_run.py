@@ -1,10 +1,12 @@
 """`flockmq swarm run`, and how it reads a folder."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
 import sys
+import urllib.request
 from pathlib import Path
 
 import psutil
@@ -17,8 +19,10 @@ from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.template import create_swarm
 from tests.agent.apps.swarm.live import is_alive, own_swarm
 from tests.project.docs.pages import append, edit
+from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import assert_one_line, output_of, poll_until, run_cli
+from tests.support.releases import COMMITS, unpack
 
 slow = pytest.mark.slow
 
@@ -131,9 +135,9 @@ async def test_agent_that_fails_is_quoted(tmp_path):
 @slow
 def test_swarm_follows_edits_and_survives_broken_ones(folder):
     with own_swarm(folder, "--devices", 2) as swarm:
-        output = swarm.read("r2 | this is r2 of site orchard", "model publish")
+        output = swarm.read("r2 | this is r2 of site orchard", "--wait-for")
         assert f"r2 | MQTT at port {swarm.port + 1}, page at http://127.0.0.1:" in output
-        (line,) = (line for line in output.splitlines() if "model publish" in line)
+        (line,) = (line for line in output.splitlines() if "--wait-for" in line)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         subprocess.run(["sh", "-c", line], env=os.environ | {"PATH": path}, check=True)
         swarm.read("r2 | device: runs version 2 of drive")
@@ -155,6 +159,20 @@ def test_swarm_follows_edits_and_survives_broken_ones(folder):
 
         edit(folder / "rover.toml", '"orchard"', '"grove"')
         swarm.read("r2 | this is r2 of site grove", "r2 | device: runs version 1 of drive")
+
+
+@slow
+def test_folder_of_an_earlier_release_runs_and_obeys_the_pages_button(tmp_path):
+    command = ["git", "archive", COMMITS["0.11.0"], "deploy/swarm"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip("needs the history of the repository")
+    unpack(archive.stdout, tmp_path)
+    with own_swarm(tmp_path / "deploy/swarm", "--devices", 1) as swarm:
+        page = re.search(r"http://\S+", swarm.read("r1 | this is r1"))[0]
+        urllib.request.urlopen(f"{page}/page/drill", b'{"drill": "kill", "subject": "r1"}').close()
+        swarm.read("An operator kills r1", "r1 | waiting for the device", "r1 | this is r1")
+        assert "speed" in output_of("sub", "-p", swarm.port, "-C", 1, "flock/v1/swarm/inference/#")
 
 
 STUBBORN_AGENT = """
