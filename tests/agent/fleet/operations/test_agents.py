@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.core.parts.events import LinkChangedEvent
-from flockmq_agent.fleet.operations.agents import LocalAgents
+from flockmq_agent.fleet.operations.agents import EXCUSED_S, LocalAgents
 from tests.agent.fleet.operations.one_device import OneDevice, lone_writer
 from tests.agent.fleet.operations.swarm import merged, problems, send, swarm
 from tests.broker.mesh.hostile_neighbour import containers
@@ -153,3 +153,25 @@ async def test_agents_that_have_said_goodbye_take_bounded_memory():
             agents.goodbye(f"{shift}-{number}")
         sizes.append(sorted(containers(agents)))
     assert sizes[0] == sizes[1]
+
+
+@pytest.mark.slow
+async def test_device_that_keeps_delaying_its_clients_still_notices_a_dead_agent():
+    async with OneDevice() as device:
+        device.on_message("local/flockmq/agent/driver/heartbeat", b"")
+        device.node.delays_clients = True
+        await asyncio.sleep(EXCUSED_S)
+        assert device.announced == [{"driver": "up"}]
+        await asyncio.sleep(7)
+        assert device.announced[-1] == {"driver": "lost"}
+
+
+@pytest.mark.slow
+async def test_agent_that_waits_for_a_long_clear_is_not_lost(monkeypatch):
+    monkeypatch.setattr("flockmq_agent.fleet.operations.tables.SLICE_PAUSE_S", 8)
+    async with swarm("a") as fleet:
+        for key in range(10):
+            await fleet.device("a").put_record("jobs", str(key))
+        await fleet.device("a").heartbeat("driver")
+        await fleet.device("a").clear_table("jobs")
+        assert await merged(fleet, "a", "agents") == {"a/driver": "up"}

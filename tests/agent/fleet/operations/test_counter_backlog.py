@@ -39,7 +39,7 @@ async def warnings(board):
 
 
 @pytest.mark.parametrize("has_contributed", [False, True])
-@pytest.mark.parametrize("remedy", ["start", "remove", "revoke"])
+@pytest.mark.parametrize("remedy", ["start", "replace", "remove", "revoke"])
 def test_stopped_spare_is_named_in_time_and_the_remedy_works(remedy, has_contributed):
     async def story(fleet):
         names = "store", "picker", "spare"
@@ -54,7 +54,9 @@ def test_stopped_spare_is_named_in_time_and_the_remedy_works(remedy, has_contrib
         with pytest.raises(ValueError, match="flockmq fleet remove spare"):
             await finish_orders(store, picker, range(100, 103))
 
-        if remedy == "start":
+        if remedy == "replace":
+            spare.lose_state(None)
+        if remedy in {"start", "replace"}:
             await spare.start()
         else:
             if remedy == "revoke":
