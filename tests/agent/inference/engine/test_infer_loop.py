@@ -391,7 +391,8 @@ async def test_failures_in_a_row_are_a_problem_but_a_window_that_fills_is_none(
 @pytest.mark.parametrize(
     ("age", "reason", "failed_and_stale"),
     [
-        (InputAge(0, 0, lacks="no scan", runs_anyway=True), "no scan", (1, 0)),
+        # Before the first decision, a missing input is no failure.
+        (InputAge(0, 0, lacks="no scan", runs_anyway=True), "no scan", (0, 0)),
         (InputAge(0, 10 * MS, "the door", runs_anyway=True), "the door is older than 9 ms", (0, 1)),
     ],
 )
