@@ -7,11 +7,9 @@ Exceptions:
 - After a power cut, messages received since the last checkpoint may be delivered again.
 - Retained values may be delivered again if the map has evicted some.
 - Replayed history (`rebuild`) is not a delivery. All other deliveries are called *news*.
-- A retained value whose stamp was corrected may be delivered again if another value had replaced it. Suppose that `a`
-  publishes a value and `b` deletes it, while both clocks are behind. If `a` learns the time before it receives the
-  deletion, its corrected value wins until `b` corrects the deletion too. Devices that had received both then receive
-  both again. This cannot be avoided, because no device knows yet whether `b` will correct anything. If it does not, the
-  value remains, and subscribers that did not receive it again would consider it deleted.
+- A retained value whose stamp was corrected may be delivered again if another value had replaced it. Its bundle still
+  has the early stamp. So a device can get that bundle, then a concurrent value with a stamp between the two, and then
+  the corrected value. Subscribers that did not receive it again would keep the concurrent one.
 """
 
 from __future__ import annotations

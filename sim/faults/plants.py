@@ -46,6 +46,8 @@ class PlantedBug(NamedTuple):
     """Publishes per second at which the bug causes a violation."""
     seed: int = 0
     """The first seed that exposes the bug. It changes with the mesh, so tests search from this seed on."""
+    nodes: int = 6
+    """The number of meshes with which that search finds the bug."""
 
 
 def _history_as_news(original: Any) -> Any:
@@ -164,7 +166,7 @@ PLANTS: Final = {
     ),
     "corrected-as-news": PlantedBug(
         "a value whose stamp was corrected is delivered again",
-        "clock", reconcile, "_has_same_content", returns(value=False), seed=10,
+        "clock,partition,restart", reconcile, "_has_same_content", returns(value=False), seed=1, nodes=2,
     ),
     "no-tombstones": PlantedBug(
         "a deletion leaves no tombstone, so an older value returns",

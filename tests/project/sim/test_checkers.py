@@ -46,10 +46,9 @@ class CheckedRow:
 
 def test_maps_differ_until_corrected_stamps_have_arrived():
     fleet = CheckedRow("ab")
-    fleet.publish("a")
-    fleet.network.run(100)
     assert fleet.retained.differing("ab") == []
     fleet.network.partition([("a", "b")])
+    fleet.publish("a")
     fleet.learn_time("a")
     assert fleet.retained.differing("ab") == ["b"]
     fleet.retained.expect("ab")
@@ -62,15 +61,16 @@ def test_maps_differ_until_corrected_stamps_have_arrived():
 @pytest.mark.parametrize("plant", [None, PLANTS["corrected-as-news"]])
 def test_repeated_delivery_of_a_corrected_value_is_a_violation(plant):
     fleet = CheckedRow("ab")
+    fleet.network.partition([("a", "b")])
     fleet.publish("a")
-    fleet.network.run(100)
+    fleet.learn_time("a")
     with planted(plant):
-        fleet.learn_time("a")
-        fleet.network.run(100)
+        fleet.network.heal()
+        fleet.network.run(5_000)
     assert bool(fleet.delivery.violations) is (plant is not None)
 
 
-def test_corrected_value_may_be_delivered_again_after_another_had_replaced_it():
+def test_deleted_value_is_not_delivered_again_when_its_origin_learns_the_time():
     """The device that deleted it crashes before it learns the time, and cannot correct the deletion."""
     fleet = CheckedRow("abc")
     fleet.publish("a")
@@ -82,8 +82,7 @@ def test_corrected_value_may_be_delivered_again_after_another_had_replaced_it():
     fleet.learn_time("a")
     fleet.network.heal()
     fleet.network.run(5_000)
-    first, *others = fleet.network.payloads("b")
-    assert others == [b"", first]
+    assert fleet.network.payloads("b")[1:] == [b""]
     assert fleet.delivery.violations == []
 
 

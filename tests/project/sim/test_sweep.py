@@ -55,7 +55,7 @@ def test_rare_event_happens(name):
 def test_known_bug_is_found(name):
     plant = PLANTS[name]
     for seed in range(plant.seed, plant.seed + 25):
-        options = Options(seed, faults=plant.faults, rate=plant.rate)
+        options = Options(seed, nodes=plant.nodes, faults=plant.faults, rate=plant.rate)
         if simulate(replace(options, plant=name)).violations:
             assert simulate(options).violations == []
             return
