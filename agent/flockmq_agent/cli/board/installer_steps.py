@@ -18,6 +18,7 @@ import contextlib
 import json
 import re
 import sys
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -39,7 +40,7 @@ from flockmq_agent.core.config.default_ports import without_replaced_tables
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.file import BYTES_MAX, read_table
 from flockmq_agent.core.config.swarm_folder import SETTINGS, merge_swarm
-from flockmq_agent.core.reports.activity import FILE, read_activity
+from flockmq_agent.core.reports.activity import FILE, FRESH_S, read_activity
 from flockmq_broker.api.errors import EnrolmentFailed, FlockmqError
 from flockmq_broker.api.runtime import read_text, write_file
 from flockmq_broker.api.security import KEY_FILE, EnrolmentAnswer
@@ -124,7 +125,10 @@ def current_signs() -> SignsOfWork:
         AgentError: The device records nothing, and cannot be asked either.
     """
     activity = read_activity(FILE)
-    return signs_in(activity) if activity else asyncio.run(ask_for_signs(load(CONFIG)))
+    # After a return to an earlier release, the file stays until the next boot.
+    if activity and time.monotonic() - activity.at_s < FRESH_S:
+        return signs_in(activity)
+    return asyncio.run(ask_for_signs(load(CONFIG)))
 
 
 def run_trial(before: SignsOfWork) -> str:
