@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq_agent.actions.rules.action_builder import RuleAction
 from flockmq_agent.actions.rules.endings import last_measured_query, rests_on_failed_record
-from flockmq_agent.actions.rules.engine import RuleAction, RuleEngine
+from flockmq_agent.actions.rules.engine import RuleEngine
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode

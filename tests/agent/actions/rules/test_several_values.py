@@ -69,7 +69,7 @@ def test_value_without_a_place_goes_with_its_device():
 
 @pytest.mark.slow
 def test_alerts_about_passing_phones_do_not_pile_up(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.engine.DISPLACED_MAX", 10)
+    monkeypatch.setattr("flockmq_agent.actions.rules.value_feed.DISPLACED_MAX", 10)
     fleet = RuleFleet("a", rules=[gas(publish=())])
     for value in (20_000, 0):
         fleet.measure(value)
