@@ -149,6 +149,18 @@ async def test_alerts_of_removed_rules_and_devices_are_deleted(tmp_path, monkeyp
         await until(lambda: not alerts(lot), "no alert")
 
 
+@pytest.mark.slow
+async def test_renamed_rule_ends_the_alert_that_it_no_longer_supports(tmp_path):
+    fan = (CommandConfig(topic="fan", on="ON", off="OFF", retain=True),)
+    async with Device(config(tmp_path, gas(publish=fan))) as lot, client(lot) as here:
+        await measure(here, 12_000)
+        await until(lambda: lot.node.retained_value("fan") == b"ON", "the fan")
+    renamed = gas(name="cellar", when="sensor/+/cellar/ppm", publish=fan)
+    async with Device(config(tmp_path, renamed)) as lot:
+        await until(lambda: lot.node.retained_value("fan") == b"OFF", "the end of the alert")
+        await until(lambda: not lot.world.snapshot().alerts, "no alert")
+
+
 def webhook_of(lot):
     return lot.world.snapshot().alerts["gas", "lot-1", "air"].message.webhook
 
