@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.local.input_adapter import AdapterContext
 
 NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instead of fill()"
+COMPARISONS_MAX: Final = 5
+"""On how many readings two versions are compared after a failure. A single reading may be a bad one, but each
+comparison calls a user's code, which may have side effects. An estimate."""
 
 
 class UserFeatures(InputAdapter):
@@ -48,8 +51,9 @@ class UserFeatures(InputAdapter):
         self.follows_world = bool(paths)
         self._has_noted = self._has_ignored = False
         """Whether the features have accepted an observation, and whether they have ignored one."""
-        self._has_failed = False
-        """Whether a run has failed since the last comparison of two versions."""
+        self._comparisons_left = 0
+        self._has_run = False
+        """Whether a run was attempted since the last comparison of two versions."""
 
     def reads(self, topic: str) -> bool:
         """Return True for every topic below `flock/`, since a user's features may read anything in the world."""
@@ -88,17 +92,21 @@ class UserFeatures(InputAdapter):
             can_tell = running is not None and not self._try_filling(running)
         else:
             can_tell = self._has_noted or not is_first
-        return self._try_filling(info) if can_tell else ""
+        misfit = self._try_filling(info) if can_tell else ""
+        if misfit:
+            self._comparisons_left, self._has_run = COMPARISONS_MAX, False
+        return misfit
 
     def note_failure(self) -> None:
-        """Allow another comparison of two versions."""
-        self._has_failed = True
+        """Allow further comparisons of two versions."""
+        self._comparisons_left, self._has_run = COMPARISONS_MAX, True
 
     def compare(self, info: ModelInfo, replaced: ModelInfo | None) -> InputFit:
-        """Fill the inputs of both models, but only after a failed run, since a user's code may have side effects."""
-        if not self._has_failed:
+        """Fill the inputs of both models, but only for a few readings after a failed run or trial."""
+        if not (self._comparisons_left and self._has_run):
             return UNKNOWN
-        self._has_failed = False
+        self._comparisons_left -= 1
+        self._has_run = False
         if not (misfit := self._try_filling(info)):
             return FITS
         if replaced is None or self._try_filling(replaced):
@@ -125,6 +133,7 @@ class UserFeatures(InputAdapter):
 
     def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
         """Call the user's feature code to fill the model's inputs, and return the age of the data that it used."""
+        self._has_run = True
         oldest = ""
         if self.by_name:
             if self.follows_world:

@@ -13,6 +13,7 @@ from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.local.input_adapter import Trigger
+from flockmq_agent.inference.local.user_features import COMPARISONS_MAX
 from tests.agent.inference.local.rig import OUTPUT, PATH, Features, Rig, fields, model
 
 pytestmark = pytest.mark.virtual_time
@@ -138,6 +139,39 @@ async def test_python_features_show_a_mismatch_with_their_first_reading():
         assert rig.follower.inputs.compare(new, old).state == "unknown"
         await rig.observe(1)
         assert rig.follower.inputs.compare(new, old).state == "wrong shape"
+
+
+class FeaturesWithRatio(Features):
+    """Features whose third value, which only the next version takes, fails on a reading of 0."""
+
+    def fill(self, into):
+        into[0, :2] = self.value
+        if into.size == 3:
+            into[0, 2] = 1 / self.value
+
+
+@pytest.mark.parametrize("is_in_trial", [False, True])
+async def test_python_features_get_another_chance_after_one_bad_reading(is_in_trial):
+    old, new = model((1, 2)), model((1, 3))
+    async with Rig(FeaturesWithRatio(), old if is_in_trial else new) as rig:
+        await rig.observe(0)
+        if is_in_trial:
+            assert rig.follower.describe_misfit(new)
+        else:
+            assert rig.follower.inputs.compare(new, old).state == "wrong shape"
+            rig.activate(old)
+        await rig.observe(1)
+        assert rig.follower.inputs.compare(new, old).state == "fits"
+
+
+async def test_python_features_are_not_called_for_an_unfit_version_forever():
+    old, new = model((1, 2)), model((1, 3))
+    async with Rig(Features(), old) as rig:
+        assert rig.follower.describe_misfit(new)
+        for state in ["wrong shape"] * COMPARISONS_MAX + ["unknown"]:
+            await rig.observe(1)
+            assert rig.follower.inputs.compare(new, old).state == state
+            assert rig.follower.inputs.compare(new, old).state == "unknown"
 
 
 @pytest.mark.parametrize("source", [NEW, ROCK])

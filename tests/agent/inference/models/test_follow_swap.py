@@ -237,6 +237,18 @@ async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_resta
         await it.wait_for_status("2", "active", "2")
 
 
+async def test_stage_that_does_not_fit_is_not_loaded_again_and_again(tmp_path, models):
+    first, second = good(models), payload(good(models, "2", WIDE), 2)
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        it.misfit = "the stage takes an input that nothing configures"
+        it.follower.on_manifest(second)
+        await it.wait_for_status("2", "failed", "1")
+        await until(lambda: it.follower._pending is None, "the end of the trial")
+        await it.follower._retry_unfit()
+        assert it.follower._pending is None
+
+
 async def test_only_a_version_that_replaces_another_waits_for_its_trial(
     tmp_path, models, monkeypatch
 ):

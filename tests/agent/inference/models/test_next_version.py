@@ -5,7 +5,7 @@ import re
 import pytest
 
 from flockmq_agent.cli.commands.model import wait
-from flockmq_agent.inference.models.rollout import follower
+from flockmq_agent.inference.models.rollout import follower, version_switcher
 from flockmq_agent.inference.models.rollout.canaries import selection
 from tests.agent.inference.models.rovers import (
     FIRST,
@@ -131,6 +131,30 @@ async def test_previous_version_drives_until_the_new_input_has_a_value(fleet, is
         await rover.drives_with("1")
         await rover.drive()
         await rover.drives_with("2")
+
+
+async def test_one_stray_reading_that_fits_a_refused_version_does_not_cost_the_working_one(fleet):
+    async with fleet:
+        rover = await first_rover(fleet, OLD_INPUTS + "state_age_max_ms = 600000\n")
+        rover.send()
+        await fleet.publish(2, LONGER_ROW, "--wait-for 1", fails=True)
+        rover.send(length=3)
+        await rover.reaches("2", "active")
+        rover.send()
+        await rover.reaches("2", "rolled-back")
+        await rover.drive()
+        assert set(rover.versions) == {"1"}
+
+
+async def test_version_that_once_lacked_an_input_is_proven_after_its_probation(fleet, monkeypatch):
+    monkeypatch.setattr(version_switcher, "PROBATION_S", 0.5)
+    async with fleet:
+        rover = await first_rover(fleet, NEW_INPUTS)
+        await rover.drive(has_tank=False)
+        await fleet.publish(2, WITH_TANK, "--health-window 0.1")
+        await until(lambda: "waits for an input" in rover.problems, "the problem")
+        await rover.drive()
+        await rover.reaches("2", "active")
 
 
 async def test_doctor_checks_the_settings_against_the_stored_versions(fleet):
