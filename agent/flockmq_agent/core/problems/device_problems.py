@@ -49,6 +49,8 @@ class DeviceProblems:
         self._config_files = "rover.toml or device.toml" if has_swarm_folder else "device.toml"
         self._fleet: set[str] = set()
         """The devices that the world knew at the last check. One that it no longer knows has been retired."""
+        self._retired: set[str] = set()
+        """The retired devices whose mDNS announcements have not expired yet. A dead device cannot withdraw its own."""
         self._last_neighbours: set[str] = set()
         """The neighbours of the last check that found a link, except those that have been retired since."""
         self.now: tuple[Problem, ...] = ()
@@ -66,6 +68,9 @@ class DeviceProblems:
         neighbours = {link.name for link in fields.links if link.established}
         retired, self._fleet = self._fleet - states.keys(), set(states)
         self._last_neighbours = (neighbours or self._last_neighbours) - retired
+        announced = {name for name, device in fields.known.items() if device.source == "mdns"}
+        self._retired = ((self._retired | retired) & announced) - self._fleet
+        fields = _without_devices(fields, self._retired)
         own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
         found = *own, *overload_problems(fields, load), *of_parts
         named = [self._localise(finding) for finding in found]
@@ -89,6 +94,17 @@ class DeviceProblems:
         # Others would show an ordinary catch-up for seconds after its end.
         lasting = (each for each in own if each.kind != CATCH_UP or each.for_s > CATCH_UP_S)
         return tuple(lasting)[:PROBLEMS_SENT_MAX]
+
+
+def _without_devices(report: DeviceReport, names: set[str]) -> DeviceReport:
+    """Return a report as if these devices were neither known nor dialled."""
+    return msgspec.structs.replace(
+        report,
+        known={name: device for name, device in report.known.items() if name not in names},
+        dial_failures={
+            name: why for name, why in report.dial_failures.items() if name not in names
+        },
+    )
 
 
 def _blame_path(finding: ProblemFinding, black_holes: list[str]) -> ProblemFinding:

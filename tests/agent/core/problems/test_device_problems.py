@@ -28,6 +28,19 @@ def test_device_misses_its_neighbours_until_the_last_is_retired():
     assert lasting(problems) == ()
 
 
+@pytest.mark.parametrize(("source", "is_missed"), [("mdns", False), ("configured", True)])
+def test_dead_neighbour_that_is_retired_is_missed_only_if_it_is_configured(source, is_missed):
+    world = World(SITE, "a")
+    world.apply_batch([status("b")], 0)
+    problems = DeviceProblems(world, count(0, 60 * S).__next__)
+    report = {"known": {"b": {"from": source}}, "dial_failures": {"b": "refused"}}
+    assert lasting(problems, **report)
+    world.remove_device("b")
+    assert bool(lasting(problems, **report)) is is_missed
+    world.apply_batch([status("b", incarnation=2)], 0)  # a new board has taken the name
+    assert "alone" in [problem.kind for problem in lasting(problems, **report)]
+
+
 @pytest.mark.parametrize(
     ("has_swarm_folder", "files"), [(False, "device.toml"), (True, "rover.toml or device.toml")]
 )
