@@ -1,7 +1,10 @@
 """Finds the failed measurements in a reading: the fields that are NaN or infinite.
 
 A decoded reading has None for such a number, just as for `null`. But the two mean different things. With `null`, a
-sensor states that there is no value, whereas a NaN only says that it could not measure one. This module does no I/O.
+sensor states that there is no value, whereas a NaN only says that it could not measure one.
+
+A working lidar writes positive infinity for each beam that has hit nothing (REP 117 of ROS). So in an array that also
+has a finite number, it counts as `null`. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -23,9 +26,7 @@ FAILED_FIELDS_MAX: Final = 256
 """The failed fields of one reading that are told apart, outermost first. An array of 64 KB could have 16,000."""
 FIELD_CHARACTERS_MAX: Final = 256
 """Longer dotted names are cut off, since no path can name them."""
-_TEXTS: Final = frozenset({"nan", "inf", "infinity"})
-"""What encoders of strict JSON, and boards that format their numbers as text, write for a non-finite number."""
-_may_have_failed: Final = re.compile(b'NaN|Infinity|nan"|inf"|' + OMITTED_KEY.encode()).search
+_may_have_failed: Final = re.compile(b'NaN|Infinity|nan"|NAN"|' + OMITTED_KEY.encode()).search
 """Spares good readings a second parse. It looks only for the spellings of programs, so `"Nan"` remains a name."""
 
 
@@ -91,18 +92,23 @@ def failure_in(reading: Mapping[str, Any]) -> Failure | None:
     containers: deque[tuple[str, Any]] = deque([("", reading)])
     while containers:
         prefix, container = containers.popleft()
+        has_ranges = isinstance(container, list) and any(map(_is_finite_number, container))
         for key, value in (
             enumerate(container) if isinstance(container, list) else container.items()
         ):
             if value and isinstance(value, (dict, list)):
                 containers.append((f"{prefix}{key}."[:FIELD_CHARACTERS_MAX], value))
                 continue
-            is_number = is_non_finite(value)
+            is_number = is_non_finite(value) and not (has_ranges and value > 0)
             has_numbers |= is_number
             has_others |= not is_number
             has_failed = is_number or (
-                isinstance(value, str) and value.strip(" +-").lower() in _TEXTS
+                isinstance(value, str) and value.strip(" +-").lower() == "nan"
             )
             if has_failed and len(fields) < FAILED_FIELDS_MAX:
                 fields.append(f"{prefix}{key}"[:FIELD_CHARACTERS_MAX])
     return Failure(tuple(fields), not has_others, has_numbers) if fields else None
+
+
+def _is_finite_number(value: object) -> bool:
+    return type(value) in {int, float} and not is_non_finite(value)

@@ -143,7 +143,8 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     requires: Annotated[tuple[str, ...], Meta(max_length=REQUIRED_MAX)] = ()
     """Observers without which no result is used, wherever the robot is. `"camera-1"` needs scans of any observer of
     that device, in this frame. `"{device}/lidar"` needs that observer, or else a reading of that name. Heartbeats do
-    not count, nor does a reading with NaN or infinity in any field. For the cameras of a hall, use `watched`."""
+    not count, nor does a reading with a failed measurement, such as NaN, in any field. For the cameras of a hall, use
+    `watched`."""
     watched: WatchedConfig | None = None
     """The ground that recent scans must cover, by whichever observers, for a result to be used. Without it, a
     result is as old as the covered ground within the range of its inputs, and ground that nobody has ever covered

@@ -25,7 +25,7 @@ def failure_problems(device: str, sensor: FailingSensor, now_ns: int) -> Iterato
         yield ProblemFinding(
             "measurement", f"the reading {sensor.name} keeps failing",
             f"its field {field} is NaN or infinite, which is no evidence for rules or for `requires`",
-            "check the sensor; if it never measures that field, leave the field out",
+            "check the sensor; if having no value is normal for that field, send null or leave it out",
             NOTE, device, sensor.name, failing_s,
         )  # fmt: skip
     elif sensor.gave_none_ns is not None and now_ns - sensor.gave_none_ns < RECENT_S * 1e9:

@@ -172,11 +172,11 @@ def values_in(
 
 
 def parsed(
-    payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX, bare_nan: str = "NaN"
+    payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX, nan_as_null: bool = False
 ) -> Any:
     """Return the JSON value, or the plain text if it is a number or `has_name`. Raises ForeignPayloadError.
 
-    `bare_nan` is the JSON that replaces an unquoted `nan` or `inf`, as C writes them.
+    An unquoted `nan` or `inf`, as C writes them, becomes that float, or None with `nan_as_null`.
     """
     if len(payload) > bytes_max:
         raise ForeignPayloadError(
@@ -191,7 +191,7 @@ def parsed(
             "it is not UTF-8 text; send it in that encoding, or choose another topic"
         ) from None
     if text[:1] in {"{", "["}:
-        return _parsed_json(text, bare_nan)
+        return _parsed_json(text, nan_as_null=nan_as_null)
     if text[:1] == '"' or text in {"true", "false", "null"}:
         with suppress(orjson.JSONDecodeError):
             return orjson.loads(text)
@@ -207,15 +207,24 @@ def parsed(
     return text
 
 
-def _parsed_json(text: str, bare_nan: str) -> Any:
+def _parsed_json(text: str, *, nan_as_null: bool) -> Any:
     """Parse an object or array, tolerating NaN as Python and some boards write it. Raises ForeignPayloadError."""
     try:
         return read_json(text)
     except (ValueError, RecursionError) as error:
         problem = error
+
+    def as_json(number: re.Match[str]) -> str:
+        return "null" if nan_as_null else json.dumps(float(number[0]))
+
     try:
         return json.loads(
-            re.sub(r"(?<=[:,\[])\s*-?(nan|inf)\s*(?=[,}\]])", bare_nan, text, flags=re.IGNORECASE)
+            re.sub(
+                r"(?<=[:,\[])\s*-?(nan|inf)\s*(?=[,}\]])",
+                as_json,
+                text,
+                flags=re.IGNORECASE | re.ASCII,
+            )
         )
     except RecursionError:
         raise ForeignPayloadError("it is nested too deep; choose another topic") from None

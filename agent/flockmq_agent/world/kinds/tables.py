@@ -53,7 +53,7 @@ class RecordToPut(NamedTuple):
     payload: bytes
     ttl_s: float | None = None
     failed_fields: tuple[str, ...] = ()
-    """The fields that were NaN or infinite."""
+    """The fields that were NaN or infinite. The empty name stands for the whole record."""
 
 
 def _read_record(text: str) -> RecordToPut | WithWarning:
@@ -81,8 +81,8 @@ def _read_record(text: str) -> RecordToPut | WithWarning:
 
 
 def _as_text(text: str) -> RecordToPut | WithWarning:
-    payload = msgspec.json.encode(text)
-    record = RecordToPut(payload, None, failed_fields_of_record(payload.decode()))
+    has_failed = text.strip(" +-").lower() in {"nan", "inf", "infinity"}
+    record = RecordToPut(msgspec.json.encode(text), None, ("",) if has_failed else ())
     if not _LIKE_JSON.fullmatch(text):
         return record
     reason = f"{text!r:.60} is not valid JSON, so it is stored as text"

@@ -76,11 +76,8 @@ async def test_alert_lasts_until_the_last_value_is_too_old(name, failure, reader
         assert "keeps failing" in note
 
 
-@pytest.mark.slow_cases
-@pytest.mark.parametrize(
-    ("name", "failure", "reader"), [*CASES, ("motor", b'{"a": {"b": [1, NaN]}}', "pump")]
-)
-async def test_robot_stops_while_its_required_sensor_fails(name, failure, reader):
+async def start_robot(fleet, name, reader):
+    """Start a robot that requires a reading, and return the growing list of its speeds."""
     command = {
         "topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1, 0], [4, 1.5]], "fallback": 0,
         "safe": "low", "age_max_ms": 1_400, "requires": [f"pump/{name.replace('board', 'motor')}"],
@@ -91,9 +88,42 @@ async def test_robot_stops_while_its_required_sensor_fails(name, failure, reader
         async for message in device.messages("speed"):
             speeds.append(float(message.payload))  # noqa: PERF401 - the stream has no end
 
+    await start(fleet, reader, command=[command], floor=floor)
+    fleet.run(reader, drive)
+    return speeds
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    ("name", "payload"),
+    [
+        ("motor", b'{"ranges": [1.5, Infinity, 3]}'),
+        ("board", b'{"ranges": [1.5, inf, 3]}'),
+        ("motor", b'{"range_m": 1, "focus": "Infinity"}'),
+        ("board", b'{"range_m": 1, "level": "INF"}'),
+    ],
+)
+async def test_robot_drives_with_beams_out_of_range_or_infinity_as_a_word(name, payload):
     async with LocalFleet() as fleet:
-        await start(fleet, reader, command=[command], floor=floor)
-        fleet.run(reader, drive)
+        speeds = await start_robot(fleet, name, "pump")
+        await measure(fleet, name, payload, 10)
+        assert (speeds[-1], notes(fleet.device("pump"))) == (1.5, [])
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    ("name", "failure", "reader"),
+    [
+        *CASES,
+        ("motor", b'{"a": {"b": [1, NaN]}}', "pump"),
+        ("motor", b'{"ranges": [Infinity, Infinity], "stamp": 17}', "pump"),
+        ("board", b'{"ranges": [1, -inf]}', "pump"),
+        ("motor", b'{"range_m": "NAN"}', "pump"),
+    ],
+)
+async def test_robot_stops_while_its_required_sensor_fails(name, failure, reader):
+    async with LocalFleet() as fleet:
+        speeds = await start_robot(fleet, name, reader)
         for payload, seconds, speed in [
             ({"temp": 1}, 10, 1.5), (failure, 0.5, 1.5), (failure, 1, 0), ({"temp": 1, "spare": None}, 5, 1.5),
         ]:  # fmt: skip

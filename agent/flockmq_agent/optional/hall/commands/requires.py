@@ -1,8 +1,8 @@
 """Translates the entries of `requires` into deadlines. This module does no I/O and reads no clock.
 
 An entry names an observer or a reading, and only the messages that arrive tell which. An observer is judged by its last
-scan, not by its device's heartbeats: a device whose camera hangs is alive. Likewise, a reading with NaN or infinity in
-any field renews nothing, since an entry does not say which of its fields matter.
+scan, not by its device's heartbeats: a device whose camera hangs is alive. Likewise, a reading with a failed
+measurement in any field renews nothing, since an entry does not say which of its fields matter.
 """
 
 from __future__ import annotations

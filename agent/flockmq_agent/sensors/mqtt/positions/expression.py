@@ -50,7 +50,7 @@ class DeclaredError(PlacementError):
 def decoded(payload: bytes) -> Any:
     """Return a payload as JSON, or else as text. Raises PlacementError."""
     try:
-        content = parsed(payload, has_name=True, bytes_max=MESSAGE_BYTES_MAX, bare_nan="null")
+        content = parsed(payload, has_name=True, bytes_max=MESSAGE_BYTES_MAX, nan_as_null=True)
     except ForeignPayloadError as error:
         raise PlacementError(str(error)) from None
     if not isinstance(content, str):
