@@ -16,7 +16,7 @@ __all__ = ["lazy_exports"]
 def lazy_exports(file: str) -> Callable[[str], Any]:
     """Return a module's `__getattr__`, which imports the names that the module's `if TYPE_CHECKING` block lists."""
     (block,) = (
-        each for each in ast.parse(Path(file).read_bytes()).body if isinstance(each, ast.If)
+        node for node in ast.parse(Path(file).read_bytes()).body if isinstance(node, ast.If)
     )
     sources = {
         alias.name: statement.module

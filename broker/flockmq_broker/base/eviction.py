@@ -62,14 +62,14 @@ class EvictionPolicy:
 
     def use(self, name: str, now_ns: int) -> str | None:
         """Record a use of a key, and return the key that was evicted to make room for it, if any."""
-        known, evicted = self._usage.get(name), None
-        if known is None:
+        usage, evicted = self._usage.get(name), None
+        if usage is None:
             if len(self._usage) >= self._capacity:
                 evicted = self.eviction_candidate()
                 del self._usage[evicted]
             if self._heap:
                 heappush(self._heap, (now_ns, name))
-        self._usage[name] = (now_ns if known is None else known[0], now_ns)
+        self._usage[name] = (now_ns if usage is None else usage[0], now_ns)
         return evicted
 
     def eviction_candidate(self) -> str:

@@ -17,6 +17,6 @@ def _escape(record: logging.LogRecord) -> bool:
     """Escape what is not printable, since clients could otherwise forge lines by their ids and topics."""
     message = record.getMessage()
     if not message.isprintable():
-        record.msg = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in message)
+        record.msg = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in message)
         record.args = ()
     return True

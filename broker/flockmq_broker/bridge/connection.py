@@ -187,27 +187,29 @@ class Bridge(Extension):
         self._counters: Counter[str] = Counter()
         # Clients of the foreign broker may publish what a program on this device may.
         may_publish = partial(client_may_publish, device=device, client=None, secured=secured)
-        inward, outward = (_in_mesh(each, at.prefixes) for each in (at.inward, at.outward))
+        inward, outward = (
+            _in_mesh(direction, at.prefixes) for direction in (at.inward, at.outward)
+        )
         filters = BridgeFilters(inward, outward, self._claim_topics.include, at.prefixes)
         self._filters = filters
-        for each in inward:
-            if matched_filter(each.topic_filter).startswith("$"):
+        for inward_filter in inward:
+            if matched_filter(inward_filter.topic_filter).startswith("$"):
                 text = "%s: bridge %s: no messages are imported for %s; move its first level into remote_prefix"
-                logger.warning(text, device, at.name, each.topic_filter)
+                logger.warning(text, device, at.name, inward_filter.topic_filter)
         self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
         self._progress = GatewayProgress(self._sent.value)
         self._log = log = owner.clients.log
         if log.runs is None:  # shared by all bridges
             log.runs = RunTracker(device, lambda: owner.incarnation)
             owner.watch_events(log.on_event)
-        plain, kept = _readers(at.name, filters, via, owner.clients)
-        self._gaps = GapFiller(log, kept, self._call_source, self._keeps_readings)
+        plain, kept_reader = _readers(at.name, filters, via, owner.clients)
+        self._gaps = GapFiller(log, kept_reader, self._call_source, self._keeps_readings)
         owner.watch_events(self._gaps.on_event)
         self._backlogs = [
             Backlog(log, plain, self._progress),
-            Backlog(log, kept, self._progress, self._gaps),
+            Backlog(log, kept_reader, self._progress, self._gaps),
         ]
-        self._backlogs[0].follows_kept_to = _when_keep_was_removed(filters, plain, kept)
+        self._backlogs[0].follows_kept_to = _when_keep_was_removed(filters, plain, kept_reader)
         self._outward = OutwardForwarder(
             filters,
             owner,
@@ -476,7 +478,9 @@ class Bridge(Extension):
     def _is_awaited(self, now_ns: int) -> bool:
         """Return whether another gateway waits to hear that this one has ended its session."""
         sessions = (claim.session for claim in self._election.others(now_ns).values())
-        return any(each and self._device in {each.awaits, *each.relieved} for each in sessions)
+        return any(
+            session and self._device in {session.awaits, *session.relieved} for session in sessions
+        )
 
     def _claim(self) -> None:
         has_all = bool(self._election.others(time.monotonic_ns()))
@@ -628,7 +632,10 @@ class Bridge(Extension):
 
 def _in_mesh(filters: tuple[Filter, ...], prefixes: TopicPrefixes) -> tuple[Filter, ...]:
     in_mesh = prefixes.configured_filter_in_mesh
-    return tuple(each._replace(topic_filter=in_mesh(each.topic_filter)) for each in filters)
+    return tuple(
+        bridge_filter._replace(topic_filter=in_mesh(bridge_filter.topic_filter))
+        for bridge_filter in filters
+    )
 
 
 def _readers(
@@ -644,25 +651,25 @@ def _readers(
         def wants(topic: str, qos: int, via: int) -> bool:
             return via != mark and filters.is_logged_in(topic, qos, is_kept=is_kept)
 
-        own = [each for each in filters.outward if (each.keep_s > 0) is is_kept]
-        keep_s = max((each.keep_s for each in own), default=0.0)
-        reader = broker.log_reader(reader_name, [each.topic_filter for each in own], keep_s)
+        own = [rule for rule in filters.outward if (rule.keep_s > 0) is is_kept]
+        keep_s = max((rule.keep_s for rule in own), default=0.0)
+        reader = broker.log_reader(reader_name, [rule.topic_filter for rule in own], keep_s)
         reader.wants, reader.allows_batching = wants, True
         return reader
 
     return [open_reader(name, is_kept=False), open_reader(f"{name} (keep)", is_kept=True)]
 
 
-def _when_keep_was_removed(filters: BridgeFilters, plain: LogReader, kept: LogReader) -> int:
+def _when_keep_was_removed(filters: BridgeFilters, plain: LogReader, kept_reader: LogReader) -> int:
     """Return where the log ended when a filter last lost its `keep`; 0 if no older message is pending.
 
     To detect this, the filters with `keep` are stored in the notes of the `plain` reader.
     """
     before, position = plain.read_notes(tuple[list[str], int]) or ([], 0)
-    now = [each.topic_filter for each in filters.outward if each.keep_s]
+    now = [rule.topic_filter for rule in filters.outward if rule.keep_s]
     if not set(before) <= set(now):
-        position = kept.end
-    if not kept.waiting or kept.position >= position:
+        position = kept_reader.end
+    if not kept_reader.waiting or kept_reader.position >= position:
         position = 0
     plain.store_notes((now, position) if now or position else None)
     return position

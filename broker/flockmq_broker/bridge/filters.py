@@ -74,8 +74,8 @@ class BridgeFilters:
         self.both: BridgeFilterSets = frozenset(inward), frozenset(outward)
         """Both filter sets, for comparison with another gateway's."""
         self._is_internal = is_internal
-        self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
-        self._leaves = [(topic_matcher(each.topic_filter), each) for each in outward]
+        self._enters = [topic_matcher(matched_filter(rule.topic_filter)) for rule in inward]
+        self._leaves = [(topic_matcher(rule.topic_filter), rule) for rule in outward]
         self._crossings: dict[str, _Crossing] = {}
 
     def outward_qos(self, topic: str) -> int | None:
@@ -93,7 +93,7 @@ class BridgeFilters:
     def keeps_some(self, topic_filter: str) -> bool:
         """Return whether any filter with `keep` overlaps `topic_filter`."""
         return any(
-            each.keep_s and overlap(each.topic_filter, topic_filter) for each in self.outward
+            rule.keep_s and overlap(rule.topic_filter, topic_filter) for rule in self.outward
         )
 
     def is_logged(self, topic: str, qos: int) -> bool:
@@ -123,12 +123,12 @@ class BridgeFilters:
         is_prefix = len(topic) <= len(self.prefixes.local)
         if is_prefix or never_crosses(topic) or self._is_internal(topic):
             return _Crossing(None, retain=False, enters=False)
-        matching = [each for matches, each in self._leaves if matches(topic)]
+        matching = [rule for matches, rule in self._leaves if matches(topic)]
         enters = any(matches(topic) for matches in self._enters)
         # A two-way topic must not be retained there: it would come back as a retained value of the mesh.
-        retain = not enters and any(each.retain for each in matching)
-        keep_s = max((each.keep_s for each in matching), default=0.0)
-        return _Crossing(max((each.qos for each in matching), default=None), retain, enters, keep_s)
+        retain = not enters and any(rule.retain for rule in matching)
+        keep_s = max((rule.keep_s for rule in matching), default=0.0)
+        return _Crossing(max((rule.qos for rule in matching), default=None), retain, enters, keep_s)
 
 
 def without_covered(filters: Iterable[Filter]) -> list[Filter]:
@@ -137,7 +137,7 @@ def without_covered(filters: Iterable[Filter]) -> list[Filter]:
     This avoids duplicates, since brokers send a message once for each matching subscription.
     """
     widest: list[Filter] = []
-    for candidate in sorted(filters, key=lambda each: each.topic_filter.count("/")):
+    for candidate in sorted(filters, key=lambda rule: rule.topic_filter.count("/")):
         for at, other in enumerate(widest):
             if covers(other.topic_filter, candidate.topic_filter):
                 widest[at] = other._replace(qos=max(candidate.qos, other.qos))
@@ -147,7 +147,7 @@ def without_covered(filters: Iterable[Filter]) -> list[Filter]:
                 other for other in widest if covers(candidate.topic_filter, other.topic_filter)
             ]
             widest = [other for other in widest if other not in covered]
-            widest.append(candidate._replace(qos=max(each.qos for each in (candidate, *covered))))
+            widest.append(candidate._replace(qos=max(rule.qos for rule in (candidate, *covered))))
     return widest
 
 

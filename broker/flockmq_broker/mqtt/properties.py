@@ -177,7 +177,7 @@ def parse_properties(block: bytes, allowed: Container[int]) -> dict[int, Value]:
     Raises:
         MalformedPacket: A property is not allowed in this packet, invalid, or duplicated.
     """
-    found: dict[int, Value] = {}
+    properties: dict[int, Value] = {}
     at = 0
     while at < len(block):
         identifier = block[at]
@@ -186,24 +186,24 @@ def parse_properties(block: bytes, allowed: Container[int]) -> dict[int, Value]:
             continue
         if identifier not in allowed:
             raise MalformedPacket(f"property {identifier:#04x} in a packet that cannot have it")
-        if identifier in found:
+        if identifier in properties:
             raise MalformedPacket(f"property {identifier:#04x} twice", PROTOCOL_ERROR)
-        found[identifier] = value
-    return found
+        properties[identifier] = value
+    return properties
 
 
 def split_properties(block: bytes) -> list[bytes]:
     """Return valid properties one by one, as they are encoded."""
-    each, at = [], 0
+    properties, at = [], 0
     while at < len(block):
         start, (_, at) = at, _read_value(block, at)
-        each.append(block[start:at])
-    return each
+        properties.append(block[start:at])
+    return properties
 
 
-def number_of(found: dict[int, Value], identifier: int, default: int) -> int:
+def number_of(properties: dict[int, Value], identifier: int, default: int) -> int:
     """Return a property whose type is a number."""
-    value = found.get(identifier, default)
+    value = properties.get(identifier, default)
     assert isinstance(value, int), "its type is a number"
     return value
 
@@ -224,10 +224,10 @@ def parse_message_properties(block: bytes) -> tuple[bytes, int]:
             block.isascii() and int.from_bytes(block, "big") - texts & mask == masked
         ):
             return block, 0
-    found = _parse_message_properties(block)
-    if len(block) <= _CACHED_BYTES_MAX and found == (block, 0):
+    parsed = _parse_message_properties(block)
+    if len(block) <= _CACHED_BYTES_MAX and parsed == (block, 0):
         _block_cache[len(block)] = _cache_entry(block)
-    return found
+    return parsed
 
 
 def find_topic_alias(block: bytes) -> int:
@@ -246,15 +246,15 @@ def find_topic_alias(block: bytes) -> int:
 
 def _cache_entry(block: bytes) -> _CachedBlock:
     """Build the cache entry for valid properties, by locating the texts of their user properties."""
-    found, at = bytearray(len(block)), 0
+    text_marks, at = bytearray(len(block)), 0
     while at < len(block):
         start, (_, at) = at, _read_value(block, at)
         if block[start] == USER_PROPERTY:
             key = start + 3
             value = key + int.from_bytes(block[start + 1 : key], "big") + 2
-            found[key : value - 2] = b"\1" * (value - 2 - key)
-            found[value:at] = b"\1" * (at - value)
-    texts = int.from_bytes(found, "big")
+            text_marks[key : value - 2] = b"\1" * (value - 2 - key)
+            text_marks[value:at] = b"\1" * (at - value)
+    texts = int.from_bytes(text_marks, "big")
     mask = (1 << 8 * len(block)) - 1 - 0x7F * texts
     return _CachedBlock(block, texts, mask, int.from_bytes(block, "big") - texts & mask)
 

@@ -56,7 +56,7 @@ def _fields(body: bytes, start: int, trailer_bytes: int = 0) -> Iterator[tuple[b
 
 def read_connect(fixed_flags: int, body: bytes) -> Connect:
     """Parse a CONNECT. Those of MQTT 5 must follow the standard."""
-    start = next((len(each) for each in _PROTOCOLS if body.startswith(each)), 0)
+    start = next((len(protocol) for protocol in _PROTOCOLS if body.startswith(protocol)), 0)
     if not start or len(body) < start + 3:
         if fixed_flags:
             raise MalformedPacket(f"a CONNECT with flags {fixed_flags}")

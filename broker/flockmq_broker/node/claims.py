@@ -117,11 +117,11 @@ class Claims:
         if device == self._device:
             self._repair_soon()
             return
-        for each in before:
-            if each not in claimed:
-                self._on_claim(each, device, None)
-        for each, safest in claimed.items():
-            self._on_claim(each, device, safest.encode())
+        for claimed_topic in before:
+            if claimed_topic not in claimed:
+                self._on_claim(claimed_topic, device, None)
+        for claimed_topic, safest in claimed.items():
+            self._on_claim(claimed_topic, device, safest.encode())
 
     def _read(self, topic: str, device: str) -> dict[str, str]:
         entry = self._values.get(topic)

@@ -114,49 +114,49 @@ class Leases:
 
     def on_claim(self, topic: str, device: str, safest: bytes | None) -> None:
         """Update a topic's ownership after another device has claimed it or, with None, withdrawn its claim."""
-        held = self._held_of(topic)
-        ownership = held.ownership
+        state = self._held_of(topic)
+        ownership = state.ownership
         ownership.on_claim(device, safest)
         if ownership.claimants:
             self.exclusive.add(topic)
         else:
             self.exclusive.discard(topic)
-        if held.claims_timer is not None:
-            held.claims_timer.cancel()
+        if state.claims_timer is not None:
+            state.claims_timer.cancel()
         now_ms, silent_from_ms = _now_ms(), ownership.silent_from_ms
         if not ownership.is_live(now_ms):
-            self._follow_claims(topic, held, silent_from_ms)
+            self._follow_claims(topic, state, silent_from_ms)
         elif ownership.holder not in ownership.claimants:
-            held.claims_timer = asyncio.get_running_loop().call_later(
-                (silent_from_ms - now_ms) / 1000, self._follow_claims, topic, held, silent_from_ms
+            state.claims_timer = asyncio.get_running_loop().call_later(
+                (silent_from_ms - now_ms) / 1000, self._follow_claims, topic, state, silent_from_ms
             )
 
-    def _follow_claims(self, topic: str, held: _Held, silent_from_ms: int) -> None:
+    def _follow_claims(self, topic: str, state: _Held, silent_from_ms: int) -> None:
         """Hand a topic to the devices that claim it, or free it, unless its current publisher has published again."""
-        ownership = held.ownership
+        ownership = state.ownership
         if ownership.is_own or ownership.silent_from_ms != silent_from_ms:
             return
         ownership.forget_silent_holder()
-        if held.timer is not None:
-            self._end(topic, held)
-        held.fallback = ownership.safest
+        if state.timer is not None:
+            self._end(topic, state)
+        state.fallback = ownership.safest
         if not ownership.claimants:
             del self.held[topic]
 
     def other_writers(self, topic: str) -> list[str]:
         """Describe who besides its owner has published on a leased topic in the last minute."""
-        held = self.held.get(topic)
-        return [] if held is None else held.ownership.other_writers(_now_ms())
+        state = self.held.get(topic)
+        return [] if state is None else state.ownership.other_writers(_now_ms())
 
     # Messages.
 
     def hold_own(self, topic: str, payload: bytes, lease: Lease) -> None:
         """Record a leased message that this device publishes, and renew the topic's lease."""
-        held = self._held_of(topic)
-        held.ownership.on_lease(self._device, _now_ms())
-        if held.ownership.claimants.get(self._device) == b"":  # the first fallback is the safest
-            held.ownership.on_claim(self._device, lease.fallback)
-        self._renew(topic, held, payload, lease, lease.until_ms)
+        state = self._held_of(topic)
+        state.ownership.on_lease(self._device, _now_ms())
+        if state.ownership.claimants.get(self._device) == b"":  # the first fallback is the safest
+            state.ownership.on_claim(self._device, lease.fallback)
+        self._renew(topic, state, payload, lease, lease.until_ms)
 
     def check_own(
         self, topic: str, payload: bytes, properties: bytes, via: int, *, is_will: bool
@@ -166,10 +166,10 @@ class Leases:
         Raises:
             NotBelieved: The topic is exclusive, or the message imitates a command.
         """
-        held = self.held[topic]
+        state = self.held[topic]
         if is_will and properties == _COMMAND_WILL:
-            return self._admit_will(topic, held, payload)
-        ownership = held.ownership
+            return self._admit_will(topic, state, payload)
+        ownership = state.ownership
         writer = describe_writer(self._device, properties, via, is_will=is_will)
         ownership.on_other_writer(writer, _now_ms())
         if ownership.claimants or read_lease(properties) is not None:
@@ -190,14 +190,14 @@ class Leases:
         fits = may_be_leased(topic) and len(message.payload) <= PAYLOAD_BYTES_MAX
         if lease is not None and fits and not (via or event.is_will):
             return self._admit_lease(message, lease, event)
-        held = self.held.get(topic)
-        if held is None:
+        state = self.held.get(topic)
+        if state is None:
             return True
         if event.is_will and properties == _COMMAND_WILL:
-            return self._admit_will(topic, held, message.payload)
+            return self._admit_will(topic, state, message.payload)
         if not event.rebuild and (message.payload or not message.retained):
             writer = describe_writer(event.origin, properties, via, is_will=event.is_will)
-            held.ownership.on_other_writer(writer, _now_ms())
+            state.ownership.on_other_writer(writer, _now_ms())
         return lease is None and topic not in self.exclusive
 
     def matching(
@@ -208,50 +208,52 @@ class Leases:
         Of a muted topic only samples have come, so the lease that is known here may well have been replaced. The
         subscriber then gets the next message instead, or the fallback if none comes.
         """
-        matches, now_ms, found = topic_matcher(topic_filter), _now_ms(), []
-        for topic, held in self.held.items():
-            if held.fallback is None or not matches(topic):
+        matches, now_ms, values = topic_matcher(topic_filter), _now_ms(), []
+        for topic, state in self.held.items():
+            if state.fallback is None or not matches(topic):
                 continue
-            ownership = held.ownership
-            if held.ends_ms > now_ms:
-                if not self._is_sample(topic, held):
-                    found.append((topic, held.payload, 0))
+            ownership = state.ownership
+            if state.ends_ms > now_ms:
+                if not self._is_sample(topic, state):
+                    values.append((topic, state.payload, 0))
             elif ownership.is_live(now_ms) and is_muted(ownership.holder, topic):
-                self._await_next(topic, held)
+                self._await_next(topic, state)
             else:
-                found.append((topic, held.fallback, 0))
-        return found
+                values.append((topic, state.fallback, 0))
+        return values
 
     def end_ns(self, topic: str) -> int:
         """Return when the newest lease of a topic ends or has ended, on the monotonic clock; 0 if there is none."""
-        held = self.held.get(topic)
-        return 0 if held is None else held.ends_ms * MS
+        state = self.held.get(topic)
+        return 0 if state is None else state.ends_ms * MS
 
     def properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a leased topic's current value. A fallback never expires, so it has none."""
-        held = self.held[topic]
-        left_ms = held.ends_ms - _now_ms()
-        if left_ms <= 0 or held.fallback is None:
+        state = self.held[topic]
+        left_ms = state.ends_ms - _now_ms()
+        if left_ms <= 0 or state.fallback is None:
             return b""
-        return with_lease(Lease(left_ms, held.ends_ms, held.fallback))
+        return with_lease(Lease(left_ms, state.ends_ms, state.fallback))
 
     def end_all(self) -> None:
         """End all leases as if their owners were gone, since the device is about to stop running its timers."""
-        for topic, held in list(self.held.items()):
-            if held.timer is not None:
-                held.fallback = held.ownership.claimants.get(held.ownership.owner, held.fallback)
-                self._end(topic, held)
+        for topic, state in list(self.held.items()):
+            if state.timer is not None:
+                state.fallback = state.ownership.claimants.get(
+                    state.ownership.owner, state.fallback
+                )
+                self._end(topic, state)
 
     def close(self) -> None:
         """Cancel the timers of all leases, so that no more fallbacks are delivered."""
-        for held in self.held.values():
-            held.close()
+        for state in self.held.values():
+            state.close()
 
     def _admit_lease(self, message: Message, lease: Lease, event: DeliveryEvent) -> bool:
         """Record a leased message. Return False if it is not the owner's, or has come too late."""
         topic, origin = message.topic, event.origin
-        held, now_ms = self._held_of(topic), _now_ms()
-        ownership = held.ownership
+        state, now_ms = self._held_of(topic), _now_ms()
+        ownership = state.ownership
         if not ownership.admits(origin, event.incarnation, now_ms):
             ownership.on_other_writer(f"the command of {origin}", now_ms)
             if not ownership.is_live(now_ms):
@@ -261,82 +263,84 @@ class Leases:
         sent_ms = event.made_ns // MS
         there_ms, wall_ms = lease.until_ms - lease.left_ms, wall_ms_of(message.clock)
         if event.is_untimed:
-            sent_ms = held.quickest.made_ms((origin, event.incarnation), there_ms, wall_ms, sent_ms)
+            sent_ms = state.quickest.made_ms(
+                (origin, event.incarnation), there_ms, wall_ms, sent_ms
+            )
         else:
-            held.quickest.reset((origin, event.incarnation), there_ms, wall_ms, sent_ms)
+            state.quickest.reset((origin, event.incarnation), there_ms, wall_ms, sent_ms)
         ends_ms = sent_ms + lease.left_ms
         if ownership.claimants:
             ends_ms = min(ends_ms, sent_ms + SILENT_MS)
         if ends_ms <= now_ms:
             return False
         ownership.on_lease(origin, sent_ms)
-        self._renew(topic, held, message.payload, lease, ends_ms)
+        self._renew(topic, state, message.payload, lease, ends_ms)
         return True
 
-    def _admit_will(self, topic: str, held: _Held, payload: bytes) -> bool:
+    def _admit_will(self, topic: str, state: _Held, payload: bytes) -> bool:
         """Return whether to deliver a command's last will. Either way, the lease ends once its publisher is silent."""
-        ownership = held.ownership
+        ownership = state.ownership
         if (
             not ownership.is_own
-            and held.ends_ms > ownership.silent_from_ms
-            and held.timer is not None
+            and state.ends_ms > ownership.silent_from_ms
+            and state.timer is not None
         ):
-            held.ends_ms = ownership.silent_from_ms
-            self._set_timer(topic, held, held.ends_ms)
+            state.ends_ms = ownership.silent_from_ms
+            self._set_timer(topic, state, state.ends_ms)
         return not ownership.is_live(_now_ms()) and ownership.safest in {None, payload}
 
     def _held_of(self, topic: str) -> _Held:
         """Return or create the entry of a topic, and mark it as the most recently renewed."""
-        held = self.held.pop(topic, None)
-        if held is None and len(self.held) >= LEASES_MAX:
-            for oldest, each in self.held.items():
-                if not (each.ownership.is_own or each.ownership.claimants):
+        state = self.held.pop(topic, None)
+        if state is None and len(self.held) >= LEASES_MAX:
+            for oldest, old_state in self.held.items():
+                if not (old_state.ownership.is_own or old_state.ownership.claimants):
                     self.held.pop(oldest).close()
                     break
-        held = self.held[topic] = held or _Held()
-        return held
+        state = self.held[topic] = state or _Held()
+        return state
 
-    def _renew(self, topic: str, held: _Held, payload: bytes, lease: Lease, ends_ms: int) -> None:
-        held.payload, held.fallback, held.ends_ms = payload, lease.fallback, ends_ms
+    def _renew(self, topic: str, state: _Held, payload: bytes, lease: Lease, ends_ms: int) -> None:
+        state.payload, state.fallback, state.ends_ms = payload, lease.fallback, ends_ms
         # A postponed timer is only set again when it fires, which is cheaper than with each message.
-        if held.timer is None or ends_ms < held.timer_ms:
-            self._set_timer(topic, held, ends_ms)
+        if state.timer is None or ends_ms < state.timer_ms:
+            self._set_timer(topic, state, ends_ms)
 
-    def _set_timer(self, topic: str, held: _Held, at_ms: int) -> None:
-        held.cancel_timer()
-        held.timer_ms, delay_s = at_ms, max(1, at_ms - _now_ms()) / 1000
-        held.timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer, topic, held)
+    def _set_timer(self, topic: str, state: _Held, at_ms: int) -> None:
+        state.cancel_timer()
+        state.timer_ms, delay_s = at_ms, max(1, at_ms - _now_ms()) / 1000
+        state.timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer, topic, state)
 
-    def _is_sample(self, topic: str, held: _Held) -> bool:
+    def _is_sample(self, topic: str, state: _Held) -> bool:
         """Return whether a topic is downsampled here, so that its live holder may have published newer messages."""
-        ownership = held.ownership
+        ownership = state.ownership
         return ownership.is_live(_now_ms()) and self._is_unread(ownership.holder, topic)
 
-    def _await_next(self, topic: str, held: _Held) -> None:
-        self._set_timer(topic, held, min(_now_ms() + PAUSE_MS, held.ownership.silent_from_ms))
+    def _await_next(self, topic: str, state: _Held) -> None:
+        self._set_timer(topic, state, min(_now_ms() + PAUSE_MS, state.ownership.silent_from_ms))
 
-    def _on_timer(self, topic: str, held: _Held) -> None:
-        due_ms = max(held.ends_ms, held.timer_ms)
+    def _on_timer(self, topic: str, state: _Held) -> None:
+        due_ms = max(state.ends_ms, state.timer_ms)
         if due_ms > _now_ms():
-            self._set_timer(topic, held, due_ms)
-        elif self._is_sample(topic, held):
+            self._set_timer(topic, state, due_ms)
+        elif self._is_sample(topic, state):
             # The page must not show a fallback that no controller gets.
-            self._await_next(topic, held)
+            self._await_next(topic, state)
         else:  # also after a leased fallback, which may have expired in a client's queue
-            self._end(topic, held)
+            self._end(topic, state)
 
-    def _end(self, topic: str, held: _Held) -> None:
+    def _end(self, topic: str, state: _Held) -> None:
         """End a lease with its fallback, or with the safest payload if its owner is gone."""
-        ownership, now_ms = held.ownership, _now_ms()
-        held.cancel_timer()
-        held.ends_ms = min(held.ends_ms, now_ms)
-        if ownership.safest not in {None, held.fallback}:
+        ownership, now_ms = state.ownership, _now_ms()
+        state.cancel_timer()
+        state.ends_ms = min(state.ends_ms, now_ms)
+        if ownership.safest not in {None, state.fallback}:
             if ownership.is_live(now_ms):
-                self._set_timer(topic, held, ownership.silent_from_ms)
+                self._set_timer(topic, state, ownership.silent_from_ms)
             else:
-                held.fallback = ownership.safest
-        if held.fallback is not None:
-            self._fall_back(topic, held.fallback)
+                state.fallback = ownership.safest
+        if state.fallback is not None:
+            self._fall_back(topic, state.fallback)
 
 
 def _now_ms() -> int:

@@ -45,8 +45,8 @@ class LocalValues(Extension):
 
     TASK: ClassVar[str] = "retained local values"
 
-    def __init__(self, device: str, held: RetainedMap, values: StoredValues) -> None:
-        self._device, self._held, self._values = device, held, values
+    def __init__(self, device: str, retained: RetainedMap, values: StoredValues) -> None:
+        self._device, self._held, self._values = device, retained, values
         self._stored: set[str] = set()
         self._expires_ms: dict[str, int] = {}
         """The stored wall-clock expiry time of each value that expires, by topic."""

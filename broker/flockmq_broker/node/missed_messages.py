@@ -100,7 +100,7 @@ class GapSubscribers:
     def on_gap(self, gap: Gap) -> None:
         """Record who is subscribed to the stream of a new gap."""
         if len(self._gaps) >= GAPS_MAX:
-            closed = (each for each in self._gaps.values() if not self._is_open(each))
+            closed = (old_gap for old_gap in self._gaps.values() if not self._is_open(old_gap))
             self._forget(next(closed, next(iter(self._gaps.values()))))
         names = list(islice(self._subscribers(gap), NAMES_MAX + 1))
         stream, has_more = (gap.origin, gap.lane), len(names) > NAMES_MAX
@@ -170,7 +170,7 @@ def _name(kind: ReaderKind, name: str) -> str:
 
 
 def _any_on_lane(filters: Iterable[str], lane: int) -> bool:
-    return any(may_travel_on(each, lane) for each in filters)
+    return any(may_travel_on(topic_filter, lane) for topic_filter in filters)
 
 
 def _has(session: Session, stream: Stream, after: Position, upto: Position) -> bool:
@@ -183,8 +183,8 @@ def _attributed(
     """Combine a message count and several lists of affected subscribers into one `MissedMessages`."""
     names: set[str] = set()
     has_more = False
-    for each in lists:
-        names.update(each.subscribers)
-        has_more |= each.has_more
+    for affected in lists:
+        names.update(affected.subscribers)
+        has_more |= affected.has_more
     subscribers = tuple(sorted(names)[:NAMES_MAX])
     return MissedMessages(*count, subscribers, has_more or len(names) > NAMES_MAX)

@@ -97,7 +97,7 @@ class Ownership:
 
     def other_writers(self, now_ms: int) -> list[str]:
         """Return who else has recently written the topic, and a device whose claim may block this device's command."""
-        writers = {each for each, at_ms in self._others.items() if now_ms - at_ms < NAMED_MS}
+        writers = {writer for writer, at_ms in self._others.items() if now_ms - at_ms < NAMED_MS}
         if self.claimants and self.holder not in self.claimants:
             writers.add(f"the command of {min(self.claimants)}")
         return sorted(writers)

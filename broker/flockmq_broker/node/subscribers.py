@@ -60,23 +60,27 @@ class Subscribers:
 
     def remove(self, callback: Callable[[list[Delivered]], None]) -> None:
         """Remove all subscriptions of a callback."""
-        self.preview_callbacks = [each for each in self.preview_callbacks if each != callback]
-        self._set_callbacks([each for each in self._callbacks if each[0] != callback])
+        self.preview_callbacks = [other for other in self.preview_callbacks if other != callback]
+        self._set_callbacks(
+            [subscriber for subscriber in self._callbacks if subscriber[0] != callback]
+        )
 
     def _set_callbacks(self, callbacks: list[_Subscription]) -> None:
         """Install a new list of subscriptions. The old list stays unchanged, since a delivery may be iterating it."""
         self._callbacks = callbacks
-        self.prefixes = _shortest([prefix for each in callbacks for prefix in each[1] or ("",)])
+        self.prefixes = _shortest(
+            [prefix for subscriber in callbacks for prefix in subscriber[1] or ("",)]
+        )
 
     def deliver_early(self, event: DeliveryEvent, site: str) -> bool:
         """Pass on the messages of an event ahead of its commit. Return whether a callback got any."""
         batch = self._batch_for(site, event)
         waiting = self._uncommitted_topics
         is_latest = event.header is not None and is_timely(event.header)
-        if is_latest and not (waiting and any(each.topic in waiting for each in batch)):
+        if is_latest and not (waiting and any(message.topic in waiting for message in batch)):
             return self._call(batch, batch)
         self._uncommitted.append(batch)
-        waiting.update([each.topic for each in batch])
+        waiting.update([message.topic for message in batch])
         return self._call(batch, [])
 
     def deliver(self, event: DeliveryEvent, site: str) -> None:
@@ -86,16 +90,22 @@ class Subscribers:
 
     def deliver_preview(self, event: DeliveryEvent, site: str) -> None:
         """Pass the newest events of some obstacles to the callbacks that take previews."""
-        batch = [replace(each, is_preview=True) for each in self._batch_for(site, event)]
+        batch = [replace(message, is_preview=True) for message in self._batch_for(site, event)]
         self._call(
-            batch, batch, [each for each in self._callbacks if each[0] in self.preview_callbacks]
+            batch,
+            batch,
+            [
+                subscriber
+                for subscriber in self._callbacks
+                if subscriber[0] in self.preview_callbacks
+            ],
         )
 
     def on_commit(self) -> None:
         """Deliver the messages that have waited for this commit or a stalled one, in their original batches."""
         if free := self._held.release():
-            for _, held in groupby(free, lambda each: each[0]):
-                self._call([], [message for _, message in held])
+            for _, released in groupby(free, lambda numbered: numbered[0]):
+                self._call([], [message for _, message in released])
         if batches := self._uncommitted:
             self._uncommitted = []
             self._uncommitted_topics.clear()
@@ -131,11 +141,11 @@ class Subscribers:
             batch = free if waits_for_disk else new
             if not batch:
                 continue
-            wanted = [m for m in batch if m.topic.startswith(prefixes)] if prefixes else batch
+            matching = [m for m in batch if m.topic.startswith(prefixes)] if prefixes else batch
             try:
-                if wanted:
+                if matching:
                     has_called = True
-                    callback(wanted)
+                    callback(matching)
             except Exception:
                 # A fault of the subscriber must not stop the mesh.
                 logger.exception("%s: a subscriber failed", self._device)
@@ -144,8 +154,8 @@ class Subscribers:
 
 def _shortest(prefixes: Iterable[str]) -> tuple[str, ...]:
     """Drop the prefixes that a shorter prefix already covers, since each costs one comparison per message."""
-    kept: list[str] = []
+    shortest: list[str] = []
     for prefix in sorted(prefixes):
-        if not (kept and prefix.startswith(kept[-1])):
-            kept.append(prefix)
-    return tuple(kept)
+        if not (shortest and prefix.startswith(shortest[-1])):
+            shortest.append(prefix)
+    return tuple(shortest)

@@ -362,8 +362,8 @@ class Trust:
         return f"; if this device's clock is wrong, set it: it shows {own}"
 
     def _refuse(self, reason: str, who: str, advice: str = "") -> NotAdmitted:
-        known = reason in self._refused or len(self._refused) < _REASONS_MAX
-        self._refused[reason if known else "other reasons"] += 1
+        has_counter = reason in self._refused or len(self._refused) < _REASONS_MAX
+        self._refused[reason if has_counter else "other reasons"] += 1
         error = NotAdmitted(reason, who, advice)
         # Log only changes, since a refused neighbour retries twice a second indefinitely.
         if str(error) != self._last_refused:
@@ -417,8 +417,8 @@ class Trust:
         from flockmq_broker.security.identity.certificates import is_renewed_authority  # noqa: PLC0415 - saves many commands 12 MB
 
         path = self._directory / AUTHORITY_FILE
-        known = read_authority(path)
-        if pem == known or not is_renewed_authority(pem, known):
+        stored_pem = read_authority(path)
+        if pem == stored_pem or not is_renewed_authority(pem, stored_pem):
             return False
         write_file(path, pem)
         self._present(self._own_pem)

@@ -304,7 +304,9 @@ class CredentialUpdater:
     def _warn(self) -> None:
         """Log a warning for each certificate that expires soon: at once, and then daily."""
         today = self._trust.latest_ms() // DAY_MS
-        notices = {(today, each.partition(" expire")[0]): each for each in self._trust.expiring()}
+        notices = {
+            (today, notice.partition(" expire")[0]): notice for notice in self._trust.expiring()
+        }
         for key in notices.keys() - self._warned:
             logger.warning("%s: %s", self._node.device, notices[key])
         self._warned = {*notices}

@@ -70,7 +70,7 @@ class ReadingsLog:
         query = msgspec.msgpack.decode(request.payload, type=ReadingsRequest)
         start = query.position or await self._position_after(query.after)
         entries, position = await self._reader.read(start, MESSAGES_MAX, BYTES_MAX)
-        inside = [each for each in entries if _bundle_of(each) <= query.upto]
+        inside = [entry for entry in entries if _bundle_of(entry) <= query.upto]
         if not entries or len(inside) < len(entries):
             position = 0
         first = await self._first_from(0)

@@ -52,8 +52,8 @@ def is_typed_reading(topic: str, device: str) -> bool:
 
     The device copies such a reading to a topic of the contract, so the rights for that topic apply.
     """
-    found = _READING.fullmatch(topic)
-    return found is not None and found[1] == device and not is_id(found[2])
+    match = _READING.fullmatch(topic)
+    return match is not None and match[1] == device and not is_id(match[2])
 
 
 def is_operation(topic: str) -> bool:

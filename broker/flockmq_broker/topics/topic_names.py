@@ -71,8 +71,8 @@ def asks_for_past(topic_filter: str) -> bool:
 
 def forbidden_character(text: str) -> str:
     """Return the first character that makes many MQTT clients disconnect, as `U+0009`; empty if there is none."""
-    found = _FORBIDDEN.search(text)
-    return f"U+{ord(found[0]):04X}" if found else ""
+    match = _FORBIDDEN.search(text)
+    return f"U+{ord(match[0]):04X}" if match else ""
 
 
 def filter_prefix(topic_filter: str) -> str:

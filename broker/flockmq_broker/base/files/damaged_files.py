@@ -31,10 +31,10 @@ def set_aside(path: Path, reason: str, consequence: str, shown: Path | None = No
         OSError: The file cannot be renamed, and stays where it is.
     """
     logger.error("%s is damaged: %s; %s", shown or path, reason, consequence)
-    kept = damaged_files(path.parent)
-    number = _number(kept[-1]) + 1 if kept else 1
+    damaged_paths = damaged_files(path.parent)
+    number = _number(damaged_paths[-1]) + 1 if damaged_paths else 1
     path.replace(path.with_name(f"{path.name}.damaged-{number}"))
-    for oldest in kept[: max(0, len(kept) + 1 - DAMAGED_MAX)]:
+    for oldest in damaged_paths[: max(0, len(damaged_paths) + 1 - DAMAGED_MAX)]:
         with contextlib.suppress(OSError):
             oldest.unlink()
 
@@ -42,10 +42,10 @@ def set_aside(path: Path, reason: str, consequence: str, shown: Path | None = No
 def damaged_files(folder: Path) -> list[Path]:
     """Return the damaged files that are kept in a folder, the oldest first."""
     try:
-        kept = [path for path in folder.iterdir() if _NAME.search(path.name)]
+        damaged_paths = [path for path in folder.iterdir() if _NAME.search(path.name)]
     except OSError:
         return []
-    return sorted(kept, key=lambda path: (_number(path), path.name))
+    return sorted(damaged_paths, key=lambda path: (_number(path), path.name))
 
 
 def _number(path: Path) -> int:

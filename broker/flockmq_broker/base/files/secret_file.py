@@ -104,9 +104,9 @@ def read_private(path: Path, what: str, *, bytes_max: int) -> bytes:
         raise SecretUnusable(f"the {what} {path} cannot be read: {error.strerror}") from None
     mode, may_share = stat.S_IMODE(status.st_mode), _is_system_provided(path, status.st_uid)
     if mode & (0o037 if may_share else 0o077):
-        wanted = "as root `chmod 640" if may_share and status.st_uid == 0 else "`chmod 600"
+        command = "as root `chmod 640" if may_share and status.st_uid == 0 else "`chmod 600"
         raise SecretUnusable(
-            f"the {what} {path} has mode {mode:04o}, so other users can access it; run {wanted} {quote(str(path))}`"
+            f"the {what} {path} has mode {mode:04o}, so other users can access it; run {command} {quote(str(path))}`"
         )
     if len(content) > bytes_max:
         raise SecretUnusable(
@@ -160,12 +160,12 @@ def write_files(files: Sequence[NewFile]) -> None:
             _write_temporary(path, content, 0o600 if secret else 0o644)
         for path, _, _ in files:
             _temporary_path(path).replace(path)
-        for folder in {each.path.parent for each in files}:
+        for folder in {file.path.parent for file in files}:
             sync_directory(folder)  # otherwise a power failure may restore the old files
     except OSError as error:
-        for each in files:
+        for file in files:
             with contextlib.suppress(OSError):
-                _temporary_path(each.path).unlink()
+                _temporary_path(file.path).unlink()
         raise SecretUnusable(f"{path} cannot be written: {why_unwritable(path, error)}") from None
 
 

@@ -113,6 +113,8 @@ class StoredValue(Generic[T]):
         try:
             self.value = self._written = self._codec.decode(path.read_bytes(), type=kind)
         except FileNotFoundError:
-            self.was_damaged = any(each.stem == path.name for each in damaged_files(path.parent))
+            self.was_damaged = any(
+                damaged.stem == path.name for damaged in damaged_files(path.parent)
+            )
         except (OSError, ValueError, RecursionError) as error:
             self.reject(str(error))

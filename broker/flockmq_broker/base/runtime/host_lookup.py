@@ -66,8 +66,10 @@ class HostLookup:
         """
         loop = asyncio.get_running_loop()
         resolved = await self._resolve()
-        self._silent_s = {each[4]: self._silent_s.get(each[4], 0.0) for each in resolved}
-        addresses = sorted(resolved, key=lambda each: self._silent_s[each[4]])
+        self._silent_s = {
+            address_info[4]: self._silent_s.get(address_info[4], 0.0) for address_info in resolved
+        }
+        addresses = sorted(resolved, key=lambda address_info: self._silent_s[address_info[4]])
         name = None if context is None else self._host if named else ""
         for number, (family, _, _, _, address) in enumerate(addresses, start=1):
             started_s = loop.time()

@@ -42,5 +42,5 @@ def parse_duration(text: str) -> float:
 
 def duration_text(seconds: float) -> str:
     """Format a duration in the largest unit that divides it evenly: `7d`, `90m`."""
-    unit = next((each for each in "dhm" if not seconds % _UNITS[each]), "s")
+    unit = next((suffix for suffix in "dhm" if not seconds % _UNITS[suffix]), "s")
     return f"{seconds / _UNITS[unit]:.12g}{unit}"

@@ -28,8 +28,8 @@ def write_json(value: object, *, allow_nan: bool = False) -> str:
     try:
         return _encode_with_nan(plain) if allow_nan else _encode(plain)
     except ValueError as error:
-        if found := _not_finite(plain):
-            path, number = found
+        if non_finite := _not_finite(plain):
+            path, number = non_finite
             name = "NaN" if math.isnan(number) else "infinity"
             raise ValueError(f"{path or 'the value'} is {name}; write None instead") from None
         raise ValueError(str(error)) from None
@@ -77,7 +77,9 @@ def _not_finite(value: object, path: str = "") -> tuple[str, float] | None:
         return None if math.isfinite(value) else (path, float(value))
     inner: list[tuple[str, object]] = []
     if isinstance(value, dict):
-        inner = [(f"{path}.{name}".lstrip("."), each) for name, each in value.items()]
+        inner = [(f"{path}.{name}".lstrip("."), child) for name, child in value.items()]
     elif isinstance(value, list | tuple):
-        inner = [(f"{path}[{number}]", each) for number, each in enumerate(value)]
-    return next((found for name, each in inner if (found := _not_finite(each, name))), None)
+        inner = [(f"{path}[{number}]", child) for number, child in enumerate(value)]
+    return next(
+        (non_finite for name, child in inner if (non_finite := _not_finite(child, name))), None
+    )

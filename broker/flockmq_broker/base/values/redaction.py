@@ -40,8 +40,8 @@ def hide_secrets(options: object, name: str = "") -> None:
         for key, value in options.items():
             hide_secrets(value, str(key))
     elif isinstance(options, list | tuple):
-        for each in options:
-            hide_secrets(each, name)
+        for option in options:
+            hide_secrets(option, name)
     elif isinstance(options, str):
         candidates = [options] if _NAME.search(name) else []
         if address := _ADDRESS.match(options):

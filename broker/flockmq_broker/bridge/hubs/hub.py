@@ -349,8 +349,8 @@ class Hub(Extension):
             if not (self._note_peer(sender) and self._make_session(sender)):
                 return
             session = self._sessions[sender]
-        wanted = self._owner.wants_link(sender)
-        self._apply(session, session.receive(payload, time.monotonic_ns(), wanted=wanted))
+        is_wanted = self._owner.wants_link(sender)
+        self._apply(session, session.receive(payload, time.monotonic_ns(), wanted=is_wanted))
 
     def _use_old_key(self) -> None:
         """Switch to the key as earlier versions read it, since a device with such a version is at the hub.
@@ -493,8 +493,8 @@ class Hub(Extension):
         self._timer = None
         now_ns = time.monotonic_ns()
         for session in list(self._sessions.values()):
-            wanted = self._wants_session(session.peer)
-            self._apply(session, session.handle_timer(now_ns, wanted=wanted))
+            is_wanted = self._wants_session(session.peer)
+            self._apply(session, session.handle_timer(now_ns, wanted=is_wanted))
         self._schedule_timer()
 
 

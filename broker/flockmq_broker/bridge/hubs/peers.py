@@ -66,9 +66,9 @@ class HubPeers:
 
     def note(self, peer: str, now_s: float) -> bool:
         """Record activity of a device. Return False if it is new and the table is full."""
-        known = self._known.get(peer)
-        if known is not None:
-            known.seen_s = now_s
+        record = self._known.get(peer)
+        if record is not None:
+            record.seen_s = now_s
         elif len(self._known) < KNOWN_MAX:
             self._known[peer] = _Known(now_s)
         return peer in self._known
@@ -77,8 +77,8 @@ class HubPeers:
         """Forget the devices that have been silent for too long, and return them."""
         absent = [
             peer
-            for peer, known in self._known.items()
-            if now_s - known.seen_s > FORGET_S and peer not in linked
+            for peer, record in self._known.items()
+            if now_s - record.seen_s > FORGET_S and peer not in linked
         ]
         for peer in absent:
             del self._known[peer]
@@ -88,15 +88,16 @@ class HubPeers:
         """Update `chosen`. Returns the devices that were released: their sessions are to be closed."""
         before = self.chosen
         for peer in before & self._known.keys():
-            known = self._known[peer]
+            record = self._known[peer]
             if peer in linked:
-                known.asked_s, known.away_until_s = None, 0.0
-            elif known.asked_s is None:
-                known.asked_s = now_s
-            elif now_s - known.asked_s >= AWAY_S:
-                known.away_until_s = now_s + AWAY_FORGET_S
+                record.asked_s, record.away_until_s = None, 0.0
+            elif record.asked_s is None:
+                record.asked_s = now_s
+            elif now_s - record.asked_s >= AWAY_S:
+                record.away_until_s = now_s + AWAY_FORGET_S
         candidates = [
-            Candidate(peer, away=known.away_until_s > now_s) for peer, known in self._known.items()
+            Candidate(peer, away=record.away_until_s > now_s)
+            for peer, record in self._known.items()
         ]
         self.chosen = self._topology.choose(candidates, linked, int(now_s * 1e9))
         for peer in before - self.chosen:

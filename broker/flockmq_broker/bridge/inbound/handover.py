@@ -207,8 +207,8 @@ class SessionHandover:
 
     def _remember_reliefs(self, reliefs: Mapping[str, int]) -> None:
         """Keep the reliefs of other gateways until these are heard again. Beyond CLAIMS_MAX, the oldest is dropped."""
-        known = {**self._file.value.relieved, **reliefs}
-        others = [(device, term) for device, term in known.items() if device != self._device]
+        all_reliefs = {**self._file.value.relieved, **reliefs}
+        others = [(device, term) for device, term in all_reliefs.items() if device != self._device]
         self._file.value = replace(self._file.value, relieved=dict(others[-CLAIMS_MAX:]))
 
     def _stop_waiting_for(self, device: str, *, keeps_note: bool) -> None:

@@ -193,7 +193,7 @@ class CopyMatcher:
         before_ns = now_ns - EXPECTED_MS * MS
         self._echoes.pop_before(before_ns)
         # Retained values also enter from queries, of which the standby gets no copy.
-        if not all(each.retained for each in self._expected.pop_before(before_ns)):
+        if not all(copies.retained for copies in self._expected.pop_before(before_ns)):
             self._note_gap(now_ns)  # the two gateways are at different places in the stream
 
     def release(self) -> list[IncomingMessage]:

@@ -199,9 +199,9 @@ class InwardForwarder:
         self.may_repeat = not self.is_subscribed
         if not self.is_subscribed:
             self._subscribe(client)
-        held = self.copies.release()
-        self._incoming.extendleft(each._replace(packet_id=0) for each in reversed(held))
-        self._incoming_bytes += sum(each.size_bytes for each in held)
+        released = self.copies.release()
+        self._incoming.extendleft(message._replace(packet_id=0) for message in reversed(released))
+        self._incoming_bytes += sum(message.size_bytes for message in released)
         self._publish_waiting()
 
     def stand_by(self, client: Client, *, omits_own: bool, drains: bool) -> None:
@@ -236,7 +236,7 @@ class InwardForwarder:
         for entry in widest:
             name, qos, identifier = entry.topic_filter, entry.qos, 0
             if client.mqtt5 and connack.has_identifiers and not name.startswith("$"):
-                overlapping_qos = [each.qos for each in widest if overlap(name, each.topic_filter)]
+                overlapping_qos = [rule.qos for rule in widest if overlap(name, rule.topic_filter)]
                 if len(overlapping_qos) > 1:  # any copy may come first, so all need the highest QoS
                     qos, identifier = max(overlapping_qos), identifier_of(name)
             qos = min(qos, connack.maximum_qos)
@@ -246,11 +246,11 @@ class InwardForwarder:
             self.subscriptions.subscribe(client, filters, identifier)
         if connack.session_present:  # earlier releases subscribed to covered filters too
             names = {entry.topic_filter for entry in widest}
-            covered = [each for each in self._filters.inward if each.topic_filter not in names]
+            covered = [rule for rule in self._filters.inward if rule.topic_filter not in names]
             self._unsubscribe(client, covered)
 
     def _unsubscribe(self, client: Client, filters: list[Filter]) -> None:
-        names = (self._filters.prefixes.filter_at_broker(each.topic_filter) for each in filters)
+        names = (self._filters.prefixes.filter_at_broker(rule.topic_filter) for rule in filters)
         self.subscriptions.unsubscribe(client, names)
 
     def on_suback(self, body: bytes, *, mqtt5: bool) -> None:
@@ -264,13 +264,13 @@ class InwardForwarder:
         """Return the filters of `in` that the broker has not refused."""
         at_broker, refused = self._filters.prefixes.filter_at_broker, self.subscriptions.refused
         return [
-            each for each in self._filters.inward if at_broker(each.topic_filter) not in refused
+            rule for rule in self._filters.inward if at_broker(rule.topic_filter) not in refused
         ]
 
     def _note_if_subscribed(self) -> None:
         self.is_subscribed = self.subscriptions.is_answered
         gets_all = not self.subscriptions.refused and not any(
-            each.qos and _is_shared(each) for each in self._filters.inward
+            rule.qos and _is_shared(rule) for rule in self._filters.inward
         )
         if self.is_subscribed and self.role is InwardRole.STANDBY and gets_all:
             self.copies.on_subscribed(time.monotonic_ns())
@@ -307,7 +307,7 @@ class InwardForwarder:
     @property
     def has_queued_filters(self) -> bool:
         """Whether any inbound filter has QoS 1, so that the broker queues its messages for an absent gateway."""
-        return any(each.qos for each in self._filters.inward)
+        return any(rule.qos for rule in self._filters.inward)
 
     def has_stored(self, before_ns: int) -> bool:
         """Return whether all messages that arrived before a time are stored in the mesh, or dropped."""
@@ -346,7 +346,7 @@ class InwardForwarder:
     def has_ambiguous(self, now_ns: int) -> bool:
         """Return whether a drained message waits although its copy may have been paired with an equal message."""
         was_paired = self.copies.has_paired_equal
-        return any(was_paired(each.topic, each.payload, now_ns) for each in self._incoming)
+        return any(was_paired(message.topic, message.payload, now_ns) for message in self._incoming)
 
     def on_sent(self, topic: str, payload: bytes) -> None:
         """Expect an echo of an outbound message, if the broker sends echoes.
@@ -628,7 +628,7 @@ class InwardForwarder:
             ]
             del self._unacknowledged[:published]
             if packet_ids and self._client is not None:
-                acks = (packets.encode_ack(packets.PUBACK, each) for each in packet_ids)
+                acks = (packets.encode_ack(packets.PUBACK, packet_id) for packet_id in packet_ids)
                 self._client.write(b"".join(acks))
 
 

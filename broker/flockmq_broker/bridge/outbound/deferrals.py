@@ -82,7 +82,7 @@ class Deferrals:
         """No topic is tried again before this time."""
 
     def __iter__(self) -> Iterator[OutgoingMessage]:
-        return (message for each in self.topics.values() for message in each.messages)
+        return (message for refused in self.topics.values() for message in refused.messages)
 
     @property
     def is_full(self) -> bool:
@@ -159,8 +159,8 @@ class Deferrals:
         """Remove and return the messages of the topic whose pause ended first; empty if no retry is due."""
         if now_ms < self._next_retry_ms:
             return []
-        waiting = (each for each in self.topics.values() if each.messages)
-        refused = min(waiting, key=lambda each: each.retry_ms, default=None)
+        waiting = (topic for topic in self.topics.values() if topic.messages)
+        refused = min(waiting, key=lambda topic: topic.retry_ms, default=None)
         if refused is None or now_ms < refused.retry_ms:
             return []
         due, refused.is_paused = refused.messages, False
@@ -171,7 +171,7 @@ class Deferrals:
     def _remove(self, messages: list[OutgoingMessage]) -> list[OutgoingMessage]:
         """Remove and return waiting messages. They are compared by identity, since equal ones may wait, too."""
         identities = set(map(id, messages))
-        for topic in dict.fromkeys(each.topic for each in messages):
+        for topic in dict.fromkeys(message.topic for message in messages):
             refused = self.topics[topic]
             self._replace(refused, [m for m in refused.messages if id(m) not in identities])
         return messages
@@ -192,12 +192,14 @@ class Deferrals:
         )
 
     def _waiting_topics(self) -> int:
-        return sum(bool(each.messages) for each in self.topics.values())
+        return sum(bool(refused.messages) for refused in self.topics.values())
 
     def _forget_idle(self) -> None:
         """Keep the table small: a topic stays in it if its messages were given up, or have expired."""
         if len(self.topics) >= 2 * TOPICS_MAX:
-            self.topics = {topic: each for topic, each in self.topics.items() if each.messages}
+            self.topics = {
+                topic: refused for topic, refused in self.topics.items() if refused.messages
+            }
 
     def _replace(self, refused: RefusedTopic, messages: list[OutgoingMessage]) -> None:
         self.count += len(messages) - len(refused.messages)

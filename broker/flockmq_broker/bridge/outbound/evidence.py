@@ -150,7 +150,9 @@ class RefusalEvidence:
         if self._witnesses == self._shed_witnesses:
             return []
         self._shed_witnesses = self._witnesses
-        verdicts = {topic: each for topic, each in self._verdicts.items() if each.is_confirmed}
+        verdicts = {
+            topic: verdict for topic, verdict in self._verdicts.items() if verdict.is_confirmed
+        }
         return [m for m in messages if m.topic in verdicts and verdicts[m.topic].covers(m, now_ms)]
 
     def _judge(
@@ -159,7 +161,9 @@ class RefusalEvidence:
         """Return the messages that the evidence covers at the end of a round."""
         verdict = self._verdicts.get(case.message.topic)
         if verdict is not None and verdict.covers(case.message, now_ms):
-            return [each for each in messages[: case.waited] if verdict.covers(each, now_ms)]
+            return [
+                message for message in messages[: case.waited] if verdict.covers(message, now_ms)
+            ]
         patience_ms = BLOCKING_PATIENCE_MS if is_urgent else PATIENCE_MS
         has_lasted = case.rounds >= ROUNDS_MIN and now_ms - case.since_ms >= patience_ms
         return [case.message] if has_lasted and self._had_room(case) else []

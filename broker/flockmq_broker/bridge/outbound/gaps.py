@@ -116,10 +116,10 @@ class GapFiller:
         self._reader = reader
         self._call = call
         self._is_wanted = is_wanted
-        self.all = [GapFetch(each) for each in reader.read_notes(list[_StoredGap]) or ()]
+        self.all = [GapFetch(gap) for gap in reader.read_notes(list[_StoredGap]) or ()]
         """The open gaps, in position order."""
-        for each in self.all:  # after a restart, positions without an entry may be reused
-            each.missed.position = min(each.missed.position, reader.end)
+        for fetch in self.all:  # after a restart, positions without an entry may be reused
+            fetch.missed.position = min(fetch.missed.position, reader.end)
 
     def on_event(self, event: Event) -> None:
         """Note a gap that the mesh reports, or a bundle that fills one."""
@@ -135,7 +135,7 @@ class GapFiller:
                 self._enqueue(GapFetch(missed))
 
     def _note_filled(self, header: Header) -> None:
-        for missed in [each.missed for each in self.all if each.missed.origin == header.origin]:
+        for missed in [fetch.missed for fetch in self.all if fetch.missed.origin == header.origin]:
             if missed.after < header.position <= missed.upto:
                 if missed.filled and missed.filled[-1][1] == header.previous:
                     missed.filled[-1] = missed.filled[-1][0], header.position
@@ -145,13 +145,17 @@ class GapFiller:
 
     def next_before(self, position: int) -> GapFetch | None:
         """Return the first gap that has to be read before the entry at a position."""
-        due = (each for each in self.all if each.wanted and 0 < each.missed.position <= position)
+        due = (
+            fetch for fetch in self.all if fetch.wanted and 0 < fetch.missed.position <= position
+        )
         return next(due, None)
 
     def behind_ms(self) -> int:
         """Return how long the oldest gap has been queued."""
         now_ms = time.monotonic_ns() // MS
-        return max((now_ms - each.since_ms for each in self.all if each.missed.position), default=0)
+        return max(
+            (now_ms - fetch.since_ms for fetch in self.all if fetch.missed.position), default=0
+        )
 
     async def read(self, fetch: GapFetch) -> list[LogEntry]:
         """Return the next readings of a gap, which may be none. Call `on_done` for each."""
@@ -163,9 +167,9 @@ class GapFiller:
         logger.warning(
             "%s does not answer requests for missed readings; retrying later", fetch.missed.origin
         )
-        for each in self.all:
-            if each.missed.origin == fetch.missed.origin:
-                each.missed.position = _AWAY
+        for other_fetch in self.all:
+            if other_fetch.missed.origin == fetch.missed.origin:
+                other_fetch.missed.position = _AWAY
         self._store()
         return []
 
@@ -181,16 +185,16 @@ class GapFiller:
         clock = self._log.entries.clock
         while True:
             await asyncio.sleep(AWAY_S)
-            for fetch in [each for each in self.all if not each.missed.position]:
-                missed, wanted = fetch.missed, fetch.wanted
-                if wanted is None:
+            for fetch in [fetch for fetch in self.all if not fetch.missed.position]:
+                missed, request = fetch.missed, fetch.wanted
+                if request is None:
                     continue
                 is_old = clock.now_ms() - missed.at_ms > self._reader.keep_s * 1000
                 if is_old and not clock.may_be_wrong:
-                    self._lose(missed, wanted.after, missed.upto, LossCause.SOURCE_AWAY)
+                    self._lose(missed, request.after, missed.upto, LossCause.SOURCE_AWAY)
                     fetch.wanted = None
                     self._store()
-                elif await self._request(missed.origin, wanted) is not None:
+                elif await self._request(missed.origin, request) is not None:
                     self.all.remove(fetch)
                     self._enqueue(fetch)
 
@@ -201,25 +205,25 @@ class GapFiller:
         self._store()
         self._reader.wake()
 
-    async def _request(self, origin: str, wanted: ReadingsRequest) -> ReadingsResponse | None:
+    async def _request(self, origin: str, request: ReadingsRequest) -> ReadingsResponse | None:
         try:
-            answer = await self._call(origin, msgspec.msgpack.encode(wanted))
+            answer = await self._call(origin, msgspec.msgpack.encode(request))
             response = msgspec.msgpack.decode(answer, type=ReadingsResponse)
         except (FlockmqError, ValueError, RecursionError) as error:
             if isinstance(error, CallFailed) and error.kind == "no-service":
-                return ReadingsResponse([], 0, wanted.after, 0)
+                return ReadingsResponse([], 0, request.after, 0)
             logger.debug("no readings from %s: %s", origin, error)
             return None
-        if any(each.bundle < 0 for each in response.entries) or min(response.oldest or (0,)) < 0:
+        if any(entry.bundle < 0 for entry in response.entries) or min(response.oldest or (0,)) < 0:
             return None
-        has_advanced = response.entries and response.position > wanted.position
+        has_advanced = response.entries and response.position > request.position
         return response if has_advanced or not response.position else None
 
     def _to_entries(
-        self, fetch: GapFetch, wanted: ReadingsRequest, response: ReadingsResponse
+        self, fetch: GapFetch, request: ReadingsRequest, response: ReadingsResponse
     ) -> list[LogEntry]:
         """Convert an answer to local log entries, keeping only readings that the source could have published."""
-        missed, after = fetch.missed, wanted.after
+        missed, after = fetch.missed, request.after
         lost_upto = missed.upto
         if response.oldest is not None:
             lost_upto = min(lost_upto, (response.oldest[0], response.oldest[1] - 1))
@@ -229,10 +233,12 @@ class GapFiller:
             missed.after = missed.after if fetch.unfinished else lost_upto
         now_ms = self._log.entries.clock.now_ms()
         entries = [
-            each
-            for each in response.entries
-            if self._is_reading(each, missed.origin)
-            and missed.lacks((each.incarnation, each.bundle - 1), (each.incarnation, each.bundle))
+            entry
+            for entry in response.entries
+            if self._is_reading(entry, missed.origin)
+            and missed.lacks(
+                (entry.incarnation, entry.bundle - 1), (entry.incarnation, entry.bundle)
+            )
         ]
         for entry in entries:
             entry.at_ms = max(0, now_ms - max(0, response.now_ms - entry.at_ms))
@@ -262,8 +268,8 @@ class GapFiller:
             self._log.lose(reader.kind, reader.name, min(bundles, LOST_MAX), times_ms, cause)
 
     def _store(self) -> None:
-        self.all = [each for each in self.all if each.wanted or each.unfinished]
-        self._reader.store_notes([each.missed for each in self.all])
+        self.all = [fetch for fetch in self.all if fetch.wanted or fetch.unfinished]
+        self._reader.store_notes([fetch.missed for fetch in self.all])
 
 
 def _are_valid(properties: bytes) -> bool:

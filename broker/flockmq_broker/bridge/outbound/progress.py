@@ -152,11 +152,13 @@ class GatewayProgress:
                 continue
             (first, last), reported_at = sent_range, other.reported_at.get(stream, 0)
             count = 0
-            for each in chain([entry], entries):
-                is_in_range = first <= each.clock <= last and _key_of(each) == key
-                if not is_in_range or each.position >= reported_at:
+            for candidate in chain([entry], entries):
+                is_in_range = first <= candidate.clock <= last and _key_of(candidate) == key
+                if not is_in_range or candidate.position >= reported_at:
                     break
-                if theirs and not theirs.is_logged_in(each.topic, each.qos, is_kept=is_kept_there):
+                if theirs and not theirs.is_logged_in(
+                    candidate.topic, candidate.qos, is_kept=is_kept_there
+                ):
                     break
                 count += 1
             if count:

@@ -177,7 +177,7 @@ class SendQueue:
         if not self._deferrals.topics:
             return False
         messages = chain(self._in_flight.values(), islice(self._waiting, 1))
-        return any(self._deferrals.has_hung_up(each.topic) for each in messages)
+        return any(self._deferrals.has_hung_up(message.topic) for message in messages)
 
     @property
     def retained_topics(self) -> KeysView[str]:
@@ -186,7 +186,7 @@ class SendQueue:
 
     def is_in_flight(self, topic: str) -> bool:
         """Return whether a message on this topic awaits the broker's answer."""
-        return any(each.topic == topic for each in self._in_flight.values())
+        return any(message.topic == topic for message in self._in_flight.values())
 
     def count_without_ticket(self) -> int:
         """Return how many queued messages are not from the log."""
@@ -316,7 +316,9 @@ class SendQueue:
     def overdue_ids(self, read_until_ms: int) -> list[int]:
         """Return the packet ids that the broker has discarded, given that it has read all sent before this time."""
         before_ms = read_until_ms - self._patience_ms
-        overdue = list(takewhile(lambda each: self._sent_ids[each] < before_ms, self._sent_ids))
+        overdue = list(
+            takewhile(lambda packet_id: self._sent_ids[packet_id] < before_ms, self._sent_ids)
+        )
         if overdue:
             self._overdue_id = overdue[0]
         return overdue
@@ -335,18 +337,22 @@ class SendQueue:
         topic, earlier = self._in_flight[packet_id].topic, self._sent_before(packet_id)
         if topic not in self._deferrals.topics:
             self.pace.slow_down(now_ms / 1000)
-        ids = [n for n, each in self._in_flight.items() if each.topic == topic and n not in earlier]
+        ids = [
+            n
+            for n, message in self._in_flight.items()
+            if message.topic == topic and n not in earlier
+        ]
         self._withdrawn.update((n, self._in_flight[n]) for n in ids if n in self._sent_ids)
-        messages = [self._take_in_flight(each) for each in ids]
-        self.waiting_bytes += sum(len(each.payload) for each in messages)
-        messages += (each for each in self._waiting if each.topic == topic)
-        self._waiting = deque(each for each in self._waiting if each.topic != topic)
+        messages = [self._take_in_flight(sent_id) for sent_id in ids]
+        self.waiting_bytes += sum(len(message.payload) for message in messages)
+        messages += (message for message in self._waiting if message.topic == topic)
+        self._waiting = deque(message for message in self._waiting if message.topic != topic)
         given_up = self._deferrals.defer(messages, refusal, reason, now_ms, is_blocking=is_blocking)
         for message in given_up:
             self.waiting_bytes -= len(message.payload)
             self._on_removed(message, is_rejected=True)
             self.note_rejected(message.topic)
-        for value in {each.topic: each for each in given_up if each.retained}.values():
+        for value in {message.topic: message for message in given_up if message.retained}.values():
             if len(value.payload) >= TOO_LONG_BYTES:  # otherwise a deletion would be refused, too
                 self._delete_outdated(value, earlier)
         return given_up

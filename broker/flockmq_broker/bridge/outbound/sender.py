@@ -299,7 +299,7 @@ class OutwardForwarder:
         now_s = time.monotonic()
         self._upgrades = now_s < self._upgrade_until_s or self.queue.sends_singly
         self._upgrades_witnesses = self.queue.needs_witnesses and any(
-            each.refusal is Refusal.HANG_UP for each in self.queue.refused_topics.values()
+            refused.refusal is Refusal.HANG_UP for refused in self.queue.refused_topics.values()
         )
         if self._recent_s:
             recent_s = {
@@ -392,7 +392,7 @@ class OutwardForwarder:
     def send_retained(self, topic: str) -> None:
         """Schedule a topic's retained value to be sent, after all older messages on that topic."""
         is_kept = self._filters.keep_s(topic) > 0
-        backlog = next((each for each in self._backlogs if each.is_kept is is_kept), None)
+        backlog = next((own for own in self._backlogs if own.is_kept is is_kept), None)
         if backlog is None:
             self._pending[topic] = 0
         else:
@@ -529,10 +529,10 @@ class OutwardForwarder:
 
     def _follows_other(self, backlog: Backlog, ticket: SendTicket) -> bool:
         """Return whether the other backlog may have an older message, from before a filter gained or lost `keep`."""
-        plain, kept = self._backlogs
+        plain, kept_backlog = self._backlogs
         if backlog.is_kept:
             return plain.has_before(ticket.entry.position)
-        return kept.has_before(min(ticket.entry.position, plain.follows_kept_to))
+        return kept_backlog.has_before(min(ticket.entry.position, plain.follows_kept_to))
 
     def _add_ticket(self, ticket: SendTicket, backlog: Backlog) -> None:
         entry = ticket.entry

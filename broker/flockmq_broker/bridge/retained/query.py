@@ -95,7 +95,9 @@ class RetainedQuery:
         try:
             if client.session_present:
                 await asyncio.sleep(QUIET_S)
-            await self._read(client, [self._prefixes.filter_at_broker(each) for each in filters])
+            await self._read(
+                client, [self._prefixes.filter_at_broker(topic_filter) for topic_filter in filters]
+            )
         except OSError:
             self._limits_subscriptions |= len(filters) > FEW_FILTERS
             raise
@@ -131,9 +133,9 @@ class RetainedQuery:
             raise ConnectionError(client.failure)
 
     async def _until_quiet(self, quiet_s: float) -> None:
-        known = -1
-        while known != len(self._values):
-            known = len(self._values)
+        value_count = -1
+        while value_count != len(self._values):
+            value_count = len(self._values)
             await asyncio.sleep(quiet_s)
 
     def _next_id(self) -> int:

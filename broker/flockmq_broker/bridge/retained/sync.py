@@ -186,8 +186,10 @@ class RetainedSync:
         invalidations, filters = self._invalidations, self._filters
         # As a member of a shared subscription, the query would take messages from the others.
         entering = [matched_filter(entry.topic_filter) for entry in self._inward.granted_filters()]
-        found = await self._adopt_newer(entering) or {}
-        unseen = [t async for t in self._topics(entering) if t not in found and filters.enters(t)]
+        broker_values = await self._adopt_newer(entering) or {}
+        unseen = [
+            t async for t in self._topics(entering) if t not in broker_values and filters.enters(t)
+        ]
         found_exactly = await self._adopt_newer(unseen)
         leaving = [
             topic
@@ -202,7 +204,7 @@ class RetainedSync:
         if may_restore:
             await self._send_differing(client, missing, {})
         # These topics have a query of their own, since access rules often forbid reading them.
-        is_read = [topic_matcher(each) for each in entering]
+        is_read = [topic_matcher(topic_filter) for topic_filter in entering]
         outward_only = [
             t
             async for t in _in_slices(leaving)
@@ -216,7 +218,11 @@ class RetainedSync:
 
     def _topics(self, filters: Sequence[str]) -> AsyncIterator[str]:
         """Yield the topics of the mesh's values and deletions that match one of the filters, each once."""
-        entries = (entry for each in filters for entry in self._owner.retained_entries(each))
+        entries = (
+            entry
+            for topic_filter in filters
+            for entry in self._owner.retained_entries(topic_filter)
+        )
         return _in_slices(list(dict.fromkeys(topic for topic, _, _ in entries)))
 
     async def _send_differing(

@@ -57,9 +57,9 @@ def read_mark(properties: bytes) -> AlertMark | None:
         separate = split_properties(properties)
     except MalformedPacket:
         return None
-    for each in separate:
-        if each.startswith(_PROPERTY_PREFIX) and (
-            matched := _MARK.fullmatch(each[len(_PROPERTY_PREFIX) + 2 :].decode())
+    for encoded in separate:
+        if encoded.startswith(_PROPERTY_PREFIX) and (
+            matched := _MARK.fullmatch(encoded[len(_PROPERTY_PREFIX) + 2 :].decode())
         ):
             state: Literal["on", "off"] = "on" if matched[5] == "on" else "off"
             return AlertMark(matched[1], matched[2], matched[3], matched[4], state, int(matched[6]))

@@ -18,5 +18,5 @@ def with_sender(properties: bytes, sender: str) -> bytes:
 
 def read_sender(properties: bytes) -> str:
     """Return the last `sender`, which is the device's even if the client has set one; empty if there is none."""
-    named = [each for each in split_properties(properties) if each.startswith(_PREFIX)]
+    named = [encoded for encoded in split_properties(properties) if encoded.startswith(_PREFIX)]
     return named[-1][len(_PREFIX) + 2 :].decode(errors="replace") if named else ""

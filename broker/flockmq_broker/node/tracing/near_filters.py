@@ -43,7 +43,7 @@ def near_miss(topic_filter: str, topic: str) -> str:
 def _differing_levels(topic_filter: str, topic: str) -> int:
     """Return how many levels differ between a filter and a topic, comparing only the levels that both have."""
     filter_levels, topic_levels = (
-        _trimmed(each.casefold()).split("/") for each in (topic_filter, topic)
+        _trimmed(name.casefold()).split("/") for name in (topic_filter, topic)
     )
     return sum(
         a != b and a not in _WILDCARDS for a, b in zip(filter_levels, topic_levels, strict=False)
@@ -72,5 +72,5 @@ def _is_similar(topic_filter: str, topic: str) -> bool:
     if len(pairs) != 1:
         return False
     one, other = pairs[0]
-    letters = ["".join(c for c in each if not c.isdigit()) for each in (one, other)]
+    letters = ["".join(c for c in level if not c.isdigit()) for level in (one, other)]
     return letters[0] != letters[1] and SequenceMatcher(None, one, other).ratio() >= SIMILAR

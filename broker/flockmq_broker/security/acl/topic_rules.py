@@ -193,9 +193,9 @@ class Acl:
             for access, levels in self._patterns:
                 pattern = "/".join(levels)
                 if user is not None or "%u" not in pattern:
-                    topic_filter = _PLACEHOLDER.sub(lambda found: values[found[0]], pattern)
+                    topic_filter = _PLACEHOLDER.sub(lambda match: values[match[0]], pattern)
                     rules.append(_Rule(access, tuple(topic_filter.split("/"))))
-        return TopicRules(tuple(each for rule in rules for each in rule.with_copy()))
+        return TopicRules(tuple(variant for rule in rules for variant in rule.with_copy()))
 
 
 def _first_word(text: str) -> tuple[str, str]:

@@ -172,12 +172,12 @@ class Authority:
 
     def members(self, now_ms: int) -> list[IssuedCertificate]:
         """Return each member's newest certificate, unless it is revoked or its grace period has ended."""
-        found = {
+        by_name = {
             (issued.site, issued.name): issued
             for issued in self._book.issued
             if issued.revoked_ms is None and issued.acceptable(now_ms)
         }
-        return [issued for _, issued in sorted(found.items())]
+        return [issued for _, issued in sorted(by_name.items())]
 
     def certificates_without_site(self, now_ms: int) -> list[IssuedCertificate]:
         """See `AuthorityRecord.certificates_without_site`."""
@@ -229,9 +229,11 @@ class Authority:
         if site:
             check_site_name(site)
         members = [
-            each for each in self.members(now_ms) if each.site == site or not (each.site and site)
+            member
+            for member in self.members(now_ms)
+            if member.site == site or not (member.site and site)
         ]
-        if not any(each.site == site for each in members):  # the site is new
+        if not any(member.site == site for member in members):  # the site is new
             check_site_is_no_device(site, self.certificates_without_site(now_ms))
         taken = next((member for member in members if member.name == name), None)
         if taken is not None:
@@ -239,7 +241,7 @@ class Authority:
                 f"{taken.full_name} already has a certificate; renew it with `flockmq fleet renew {taken.full_name}`, "
                 f"or run `flockmq fleet revoke {taken.full_name}` first if its key is lost or the device is replaced"
             )
-        sizes = Counter(each.site for each in members)
+        sizes = Counter(member.site for member in members)
         without_site = sizes.pop("", 0)  # members without a site may join any site
         if without_site + max(sizes.values(), default=0) >= MEMBERS_MAX:
             raise AuthorityUnusable(
@@ -348,13 +350,15 @@ class Authority:
         `days` is how long their certificates are valid from now on; 0 keeps the period.
         """
         current = self.members(now_ms)
-        taken = {each.name for each in current}
+        taken = {member.name for member in current}
         # A named member's certificate may have expired.
         if any(name.rpartition("/")[2] not in taken for name in names):
-            expired = [each for each in self.members(0) if each.name not in taken and each.pem]
+            expired = [
+                member for member in self.members(0) if member.name not in taken and member.pem
+            ]
             current = [*current, *expired]
         members = find_members(current, names)
-        longer = next((each for each in members if each.outlives(now_ms, days)), None)
+        longer = next((member for member in members if member.outlives(now_ms, days)), None)
         if longer is not None:
             raise AuthorityUnusable(
                 f"{longer.full_name} already has a certificate that is valid for longer; for a shorter one, run "
@@ -376,8 +380,8 @@ class Authority:
 
     def _move(self, member: IssuedCertificate, site: str, now_ms: int) -> None:
         """Assign all certificates of a device to a site."""
-        others = [each for each in self.members(now_ms) if each.site == site]
-        if any(each.name == member.name for each in others):
+        others = [other for other in self.members(now_ms) if other.site == site]
+        if any(other.name == member.name for other in others):
             raise AuthorityUnusable(
                 f"site {site} has a device {member.name} already; one of them needs another name"
             )
@@ -427,14 +431,16 @@ class Authority:
             return certificates[-1]
         return None
 
-    def is_older(self, found: Sequence[bytes]) -> bool:
+    def is_older(self, from_devices: Sequence[bytes]) -> bool:
         """Return whether the record is an outdated copy, judging by the devices' revocation lists and key notices."""
-        return merge_from_devices(msgspec.structs.replace(self._book), self.pem, found, 0) > 0
+        return (
+            merge_from_devices(msgspec.structs.replace(self._book), self.pem, from_devices, 0) > 0
+        )
 
-    def catch_up(self, found: Sequence[bytes], now_ms: int) -> None:
+    def catch_up(self, from_devices: Sequence[bytes], now_ms: int) -> None:
         """Update an outdated record from the signed data that devices hold; see `merge_from_devices`."""
         before = self._book.issued
-        newest_key = merge_from_devices(self._book, self.pem, found, now_ms)
+        newest_key = merge_from_devices(self._book, self.pem, from_devices, now_ms)
         if newest_key:
             self.rotate_key(now_ms, newest_key)
         elif self._book.issued != before:

@@ -115,7 +115,7 @@ def read_code(text: str) -> EnrolmentCode:
     # Characters that people confuse. Base32 has no 0, 1 or 8, but it has both I and L.
     compact = compact.replace("0", "O").replace("1", "I").replace("8", "B")
     if len(compact) == _CHARACTERS:
-        choices = ("IL" if each == "I" else "LI" if each == "L" else each for each in compact)
+        choices = ("IL" if char == "I" else "LI" if char == "L" else char for char in compact)
         for letters in islice(product(*choices), VARIANTS_MAX):
             code = _decode("".join(letters))
             if code is not None:

@@ -88,20 +88,24 @@ class ExpiryWatch:
         Certificates of other members are forgotten once they are no longer accepted, or their device has a newer one.
         """
         self._members = {
-            key: each
-            for key, each in self._members.items()
-            if is_accepted(each) and self.signs_until_ms(each.identity.name) <= each.not_after_ms
+            key: member
+            for key, member in self._members.items()
+            if is_accepted(member)
+            and self.signs_until_ms(member.identity.name) <= member.not_after_ms
         }
         members = {**self._members, (own.site, own.identity.name): own}.values()
         candidates = [
-            (_life(each), _name(each), self._advice(each, is_own=each is own)) for each in members
+            (_life(member), _name(member), self._advice(member, is_own=member is own))
+            for member in members
         ]
         candidates.append((authority, "the fleet's authority", _RENEW_ALL))
         if self.broker is not None:
             candidates.append((self.broker, "the backbone broker", _RENEW_BROKER))
         return tuple(
             f"the certificate of {name} {life.left(now_ms)}: {advice}"
-            for life, name, advice in sorted(candidates, key=lambda each: each[0].until_ms)
+            for life, name, advice in sorted(
+                candidates, key=lambda candidate: candidate[0].until_ms
+            )
             if life.expires_soon(now_ms)
         )
 

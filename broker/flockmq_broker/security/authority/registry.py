@@ -99,9 +99,11 @@ class AuthorityRecord(msgspec.Struct):
     def certificates_without_site(self, now_ms: int) -> list[IssuedCertificate]:
         """Return the valid certificates that may name no site. The backbone may mistake their name for a site."""
         return [
-            each
-            for each in self.issued
-            if each.revoked_ms is None and each.acceptable(now_ms) and (each.moved or not each.site)
+            issued
+            for issued in self.issued
+            if issued.revoked_ms is None
+            and issued.acceptable(now_ms)
+            and (issued.moved or not issued.site)
         ]
 
     def forget_old_certificates(self) -> None:
@@ -123,10 +125,10 @@ class AuthorityRecord(msgspec.Struct):
         surplus = len(self.issued) - limit
         if surplus <= 0:
             return True
-        ended = [each for each in self.issued if not each.acceptable(now_ms)]
-        ended.sort(key=lambda each: (each.revoked_ms is not None, each.not_after_ms))
-        dropped = {each.serial for each in ended[:surplus]}
-        self.issued = [each for each in self.issued if each.serial not in dropped]
+        ended = [issued for issued in self.issued if not issued.acceptable(now_ms)]
+        ended.sort(key=lambda issued: (issued.revoked_ms is not None, issued.not_after_ms))
+        dropped = {issued.serial for issued in ended[:surplus]}
+        self.issued = [issued for issued in self.issued if issued.serial not in dropped]
         return len(ended) >= surplus
 
 
@@ -144,8 +146,8 @@ def check_clock(directory: Path, book: AuthorityRecord, now_ms: int) -> None:
 
 def split_member_name(name: str) -> tuple[str | None, str]:
     """Split `site/name` into site and name. The site is None, meaning any site, if it was not given."""
-    site, found, plain = name.rpartition("/")
-    return (site if found else None), plain
+    site, separator, plain = name.rpartition("/")
+    return (site if separator else None), plain
 
 
 def find_members(
@@ -159,7 +161,7 @@ def find_members(
     by_name: dict[str, dict[str, IssuedCertificate]] = {}
     for member in members:
         by_name.setdefault(member.name, {})[member.site] = member
-    found = []
+    named_members = []
     for name in names:
         site, plain = split_member_name(name)
         at = by_name.get(plain, {})
@@ -167,8 +169,8 @@ def find_members(
             raise unknown_member_error(name, members)
         if site is None and len(at) > 1:
             raise ambiguous_name_error(plain, at)
-        found.append(at[next(iter(at)) if site is None else site])
-    return found
+        named_members.append(at[next(iter(at)) if site is None else site])
+    return named_members
 
 
 def unknown_member_error(name: str, members: Sequence[IssuedCertificate]) -> AuthorityUnusable:
@@ -207,10 +209,10 @@ def check_site_is_no_device(site: str, earlier: Iterable[IssuedCertificate]) -> 
         site: The site.
         earlier: The result of `AuthorityRecord.certificates_without_site`.
     """
-    for each in earlier:
-        if (each.name, each.role) == (site, Role.DEVICE) and each.site != site:
+    for issued in earlier:
+        if (issued.name, issued.role) == (site, Role.DEVICE) and issued.site != site:
             raise AuthorityUnusable(
                 f"the device {site} has no site in one of its certificates, and would be mistaken for the site of "
-                f"that name; choose another name for the site, or run `flockmq fleet revoke {each.full_name}` and let "
-                "it join again"
+                f"that name; choose another name for the site, or run `flockmq fleet revoke {issued.full_name}` and "
+                "let it join again"
             )

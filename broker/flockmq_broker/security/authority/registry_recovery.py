@@ -48,13 +48,13 @@ def merge_from_devices(
     Returns:
         The number of the devices' newest shared key if the record is an older copy, otherwise 0.
     """
-    own = {each.serial for each in book.issued}
+    own = {issued.serial for issued in book.issued}
     _add_certificates(book, authority, from_devices, now_ms)
     signer, _ = public_key_of(authority)
     newest_list = newest_notice = 0
     revoked: set[int] = set()
     shared: set[tuple[int, int]] = set()
-    for pem in (each for one in from_devices for each in split_lists(one)):
+    for pem in (list_pem for one in from_devices for list_pem in split_lists(one)):
         with suppress(InvalidCertificateError):
             number, serials = read_revocation_list(pem, authority)
             newest_list = max(newest_list, number)
@@ -63,9 +63,13 @@ def merge_from_devices(
             number, keys = numbers_in_notice(pem, signer)
             newest_notice = max(newest_notice, number)
             shared.update(keys)
-    known = {int(each.serial, 16) for each in book.issued if each.revoked_ms is not None}
+    recorded_serials = {
+        int(issued.serial, 16) for issued in book.issued if issued.revoked_ms is not None
+    }
     is_older = (
-        newest_list > book.revocations or newest_notice > book.notices or not revoked <= known
+        newest_list > book.revocations
+        or newest_notice > book.notices
+        or not revoked <= recorded_serials
     )
     _revoke(book, RevokedSerials(revoked), own, now_ms)
     if not is_older:
@@ -80,11 +84,13 @@ def _add_certificates(
     book: AuthorityRecord, authority: bytes, from_devices: Sequence[bytes], now_ms: int
 ) -> None:
     """Add certificates to a record. A certificate whose member was revoked later is added as revoked."""
-    known = {each.pem for each in book.issued} | {each.serial for each in book.issued}
-    newest = {(each.site, each.name): each for each in book.issued}
+    recorded = {certificate.pem for certificate in book.issued} | {
+        certificate.serial for certificate in book.issued
+    }
+    newest = {(certificate.site, certificate.name): certificate for certificate in book.issued}
     ended = RevokedSerials(serial for serial, _ in book.revoked())
     for pem in map(bytes.decode, from_devices):
-        if pem in known:
+        if pem in recorded:
             continue
         with suppress(InvalidCertificateError, ValueError):  # ValueError: not a certificate
             new = _read(pem, authority)
@@ -97,7 +103,7 @@ def _add_certificates(
             revoked = ended_ms if is_revoked else None
             serial = f"{new.serial:x}"
             issued = IssuedCertificate(name, role, serial, new.not_after_ms, pem, revoked, new.site)
-            if serial in known or not issued.acceptable(now_ms):
+            if serial in recorded or not issued.acceptable(now_ms):
                 continue
             # A member's newest certificate must come last in the record.
             is_older = last and last.pem and _read(last.pem, authority).signed_after(new)
@@ -115,27 +121,36 @@ def _revoke(book: AuthorityRecord, serials: RevokedSerials, own: set[str], now_m
     if the lists do not name them: this copy of the record may have renewed one. A certificate that only the devices had
     may belong to a replacement device, so it is not revoked by name.
     """
-    missing = serials - {int(each.serial, 16) for each in book.issued}
+    missing = serials - {int(certificate.serial, 16) for certificate in book.issued}
     ended = {
-        (each.site, each.name)
-        for each in book.issued
-        if each.revoked_ms is None and int(each.serial, 16) in serials and each.serial in own
+        (certificate.site, certificate.name)
+        for certificate in book.issued
+        if certificate.revoked_ms is None
+        and int(certificate.serial, 16) in serials
+        and certificate.serial in own
     }
     issued = []
-    for each in reversed(book.issued):
-        member, is_listed = (each.site, each.name), int(each.serial, 16) in serials
-        ends = each.revoked_ms is None and (is_listed or (each.serial in own and member in ended))
+    for certificate in reversed(book.issued):
+        member, is_listed = (
+            (certificate.site, certificate.name),
+            int(certificate.serial, 16) in serials,
+        )
+        ends = certificate.revoked_ms is None and (
+            is_listed or (certificate.serial in own and member in ended)
+        )
         if ends:
             ended.add(member)
-        issued.append(msgspec.structs.replace(each, revoked_ms=now_ms) if ends else each)
+        issued.append(
+            msgspec.structs.replace(certificate, revoked_ms=now_ms) if ends else certificate
+        )
     issued.reverse()
     if ended:  # the last certificate with a name must be the current member's
-        issued.sort(key=lambda each: each.revoked_ms is None)
+        issued.sort(key=lambda certificate: certificate.revoked_ms is None)
     unknown_ms = now_ms + LIFE_DAYS * DAY_MS
     book.issued = [
         *issued,
         *(
-            IssuedCertificate("", Role.VIEWER, f"{each:x}", unknown_ms, "", now_ms)
-            for each in sorted(missing)
+            IssuedCertificate("", Role.VIEWER, f"{serial:x}", unknown_ms, "", now_ms)
+            for serial in sorted(missing)
         ),
     ]

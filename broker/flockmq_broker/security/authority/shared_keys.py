@@ -93,8 +93,8 @@ class SharedKeys:
         book = self._book
         own_from = book.site_keys_from
         keys = [
-            key_of_site(each, site) if site and own_from and each.number >= own_from else each
-            for each in book.keys
+            key_of_site(key, site) if site and own_from and key.number >= own_from else key
+            for key in book.keys
         ]
         public_keys = {
             device.name: certificates.public_key_of(device.pem.encode())[0] for device in devices

@@ -123,13 +123,13 @@ def is_renewed_authority(pem: bytes, known_pem: bytes) -> bool:
     Raises:
         InvalidCertificateError: `pem` is not a certificate, or its holder does not have the authority's key.
     """
-    known = x509.load_pem_x509_certificate(known_pem)
+    known_authority = x509.load_pem_x509_certificate(known_pem)
     with _reject_unreadable("it is not from this fleet's authority"):
         parsed = x509.load_pem_x509_certificate(pem)
-        parsed.verify_directly_issued_by(known)
-        if parsed.public_key() != known.public_key():
+        parsed.verify_directly_issued_by(known_authority)
+        if parsed.public_key() != known_authority.public_key():
             raise InvalidCertificateError("it has a different key from this fleet's authority")
-    return parsed.not_valid_after_utc > known.not_valid_after_utc
+    return parsed.not_valid_after_utc > known_authority.not_valid_after_utc
 
 
 def host_names(name: str, hosts: Sequence[str]) -> Names:

@@ -58,7 +58,7 @@ class _RevocationList(NamedTuple):
 
 def split_lists(pem: bytes) -> list[bytes]:
     """Return each of the revocation lists in a text; the text itself if it has none."""
-    return [each.encode() for each in _LIST.findall(pem.decode(errors="replace"))] or [pem]
+    return [list_pem.encode() for list_pem in _LIST.findall(pem.decode(errors="replace"))] or [pem]
 
 
 class Revocations:
@@ -98,8 +98,8 @@ class Revocations:
 
             self._times = {}
             with suppress(InvalidCertificateError):
-                for each in self._known():
-                    for listed, at_ms in revocation_times(each.pem.encode()).items():
+                for crl in self._known():
+                    for listed, at_ms in revocation_times(crl.pem.encode()).items():
                         self._times[listed >> RANDOM_BITS] = at_ms
         return self._times.get(serial >> RANDOM_BITS, 0)
 
@@ -128,25 +128,25 @@ class Revocations:
         if pem.decode(errors="replace") == self.pem:
             return True
         with suppress(InvalidCertificateError):
-            received, known = self._verified(pem, ""), self._known()
+            received, known_lists = self._verified(pem, ""), self._known()
             serials = _union(received)
             return received[0].number >= self.number and all(
-                each.serials <= serials for each in known
+                crl.serials <= serials for crl in known_lists
             )
         return not self.pem
 
     def _add(self, new: list[_RevocationList]) -> None:
-        number, found = max(each.number for each in new), _union(new)
-        if number <= self.number and found <= self.serials:
+        number, new_serials = max(crl.number for crl in new), _union(new)
+        if number <= self.number and new_serials <= self.serials:
             return
         lists = list[_RevocationList]()
-        for each in sorted([*self._known(), *new], key=_order, reverse=True):
-            if not lists or not each.serials <= _union(lists):
-                lists.append(each)
-        while len(lists) > 1 and sum(len(each.pem) for each in lists) > LISTS_BYTES_MAX:
+        for crl in sorted([*self._known(), *new], key=_order, reverse=True):
+            if not lists or not crl.serials <= _union(lists):
+                lists.append(crl)
+        while len(lists) > 1 and sum(len(crl.pem) for crl in lists) > LISTS_BYTES_MAX:
             lists.pop()
-        self.serials = RevokedSerials(self.serials | found)
-        pem = "".join(each.pem for each in lists)
+        self.serials = RevokedSerials(self.serials | new_serials)
+        pem = "".join(crl.pem for crl in lists)
         serials = sorted(f"{serial:x}" for serial in self.serials)
         self._stored = _RevocationsFile(lists[0].number, serials, pem)
         self._unsaved, self._times = True, None
@@ -158,27 +158,27 @@ class Revocations:
         from flockmq_broker.security.identity.certificates import read_revocation_list  # noqa: PLC0415 - saves many commands 12 MB
 
         authority = read_authority(self._directory / AUTHORITY_FILE)
-        found, problem = (
+        lists, problem = (
             list[_RevocationList](),
             InvalidCertificateError("it contains no revocation list"),
         )
-        for each in split_lists(pem):
+        for list_pem in split_lists(pem):
             try:
-                number, serials = read_revocation_list(each, authority, site)
-                found.append(_RevocationList(number, each.decode(), serials))
+                number, serials = read_revocation_list(list_pem, authority, site)
+                lists.append(_RevocationList(number, list_pem.decode(), serials))
             except InvalidCertificateError as error:
                 problem = error
-        if not found:
+        if not lists:
             raise problem
-        return found
+        return lists
 
 
-def _order(each: _RevocationList) -> tuple[int, list[int]]:
-    return each.number, sorted(each.serials)
+def _order(crl: _RevocationList) -> tuple[int, list[int]]:
+    return crl.number, sorted(crl.serials)
 
 
 def _union(lists: Iterable[_RevocationList]) -> frozenset[int]:
-    return frozenset().union(*(each.serials for each in lists))
+    return frozenset().union(*(crl.serials for crl in lists))
 
 
 def _read(path: Path) -> _RevocationsFile:

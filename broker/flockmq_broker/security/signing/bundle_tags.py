@@ -382,8 +382,8 @@ class BundleAuthenticator:
         """Use the fleet keys in a notice, unless the current notice is at least as new."""
         authority, _ = public_key_of(self._authority)
         notice = read_notice(pem, authority, self._fleet, self._name, self._private_key)
-        known = (self._notice.number, self._notice.whole)
-        if (notice.number, notice.whole) <= known:
+        current_version = (self._notice.number, self._notice.whole)
+        if (notice.number, notice.whole) <= current_version:
             return False
         if not notice.keys:
             raise InvalidCertificateError(f"it has no key for {self._name}")

@@ -115,8 +115,11 @@ class ModelKey:
         except ManifestSignatureError:
             return
         number, key = published.keys[-1]
-        statements = [msgspec.json.decode(each.statement, type=KeyStatement) for each in self._keys]
-        own = tuple((each.number, each.key) for each in statements)
+        statements = [
+            msgspec.json.decode(signed_key.statement, type=KeyStatement)
+            for signed_key in self._keys
+        ]
+        own = tuple((statement.number, statement.key) for statement in statements)
         mine = published.operator == self.operator
         # Whoever stole a key may have used the highest number. Then only a new identity helps.
         if mine and number < COUNTER_MAX and is_superseded(own, number, key):

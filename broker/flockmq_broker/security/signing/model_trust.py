@@ -110,32 +110,36 @@ class ModelTrust:
 
     def newest_keys(self) -> dict[str, tuple[int, bytes, int]]:
         """Return each operator's newest key as (number, key, serial), to be stored for `recall_key`."""
-        return {name: (*each.keys[-1], each.serial) for name, each in self._newest.copy().items()}
+        return {
+            name: (*newest.keys[-1], newest.serial) for name, newest in self._newest.copy().items()
+        }
 
     def recall_key(self, operator: str, number: int, key: bytes, serial: int) -> None:
         """Remember an operator's newest key from before a restart."""
-        known = self._newest.get(operator)
+        newest = self._newest.get(operator)
         is_newer = (
-            known is None or self.is_revoked(known.serial) or is_superseded(known.keys, number, key)
+            newest is None
+            or self.is_revoked(newest.serial)
+            or is_superseded(newest.keys, number, key)
         )
         if is_newer and not self.is_revoked(serial):
             self._newest[operator] = _NewestKey(((number, key),), serial)
 
     def is_superseded(self, signature: ManifestSignature) -> bool:
         """Return whether the operator has signed anything with a newer key, whether this device uses it or not."""
-        known = self._newest.get(signature.operator)
+        newest = self._newest.get(signature.operator)
         return (
-            known is not None
-            and not self.is_revoked(known.serial)
-            and is_superseded(signature.keys, *known.keys[-1])
+            newest is not None
+            and not self.is_revoked(newest.serial)
+            and is_superseded(signature.keys, *newest.keys[-1])
         )
 
     def _remember_key(self, signature: ManifestSignature) -> None:
         """Remember an operator's newest key, unless the signature's chain is superseded."""
         is_older = self.is_superseded(signature)
         seen = _NewestKey(signature.keys, signature.serial)
-        known = self._newest.pop(signature.operator, seen)
-        self._newest[signature.operator] = known if is_older else seen
+        newest = self._newest.pop(signature.operator, seen)
+        self._newest[signature.operator] = newest if is_older else seen
         if len(self._newest) > OPERATORS_MAX:
             del self._newest[next(iter(self._newest))]
 

@@ -100,8 +100,8 @@ class Signers:
 
     def certificate(self, number: int) -> bytes | None:
         """Return the certificate of a key as DER, or None if it is not known."""
-        known = self._known.get(number)
-        return None if known is None else known.der
+        signer = self._known.get(number)
+        return None if signer is None else signer.der
 
     def names(self) -> list[str]:
         """Return the names of the devices whose certificates are known."""
@@ -109,13 +109,15 @@ class Signers:
 
     def valid_until_ms(self, name: str) -> int:
         """Return when the newest known certificate of a device expires; 0 if there is none."""
-        ends = (each.until >> LOGICAL_BITS for each in self._known.values() if each.name == name)
+        ends = (
+            signer.until >> LOGICAL_BITS for signer in self._known.values() if signer.name == name
+        )
         return max((end_ms - GRACE_DAYS * DAY_MS for end_ms in ends), default=0)
 
     def revoked_names(self, revoked: Collection[int]) -> frozenset[str]:
         """Return the devices of which every known certificate is revoked."""
-        valid = {each.name for each in self._known.values() if each.serial not in revoked}
-        return frozenset(each.name for each in self._known.values()) - valid
+        valid = {signer.name for signer in self._known.values() if signer.serial not in revoked}
+        return frozenset(signer.name for signer in self._known.values()) - valid
 
     def mark_used(self, number: int) -> None:
         """Mark a key as the most recently used, after a valid signature."""
@@ -147,8 +149,8 @@ class Signers:
         elif not member.may_share_site(self._own):
             raise UntrustedCertificateError(f"it belongs to site {member.site}")
         until = member.not_after_ms + GRACE_DAYS * DAY_MS << LOGICAL_BITS
-        known = self._known.get(number)
-        if known is not None and known.until >= until:
+        signer = self._known.get(number)
+        if signer is not None and signer.until >= until:
             return number
         self._requested_newer.discard(number)
         self._unsaved = True
@@ -185,7 +187,9 @@ class Signers:
                 with contextlib.suppress(UntrustedCertificateError):
                     self.add(certificate)
         self._unstored = {
-            each for each in (*stored, *self._known) if stored.get(each) != self.certificate(each)
+            number
+            for number in (*stored, *self._known)
+            if stored.get(number) != self.certificate(number)
         }
 
     def take_unstored(self) -> dict[int, bytes | None]:
@@ -200,7 +204,7 @@ class Signers:
         if not self._unsaved:
             return None
         self._unsaved = False
-        others = [known.der for number, known in self._known.items() if number != self.own_number]
+        others = [signer.der for number, signer in self._known.items() if number != self.own_number]
         return "".join(map(ssl.DER_cert_to_PEM_cert, others)).encode()
 
     def save(self, pem: bytes) -> None:

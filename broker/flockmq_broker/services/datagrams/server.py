@@ -73,14 +73,15 @@ class DatagramServer:
         hosts = [self._socket.host]
         if ip_address(hosts[0]).is_unspecified:
             hosts = addresses_towards(self._trust.neighbour_addresses)
-            hosts = [each for each in hosts if not ip_address(each).is_loopback] or hosts
+            hosts = [host for host in hosts if not ip_address(host).is_loopback] or hosts
         return DatagramOffer(hosts[:HOSTS_MAX], self._node.link_port)
 
     def _add(self, channel: Channel, certificate: Certificate) -> None:
         self._sender.add(channel, time.monotonic_ns())
-        known = self._certificates | {channel: certificate}
+        certificates = self._certificates | {channel: certificate}
         self._certificates = {
-            each.channel: known[each.channel] for each in self._sender.receivers.values()
+            receiver.channel: certificates[receiver.channel]
+            for receiver in self._sender.receivers.values()
         }
 
     def _receive(self, data: bytes, address: Address) -> None:

@@ -93,7 +93,7 @@ class DatagramSocket:
                 )
             except OSError:
                 return
-            sources = [_as_source(*each) for each in ancillary]
+            sources = [_as_source(*control) for control in ancillary]
             self._receive(data, _ReturnPath(peer, sources) if sources else peer)
 
 
@@ -104,13 +104,13 @@ def _as_source(level: int, kind: int, info: bytes) -> tuple[int, int, bytes]:
 
 def addresses_towards(hosts: Iterable[str]) -> list[str]:
     """Return the own addresses from which this machine would now send to some IP addresses. Nothing is sent."""
-    found: dict[str, None] = {}
+    addresses: dict[str, None] = {}
     for host in hosts:
         with contextlib.suppress(OSError, UnicodeError), _udp_socket(host) as udp:
             # A name would block in the resolver.
             udp.connect(socket.getaddrinfo(host, 1, flags=socket.AI_NUMERICHOST)[0][4])
-            found[udp.getsockname()[0].removeprefix("::ffff:")] = None
-    return list(found)
+            addresses[udp.getsockname()[0].removeprefix("::ffff:")] = None
+    return list(addresses)
 
 
 def _udp_socket(host: str) -> socket.socket:

@@ -88,12 +88,12 @@ class AddressBook:
         name = neighbour.name
         if name == self._device:
             return None
-        known = self._entries.get(name)
-        if known is not None:
-            if known.addresses.get(source) == neighbour:
+        known_entry = self._entries.get(name)
+        if known_entry is not None:
+            if known_entry.addresses.get(source) == neighbour:
                 return None
-            known.addresses[source] = neighbour
-            return known if _use_best(known) else None
+            known_entry.addresses[source] = neighbour
+            return known_entry if _use_best(known_entry) else None
         if len(self._entries) >= KNOWN_MAX and not self._evict():
             self.refused += 1
             return None

@@ -32,7 +32,9 @@ class InterfaceZeroconf(Zeroconf):
             # A label such as eth0:1 names a further address of eth0.
             interface = interfaces.setdefault(adapter.name.partition(":")[0], set())
             interface.update(str(ip.ip) for ip in adapter.ips if ip.is_IPv4)
-        self._same_interface = {address: each for each in interfaces.values() for address in each}
+        self._same_interface = {
+            address: siblings for siblings in interfaces.values() for address in siblings
+        }
         super().__init__(interfaces=list(addresses), ip_version=IPVersion.V4Only)
 
     def async_send(

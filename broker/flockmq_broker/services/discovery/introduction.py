@@ -162,12 +162,12 @@ class _PacketReader:
         self._read_bytes = 0
         self._packets: list[tuple[int, bytes]] = []
 
-    async def next(self, wanted: int) -> bytes:
+    async def next(self, expected_kind: int) -> bytes:
         """Return the body of the next packet of a kind, and skip others before it."""
         while True:
             while self._packets:
                 kind, body = self._packets.pop(0)
-                if kind == wanted:
+                if kind == expected_kind:
                     return body
             data = await self._reader.read(ANSWER_BYTES_MAX)
             self._read_bytes += len(data)

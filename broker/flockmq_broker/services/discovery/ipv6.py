@@ -21,11 +21,11 @@ def needs_ipv6(neighbour_hosts: Iterable[str]) -> bool:
 
     A link-local IPv6 address of this machine does not count, since each interface has one even without a network.
     """
-    if any(isinstance(each, IPv6Address) for each in _addresses(neighbour_hosts)):
+    if any(isinstance(address, IPv6Address) for address in _addresses(neighbour_hosts)):
         return True
     own = list(_addresses(interfaces_by_address()))
-    has_ipv4 = any(isinstance(each, IPv4Address) for each in own)
-    return not has_ipv4 and any(not each.is_link_local for each in own)
+    has_ipv4 = any(isinstance(address, IPv4Address) for address in own)
+    return not has_ipv4 and any(not address.is_link_local for address in own)
 
 
 def _addresses(hosts: Iterable[str]) -> Iterator[IPv4Address | IPv6Address]:

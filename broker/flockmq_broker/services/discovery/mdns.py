@@ -296,7 +296,7 @@ class Mdns:
 
     def _read(self, info: AsyncServiceInfo) -> None:
         try:
-            found = read_announcement(
+            neighbour = read_announcement(
                 info.decoded_properties,
                 info.parsed_addresses(IPVersion.V4Only),
                 info.port,
@@ -307,17 +307,17 @@ class Mdns:
             self.malformed += 1
             self.last_malformed = f"{info.name}: {error}"
             return
-        if found is None:
+        if neighbour is None:
             return
         if len(self._names) < INSTANCES_MAX:
-            self._names[info.name] = found.name
+            self._names[info.name] = neighbour.name
         self._seen_addresses.pop(info.name, None)
         if len(self._seen_addresses) >= INSTANCES_MAX:
             del self._seen_addresses[next(iter(self._seen_addresses))]
         self._seen_addresses[info.name] = info.parsed_addresses(IPVersion.V4Only)
-        self._found(found)
+        self._found(neighbour)
         self._on_medium(
-            found.name, _MEDIA.get(info.decoded_properties.get("medium") or "", UNKNOWN)
+            neighbour.name, _MEDIA.get(info.decoded_properties.get("medium") or "", UNKNOWN)
         )
 
     def _report(self, problem: str) -> None:
@@ -386,11 +386,11 @@ async def own_addresses(host: str) -> list[str]:
     """
     if host == "0.0.0.0" or is_any_ipv6(host):  # noqa: S104 - the address is compared, not bound
         addresses = [ip for adapter in ifaddr.get_adapters() for ip in adapter.ips if ip.is_IPv4]
-        found = {str(ip.ip) for ip in addresses} - {"127.0.0.1"}
+        hosts = {str(ip.ip) for ip in addresses} - {"127.0.0.1"}
     else:
         loop = asyncio.get_running_loop()
         answers = await loop.getaddrinfo(host, None, family=socket.AF_INET)
-        found = {str(answer[4][0]) for answer in answers}
-    if not found:
+        hosts = {str(answer[4][0]) for answer in answers}
+    if not hosts:
         raise OSError("this machine has no IPv4 address except loopback")
-    return sorted(found)
+    return sorted(hosts)

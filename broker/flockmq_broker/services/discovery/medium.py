@@ -37,9 +37,11 @@ class Medium:
         One link by radio makes it wireless. Links within the machine count as wired until there has been another.
         """
         own = interfaces_by_address()
-        remote = [each for each in map(_plain, hosts) if not _is_own(each, own)]
+        remote = [host for host in map(_plain, hosts) if not _is_own(host, own)]
         sources = addresses_towards(remote)
-        media = {self._of_interface(own[each]) if each in own else NEUTRAL for each in sources}
+        media = {
+            self._of_interface(own[source]) if source in own else NEUTRAL for source in sources
+        }
         if WIRELESS in media:
             self._last = WIRELESS
         elif media:
@@ -57,17 +59,17 @@ class Medium:
         folder = self._folder / name
         try:
             properties = (folder / "uevent").read_text(errors="replace").splitlines()
-            lower = [each.name.removeprefix("lower_") for each in folder.glob("lower_*")]
+            lower = [link.name.removeprefix("lower_") for link in folder.glob("lower_*")]
             is_tunnel = (kind := folder / "type").exists() and kind.read_text().strip() != _ETHERNET
         except OSError:
             return NEUTRAL
         if not _RADIOS.isdisjoint(properties) or (folder / "wireless").exists():
             return WIRELESS
         if lower and depth < _NESTING_MAX:
-            media = {self._of_interface(each, depth + 1) for each in lower}
+            media = {self._of_interface(lower_name, depth + 1) for lower_name in lower}
             return WIRELESS if WIRELESS in media else WIRED if WIRED in media else NEUTRAL
         # A plain Ethernet card has no DEVTYPE.
-        has_type = any(each.startswith("DEVTYPE=") for each in properties)
+        has_type = any(line.startswith("DEVTYPE=") for line in properties)
         return NEUTRAL if has_type or is_tunnel or "virtual" in folder.resolve().parts else WIRED
 
 
@@ -80,9 +82,9 @@ def interfaces_by_address() -> dict[str, str]:
     except OSError:
         return {}
     return {
-        each.ip if isinstance(each.ip, str) else each.ip[0]: adapter.name.partition(":")[0]
+        address.ip if isinstance(address.ip, str) else address.ip[0]: adapter.name.partition(":")[0]
         for adapter in adapters
-        for each in adapter.ips
+        for address in adapter.ips
     }
 
 

@@ -282,7 +282,9 @@ class Neighbourhood:
             self._medium = self._interfaces.find(linked)
         else:
             self._medium = WIRELESS if settings.wireless else WIRED
-        hosts = [each.host for each in settings.configured] + [host for host, _ in settings.seeds]
+        hosts = [neighbour.host for neighbour in settings.configured] + [
+            host for host, _ in settings.seeds
+        ]
         is_looking = not linked and (settings.mdns or bool(hosts))
         self._is_alone_on_ipv6 = is_looking and needs_ipv6(hosts)
 

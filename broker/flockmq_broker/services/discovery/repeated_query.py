@@ -83,15 +83,15 @@ class RepeatedQuery:
         step_ms = QUERY_MS * random.uniform(0.5, 1.5)  # noqa: S311 - jitter, nothing secret
         while True:
             await asyncio.sleep(step_ms / 1_000)
-            known = self._review_answers()
-            others = sum(pointer.alias in self._devices for pointer in known)
+            known_answers = self._review_answers()
+            others = sum(pointer.alias in self._devices for pointer in known_answers)
             steps += 1
-            if steps > max(others, len(known) // POINTERS_PER_PACKET):
-                return known
+            if steps > max(others, len(known_answers) // POINTERS_PER_PACKET):
+                return known_answers
 
     def _review_answers(self) -> list[DNSPointer]:
         """Report the answers of absent devices since the last call, and return the answers that need no repetition."""
-        now_ms, known = current_time_millis(), []
+        now_ms, known_answers = current_time_millis(), []
         for pointer in self._zeroconf.cache.get_all_by_details(self._service_type, PTR, IN):
             if not isinstance(pointer, DNSPointer) or pointer.is_expired(now_ms):
                 continue
@@ -100,6 +100,6 @@ class RepeatedQuery:
             if is_absent and pointer.created > self._reviewed_ms:
                 self._on_answer(pointer.alias)
             if not is_absent or now_ms - pointer.created < ANSWERED_MS:
-                known.append(pointer)
+                known_answers.append(pointer)
         self._reviewed_ms = now_ms
-        return known
+        return known_answers

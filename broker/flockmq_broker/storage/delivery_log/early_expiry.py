@@ -202,4 +202,4 @@ def _round_down(counts: Counts, rounding_ms: int) -> None:
 
 
 def _take_above(counts: Counts, time_ms: int) -> int:
-    return sum([counts.pop(each) for each in list(counts) if each > time_ms])
+    return sum([counts.pop(at_ms) for at_ms in list(counts) if at_ms > time_ms])

@@ -74,7 +74,7 @@ class LogEntries:
         self._changes = LogChanges()
         self._new: list[LogEntry] = []
         self._new_bytes = 0
-        self._batches = [_Batch(end_of(each), each) for each in batches]
+        self._batches = [_Batch(end_of(batch), batch) for batch in batches]
         self._memory_bytes = sum(map(len, batches))
         self._changed_bytes = self._taken_bytes = self._unstored_bytes = 0
         self._reading = asyncio.Lock()

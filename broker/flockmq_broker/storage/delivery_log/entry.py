@@ -93,7 +93,7 @@ def end_of(batch: bytes) -> int:
 
 def size_of(entries: Sequence[LogEntry]) -> int:
     """Return the sum of the entries' `size_bytes`, twice as fast as summing the property."""
-    lengths = [len(each.topic) + len(each.payload) + len(each.properties) for each in entries]
+    lengths = [len(entry.topic) + len(entry.payload) + len(entry.properties) for entry in entries]
     return sum(lengths) + OVERHEAD_BYTES * len(entries)
 
 
@@ -138,7 +138,7 @@ def pick(blocks: Iterable[list[LogEntry]], query: LogQuery, end: int) -> ReadRes
             topics = set(filter(matches, {entry.topic for entry in block}))
             on_topic = [entry for entry in block if entry.topic in topics] if topics else []
         slots = set(filter(query.has_slot, {entry.slots for entry in on_topic}))
-        for entry in [each for each in on_topic if each.slots in slots]:
+        for entry in [entry for entry in on_topic if entry.slots in slots]:
             if entry.position >= query.position:
                 selected.append(entry)
                 size_bytes += entry.size_bytes

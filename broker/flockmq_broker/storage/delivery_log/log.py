@@ -130,7 +130,7 @@ class DeliveryLog:
         """Return the reader with this kind and name. A new reader begins at the end of the log."""
         reader = self.readers.get((kind, name))
         if reader is None:
-            used = {each.slot for each in self.readers.values()}
+            used = {other.slot for other in self.readers.values()}
             state = StoredReader(next(s for s in count() if s not in used), self.entries.end)
             reader = self.readers[kind, name] = LogReader(
                 kind, name, state, self.entries, self.lose
@@ -164,7 +164,7 @@ class DeliveryLog:
         if readers != self._readers:
             self.log_group()
             self._readers = readers
-            self._group_bytes_max = BLOCK_BYTES * all(each.allows_batching for each in readers)
+            self._group_bytes_max = BLOCK_BYTES * all(reader.allows_batching for reader in readers)
         self.group.append(entry)
         self._group_bytes += len(entry.payload) + OVERHEAD_BYTES
         self.entries.is_changed = True
@@ -229,7 +229,7 @@ class DeliveryLog:
                 logger.warning("%s %s loses messages: %s", kind, name, cause)
         self.losses.append(Loss(kind.value, name, messages, from_ms, to_ms, cause.value, now_ms))
         while len(self.losses) > LOSSES_MAX:
-            expired = (at for at, each in enumerate(self.losses) if each.cause == LossCause.EXPIRED)
+            expired = (at for at, loss in enumerate(self.losses) if loss.cause == LossCause.EXPIRED)
             del self.losses[next(expired, 0)]
         self._has_lost = self.entries.is_changed = True
 
@@ -261,7 +261,7 @@ class DeliveryLog:
 
     def _may_warn(self, now_ms: int) -> bool:
         """Return whether the rate limit allows another loss warning. Expired sessions do not count."""
-        losses = [each for each in self.losses if each.cause != LossCause.EXPIRED]
+        losses = [loss for loss in self.losses if loss.cause != LossCause.EXPIRED]
         return len(losses) < LOSSES_MAX or now_ms - losses[0].at_ms > LOSSES_LOGGED_MS
 
     def follow_clock(self) -> None:

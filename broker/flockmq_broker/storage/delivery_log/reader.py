@@ -172,7 +172,11 @@ class LogReader:
         while self.position < position:
             from_ms = self.since_ms
             segment = next(
-                (each for each in self._entries.segments.all if each.contents.end > self.position),
+                (
+                    candidate
+                    for candidate in self._entries.segments.all
+                    if candidate.contents.end > self.position
+                ),
                 None,
             )
             if (

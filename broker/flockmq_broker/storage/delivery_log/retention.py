@@ -158,13 +158,13 @@ class LogCompactor:
     async def _drop_from_largest(self) -> None:
         while self._needs_room():
             ends = [segment.contents.end for segment in self._segments.all]
-            behind = (each for each in self._log.readers.values() if each.position < ends[-1])
-            largest = max(behind, key=lambda each: each.waiting_bytes)
+            behind = (reader for reader in self._log.readers.values() if reader.position < ends[-1])
+            largest = max(behind, key=lambda reader: reader.waiting_bytes)
             end = next(end for end in ends if end > largest.position)
             await largest.skip_to(end, LossCause.LOG_FULL)
 
     def _uses(self) -> list[_SegmentUsage]:
-        readers = sorted(self._log.readers.values(), key=lambda each: -each.position)
+        readers = sorted(self._log.readers.values(), key=lambda reader: -reader.position)
         uses, slots = [], 0
         for segment in self._segments.all:
             while readers and readers[-1].position < segment.contents.end:
@@ -184,7 +184,7 @@ class LogCompactor:
         chosen = [use for use in uses if not use.needed_bytes]
         over_bytes = sum(use.segment.size_bytes for use in uses if use.needed_bytes)
         over_bytes -= int(self._log.bytes_max * FULL_PART)
-        for use in sorted(uses, key=lambda each: each.needed_bytes / each.segment.size_bytes):
+        for use in sorted(uses, key=lambda use: use.needed_bytes / use.segment.size_bytes):
             gained_bytes = int(use.segment.size_bytes - use.needed_bytes)
             if rewrites and over_bytes > 0 and use.needed_bytes and gained_bytes:
                 chosen.append(use)

@@ -147,13 +147,13 @@ def _decode_matching(plain: bytes, query: LogQuery | None) -> list[LogEntry]:
         return decode_entries(entries)
     column: list[Any] = _decode_slots(slots) if query.matches is None else _decode_topics(topics)
     distinct = set(column)
-    wanted = set(filter(query.matches or query.has_slot, distinct))
-    if len(wanted) == len(distinct):
+    matching = set(filter(query.matches or query.has_slot, distinct))
+    if len(matching) == len(distinct):
         return decode_entries(entries)
-    if not wanted:
+    if not matching:
         return []
     encoded = _split_entries(entries)
-    return [_decode_entry(encoded[at]) for at, value in enumerate(column) if value in wanted]
+    return [_decode_entry(encoded[at]) for at, value in enumerate(column) if value in matching]
 
 
 def read_index(file: BinaryIO, size_bytes: int) -> SegmentIndex | None:

@@ -151,7 +151,7 @@ class SegmentFiles:
         end = self.end
         with self._renaming:
             segments = self.all
-            start = bisect_right(segments, query.position, key=lambda each: each.contents.end)
+            start = bisect_right(segments, query.position, key=lambda segment: segment.contents.end)
             for segment in segments[start:]:
                 if any(map(query.has_slot, segment.contents.amounts)):
                     file = self._open(segment)
@@ -250,7 +250,9 @@ class SegmentFiles:
                 if int.from_bytes(entry.slots, "little") & slots:
                     yield entry
 
-        is_needed = any(int.from_bytes(each, "little") & slots for each in segment.contents.amounts)
+        is_needed = any(
+            int.from_bytes(slot_mask, "little") & slots for slot_mask in segment.contents.amounts
+        )
         self._replace(segment, needed() if is_needed else None)
 
     def drop_expired(
@@ -287,7 +289,7 @@ class SegmentFiles:
     def _replace(self, segment: Segment, entries: Iterator[LogEntry] | None) -> None:
         """Rewrite a segment with these entries, or delete it, unless it has been replaced meanwhile."""
         with self._writing:
-            index = next((at for at, each in enumerate(self.all) if each is segment), None)
+            index = next((at for at, other in enumerate(self.all) if other is segment), None)
             if index is None or self._is_closed:
                 return
             start, rest = index, []
@@ -304,9 +306,9 @@ class SegmentFiles:
                 self.all = [*self.all[:start], *rest, *self.all[index + 1 :]]
             if rest:
                 sync_directory(self.folder)
-            for each in replaced:
-                self._reported.discard(each.path)
-                each.path.unlink(missing_ok=True)
+            for old_segment in replaced:
+                self._reported.discard(old_segment.path)
+                old_segment.path.unlink(missing_ok=True)
 
     def _rewrite(self, path: Path, entries: Iterable[LogEntry]) -> list[Segment]:
         """Write the replacement for the segment at `path`. Return an empty list if no entry could be read."""

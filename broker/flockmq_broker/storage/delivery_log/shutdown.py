@@ -27,7 +27,7 @@ def shutdown_of(mesh: RestoredState) -> Shutdown | None:
     if not mesh.rebooted or not mesh.clock_bound:
         return None
     own: Counter[int] = Counter()
-    for bundle in {(each.lane, each.position): each for each in mesh.own}.values():
+    for bundle in {(bundle.lane, bundle.position): bundle for bundle in mesh.own}.values():
         try:
             header = decode_header(bundle.head)
         except InvalidBundleError:  # the mesh reports it

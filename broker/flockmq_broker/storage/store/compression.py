@@ -113,7 +113,7 @@ class Decompressor:
     """Restores the turns among the intact records of one journal."""
 
     def __init__(self, records: list[bytes]) -> None:
-        self._copy = next((each for each in records if _kind_of(each) == _DICTIONARY), b"")
+        self._copy = next((record for record in records if _kind_of(record) == _DICTIONARY), b"")
         self._dictionary = b""
 
     def turn_of(self, record: bytes) -> bytes | None:

@@ -49,13 +49,13 @@ _decode_log: Final = msgspec.msgpack.Decoder(_Log).decode
 
 def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> bytes:
     """Return the record for the changes of a turn."""
-    known = expiries = log = None
+    session_part = expiries = log = None
     if sessions is not None:
         whole, binding, steps, log = sessions
         if steps and (expiries := _expiries(steps)) is not None:
             steps = [change for change in steps if change[0] != "expires"]
         if whole or steps or expiries or log is None:
-            known = whole, binding, steps
+            session_part = whole, binding, steps
     if log is not None or expiries:
         changes = _Changes(*astuple(changes))
         if expiries:
@@ -67,7 +67,7 @@ def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> byte
             changes.log = log.batches, log.values
     retained = changes.retained
     if not retained:
-        return _encode((changes, known))
+        return _encode((changes, session_part))
     values: dict[str, Any] = {}
     properties: dict[str, bytes] = {}
     for topic, entry in retained.items():
@@ -79,7 +79,7 @@ def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> byte
         changes.properties = properties
     changes.retained = values  # swapped temporarily, which is faster than copying `changes`
     try:
-        return _encode((changes, known))
+        return _encode((changes, session_part))
     finally:
         changes.retained = retained
 

@@ -358,8 +358,12 @@ class Store:
         with self._commit_lock:
             journal = self._journals[-1]
             counted = 0
-            for each in self._journals:  # one or two
-                counted += each.size_bytes + each.saved_bytes - each.uncounted_bytes
+            for open_journal in self._journals:  # one or two
+                counted += (
+                    open_journal.size_bytes
+                    + open_journal.saved_bytes
+                    - open_journal.uncounted_bytes
+                )
             if counted > JOURNAL_BYTES_MAX:
                 cause = f"the disk is too slow, or {self._path} cannot be written"
                 raise self._refuse(record, f"{journal.path} is full: {cause}")

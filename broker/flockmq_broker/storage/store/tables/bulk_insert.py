@@ -28,7 +28,7 @@ def insert_rows(
     for start in range(0, len(rows), ROWS_AT_ONCE):
         chunk = rows[start : start + ROWS_AT_ONCE]
         values = list(chain.from_iterable(chunk))
-        size_bytes = sum(len(each) for each in values if isinstance(each, bytes))
+        size_bytes = sum(len(value) for value in values if isinstance(value, bytes))
         if len(chunk) == ROWS_AT_ONCE and size_bytes <= BYTES_AT_ONCE:
             database.execute(for_many, values)
         else:

@@ -48,7 +48,7 @@ def load_compacted(database: sqlite3.Connection) -> dict[int, bytes]:
 
 def write_compacted(database: sqlite3.Connection, tombstones: list[CompactedTombstone]) -> None:
     """Store new compacted tombstones, which wait for `merge_waiting`."""
-    batch = b"".join([_ROW.pack(*each) for each in tombstones])
+    batch = b"".join([_ROW.pack(*tombstone) for tombstone in tombstones])
     database.execute("INSERT INTO waiting_tombstones (batch) VALUES (?)", (batch,))
 
 

@@ -177,14 +177,16 @@ def _write_entries(
         database.execute(delete.format(table), (changed,))
     dropped = msgspec.json.encode([topic for topic, entry in entries if entry is None]).decode()
     database.execute(delete.format("retained"), (dropped,))
-    kept = [(topic, entry) for topic, entry in entries if entry is not None]
-    values = [(topic, *entry[:-1]) for topic, entry in kept]
+    live = [(topic, entry) for topic, entry in entries if entry is not None]
+    values = [(topic, *entry[:-1]) for topic, entry in live]
     insert_rows(database, "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", values)
     # Properties have a table of their own, so that release 0.1.0 can still open the database. The clock shows whether
     # that release has replaced the value.
-    properties = [(topic, each.clock, each.properties) for topic, each in kept if each.properties]
+    properties = [
+        (topic, value.clock, value.properties) for topic, value in live if value.properties
+    ]
     insert_rows(database, "INSERT OR REPLACE INTO retained_mqtt5 VALUES (?, ?, ?)", properties)
-    ends = [(topic, each.clock, expiries[topic]) for topic, each in kept if topic in expiries]
+    ends = [(topic, value.clock, expiries[topic]) for topic, value in live if topic in expiries]
     insert_rows(database, "INSERT OR REPLACE INTO retained_expiry VALUES (?, ?, ?)", ends)
 
 
@@ -338,26 +340,30 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             )
         }
         for topic, clock, properties in _rows(database, "retained_mqtt5", str, int, bytes):
-            held = retained.get(topic)
-            if held is not None and held.clock == clock:
-                retained[topic] = held._replace(properties=properties)
+            stored_entry = retained.get(topic)
+            if stored_entry is not None and stored_entry.clock == clock:
+                retained[topic] = stored_entry._replace(properties=properties)
         large = _rows(database, "retained_large", str, int, bytes, int, bytes)
         for topic, clock, payload, qos, properties in large:
-            held = retained.get(topic)
+            stored_entry = retained.get(topic)
             if (
-                held is not None and held.clock == clock
+                stored_entry is not None and stored_entry.clock == clock
             ):  # an earlier release may have replaced the value
-                retained[topic] = held._replace(payload=payload, qos=qos, properties=properties)
+                retained[topic] = stored_entry._replace(
+                    payload=payload, qos=qos, properties=properties
+                )
         return retained
 
     @staticmethod
-    def _load_own(database: sqlite3.Connection, held: Mapping[int, Position]) -> list[OwnBundle]:
+    def _load_own(
+        database: sqlite3.Connection, held_upto: Mapping[int, Position]
+    ) -> list[OwnBundle]:
         """Load the own bundles that no neighbour is known to have: the newest ones, in order."""
         rows = database.execute("SELECT bundles FROM own ORDER BY folded, lane")
         newest: deque[OwnBundle] = deque(maxlen=STORED_BUNDLES_MAX)
         for (bundles,) in rows:
             newest += [
-                own for own in _decode_own(bundles) if own.position > held.get(own.lane, START)
+                own for own in _decode_own(bundles) if own.position > held_upto.get(own.lane, START)
             ]
         return list(newest)
 
@@ -404,12 +410,12 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                     _encode(_without_expired(bundles)),
                 ),
             )
-        for lane, held in changes.own_held.items():
+        for lane, position in changes.own_held.items():
             database.execute(
                 "DELETE FROM own WHERE lane = ? AND (incarnation, sequence) <= (?, ?)",
-                (lane, *held),
+                (lane, *position),
             )
-            database.execute("INSERT OR REPLACE INTO own_held VALUES (?, ?, ?)", (lane, *held))
+            database.execute("INSERT OR REPLACE INTO own_held VALUES (?, ?, ?)", (lane, *position))
         if changes.own:
             self._drop_oldest_own(database)
         self._write_own_expiries(database, changes)
