@@ -114,10 +114,14 @@ class Readers:
             for was, now in zip(old.classes, new.classes, strict=False):
                 if was != now:
                     return f'{reader}, which was "{was:.30}" and is now "{now:.30}"'
-            was_unscaled = any(each.is_unscaled and each.name == old.output for each in before)
-            if was_unscaled and any(each.is_float and each.name == new.output for each in after):
+            was_unscaled = any(
+                output.is_unscaled and output.name == old.output for output in before
+            )
+            if was_unscaled and any(
+                output.is_float and output.name == new.output for output in after
+            ):
                 return f"{reader}, which was an integer and is now a real number"
-            if old.output != new.output and any(each.name == old.output for each in after):
+            if old.output != new.output and any(output.name == old.output for output in after):
                 return f"{reader}, which was in {old.output} and is now in {new.output}"
         return ""
 
@@ -145,16 +149,16 @@ def describe_lack(
     reader = _Reader("", field, equals)
     if field.partition(".")[0] in {"best", "classes"}:
         outputs = [
-            each._replace(classes=(*each.classes, *further)) if each.classes else each
-            for each in outputs
+            output._replace(classes=(*output.classes, *further)) if output.classes else output
+            for output in outputs
         ]
     elif field.startswith("outputs.") and _may_be_unlisted(field, outputs):
         return ""
     place = _find(reader, outputs)
     if place is None:
         return _offer(reader, outputs)
-    labels = [name for each in outputs for name in each.labels]
-    is_text = any(each.is_text and each.name == place.output for each in outputs)
+    labels = [name for output in outputs for name in output.labels]
+    is_text = any(output.is_text and output.name == place.output for output in outputs)
     if is_text and labels and equals is not None and str(equals) not in labels:
         return _suggest(str(equals), labels)
     return ""
@@ -164,40 +168,48 @@ def _may_be_unlisted(field: str, outputs: Sequence[TensorInfo]) -> bool:
     """Return whether a field uses a name that the manifests of earlier releases lack: an output's, or a label."""
     row, _, last = field.rpartition(".")
     place = None if last.isdecimal() else _find(_Reader("", row), outputs)
-    has_labels = any(each.labels for each in outputs)
+    has_labels = any(output.labels for output in outputs)
     is_label = place is not None and place.open_axes == 1 and len(outputs) > 1 and not has_labels
     return is_label or not outputs[0].name
 
 
-def _suggest(wanted: str, classes: Sequence[str]) -> str:
-    similar = next((name for name in classes if wanted.casefold() in name.casefold()), classes[0])
+def _suggest(class_name: str, classes: Sequence[str]) -> str:
+    similar = next(
+        (name for name in classes if class_name.casefold() in name.casefold()), classes[0]
+    )
     return f'it has no such class, but for example "{similar}"'
 
 
 def _offer(reader: _Reader, outputs: Sequence[TensorInfo]) -> str:
     """Return a hint that names a class or the outputs that the model has, in place of a missing field."""
-    classes = [name for each in outputs for name in each.classes]
+    classes = [name for output in outputs for name in output.classes]
     if classes and reader.field.partition(".")[0] in {"best", "classes"}:
-        wanted = str(reader.equals if reader.field == "best" else reader.field.partition(".")[2])
-        return _suggest(wanted, classes)
-    fields = [f"outputs.{each.name} {each.shape_text}" for each in published_tensors(outputs)[0]]
+        class_name = str(
+            reader.equals if reader.field == "best" else reader.field.partition(".")[2]
+        )
+        return _suggest(class_name, classes)
+    fields = [
+        f"outputs.{output.name} {output.shape_text}" for output in published_tensors(outputs)[0]
+    ]
     return f"its results have {', '.join(fields + (['best', 'classes'] if classes else [])) or 'no outputs'}"
 
 
 def _all_classes(outputs: Sequence[TensorInfo]) -> list[str]:
-    return [name for each in outputs for name in each.classes or each.labels]
+    return [name for output in outputs for name in output.classes or output.labels]
 
 
 def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Place | None:
     """Return the part of these outputs that a rule, command or input reads; None if they lack it."""
     if reader.is_command:
         name, _, position = reader.field.rpartition(".")
-        named = [each for each in outputs if name in {"", each.name}]
+        named = [output for output in outputs if name in {"", output.name}]
         return _at_position(position, named) or _Place()
     head, _, rest = reader.field.partition(".")
     if head in {"best", "classes"}:
-        wanted = reader.class_name
-        is_there = any(wanted in each.classes if wanted else each.classes for each in outputs)
+        class_name = reader.class_name
+        is_there = any(
+            class_name in output.classes if class_name else output.classes for output in outputs
+        )
         return _Place() if is_there else None
     if head == "forecast":
         if not rest:
@@ -211,7 +223,7 @@ def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Place | None:
         ):
             is_class_number = not tensor.is_float and "int" in tensor.dtype
             if is_class_number and isinstance(reader.equals, int):
-                names = [name for each in outputs for name in each.classes]
+                names = [name for output in outputs for name in output.classes]
                 return place._replace(classes=names[reader.equals : reader.equals + 1])
             return place
     return None

@@ -72,7 +72,7 @@ class ModelInfo(NamedTuple):
         """Return this description without the inputs that the device running a split model's last stage fills."""
         if not self.joined:
             return self
-        inputs = tuple(each for each in self.inputs if each.name not in self.joined)
+        inputs = tuple(tensor for tensor in self.inputs if tensor.name not in self.joined)
         return self._replace(input=inputs[0], inputs=inputs)
 
     @property

@@ -95,17 +95,17 @@ class Usage(
 
     def describe_inputs(self, inputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
         """Return a file's inputs with the scaling of pictures."""
-        return tuple(each._replace(pixels=self.pixels or ()) for each in inputs)
+        return tuple(tensor._replace(pixels=self.pixels or ()) for tensor in inputs)
 
     def describe_outputs(self, outputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
         """Return a file's outputs with the class names, and with a mark on the one that has the softmax."""
         classes = self.classes
         return tuple(
-            each._replace(
+            tensor._replace(
                 classes=classes.names() if classes and at == classes.output else (),
                 softmax=at == self.softmax,
             )
-            for at, each in enumerate(outputs)
+            for at, tensor in enumerate(outputs)
         )
 
 

@@ -197,12 +197,14 @@ class InputAdapter(ABC):
             if not isinstance(into, dict):
                 return trigger._replace(saved=(into, filled)), into.nbytes
             arrays = zip(tensors, arrays_of(into, tensors), strict=True)
-            given = {tensor.name: array.copy() for tensor, array in arrays}
+            copies = {tensor.name: array.copy() for tensor, array in arrays}
         except InputRefused as refused:
             return trigger._replace(saved=refused.with_traceback(None)), 0
         except Exception as error:  # noqa: BLE001 - users' features may raise or return anything
             return trigger._replace(saved=InputRefused(reason_of(error))), 0
-        return trigger._replace(saved=(given, filled)), sum(each.nbytes for each in given.values())
+        return trigger._replace(saved=(copies, filled)), sum(
+            array.nbytes for array in copies.values()
+        )
 
     async def run(self) -> None:  # noqa: B027 - optional
         """Trigger the model as time passes, if the inputs need that."""
@@ -244,7 +246,7 @@ class InputAdapter(ABC):
             except Exception as error:  # noqa: BLE001 - users' features may raise anything
                 self._context.refuse(self._record_error(error))
                 return
-        replaced = len(messages) - len({each.topic for each in messages}) if runs else 0
+        replaced = len(messages) - len({message.topic for message in messages}) if runs else 0
         self._context.note_readings(replaced)
         for message in messages:
             reading_id = (

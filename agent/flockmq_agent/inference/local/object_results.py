@@ -52,15 +52,17 @@ class ObjectResults:
 
         If there are too many, the highest score of each class goes first, so that a rare class is not crowded out.
         """
-        kept = in_sight - {object_id} if version == self._version else frozenset()
-        self._results = {key: each for key, each in self._results.items() if key in kept}
+        remaining_ids = in_sight - {object_id} if version == self._version else frozenset()
+        self._results = {
+            key: result for key, result in self._results.items() if key in remaining_ids
+        }
         seen: Counter[tuple[str, str]] = Counter()
         ranked = []
-        for each in sorted(self._results.values(), key=_score)[::-1]:
-            seen[each.best, each.label] += 1
-            ranked.append((seen[each.best, each.label], each))
+        for result in sorted(self._results.values(), key=_score)[::-1]:
+            seen[result.best, result.label] += 1
+            ranked.append((seen[result.best, result.label], result))
         ranked.sort(key=lambda pair: pair[0])
-        return tuple(each for _, each in ranked[:OTHER_OBJECTS_MAX])
+        return tuple(result for _, result in ranked[:OTHER_OBJECTS_MAX])
 
 
 def _score(result: ObjectResult) -> float:

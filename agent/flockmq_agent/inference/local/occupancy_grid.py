@@ -55,8 +55,8 @@ class OccupancyGrid(NamedTuple):
         packed = np.frombuffer(watched.to_bytes(cells // 8 + 1, "little"), np.uint8)
         bits = np.unpackbits(packed, count=cells, bitorder="little")
         grid: FloatArray = np.subtract(bits, 1, dtype=np.float32).reshape(self.shape)
-        for each in floor.without_body(floor.cautious_in(circle, self.kinds)):
-            for place in each.places(moment.now_ns):
+        for cautious in floor.without_body(floor.cautious_in(circle, self.kinds)):
+            for place in cautious.places(moment.now_ns):
                 ahead_m, left_m = to_pose(pose, *place)
                 row, column = rows / 2 - ahead_m / self.cell_m, columns / 2 - left_m / self.cell_m
                 if 0 <= row < rows and 0 <= column < columns:

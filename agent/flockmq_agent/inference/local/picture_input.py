@@ -85,5 +85,5 @@ def _is_crop(value: Any) -> bool:
     if not isinstance(value, list | tuple) or len(value) != 4:
         return False
     left, top, right, bottom = value
-    are_numbers = all(type(each) in {int, float} for each in value)
+    are_numbers = all(type(number) in {int, float} for number in value)
     return are_numbers and 0 <= left < right <= 1 and 0 <= top < bottom <= 1

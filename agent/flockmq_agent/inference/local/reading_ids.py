@@ -33,9 +33,9 @@ def id_in(payload: bytes) -> Any:
 
 def id_of(reading: object) -> Any:
     """Return the id in a reading as a sensor yields it; None if it has none, or one that a result cannot carry."""
-    found = reading.get("id") if isinstance(reading, Mapping) else getattr(reading, "id", None)
+    reading_id = reading.get("id") if isinstance(reading, Mapping) else getattr(reading, "id", None)
     try:
-        return None if found is None else _decoded(write_json(found).encode())
+        return None if reading_id is None else _decoded(write_json(reading_id).encode())
     except (TypeError, ValueError):
         return None
 

@@ -60,8 +60,8 @@ class SaturationCheck:
         for tensor in tensors:
             if tensor.scale and tensor.name in named:
                 array = _without(np.asarray(named[tensor.name]), own_distances.get(tensor.name, ()))
-                if (found := describe_saturation(array, tensor)) and not (array % 1).any():
-                    self._found = f"inputs.{tensor.name} {found}"
+                if (saturation := describe_saturation(array, tensor)) and not (array % 1).any():
+                    self._found = f"inputs.{tensor.name} {saturation}"
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem if the last examined input has saturated, and have the next one examined."""
@@ -75,7 +75,7 @@ class SaturationCheck:
 
 def unscaled_problems(name: str, model: ModelInfo) -> Iterator[ProblemFinding]:
     """Yield a note if a version runs on integers, since release 0.9.0 ran the same version on real numbers."""
-    if tensors := [each.name for each in (*model.inputs, *model.outputs) if each.is_unscaled]:
+    if tensors := [tensor.name for tensor in (*model.inputs, *model.outputs) if tensor.is_unscaled]:
         yield ProblemFinding(
             "model", f"model {name} runs on the integers of its quantised tensors: {', '.join(tensors)}",
             "its package was made by release 0.8.0 or earlier, and declares these tensors as integers; release 0.9.0 "

@@ -76,15 +76,15 @@ def inputs_of(case: Case, tensors: Sequence[TensorInfo]) -> dict[str, Any]:
     Raises:
         CaseMisfitError: The case has an input that the model lacks, or values of another shape.
     """
-    given = case.inputs
-    if len(given) == len(tensors) == 1:
-        given = {tensors[0].name: next(iter(given.values()))}
-    unknown = sorted(given.keys() - {tensor.name for tensor in tensors})
+    inputs = case.inputs
+    if len(inputs) == len(tensors) == 1:
+        inputs = {tensors[0].name: next(iter(inputs.values()))}
+    unknown = sorted(inputs.keys() - {tensor.name for tensor in tensors})
     if unknown:
         raise CaseMisfitError(
             f"inputs.{one_line(unknown[0]):.60} is not an input of the model, which takes {describe_tensors(tensors)}"
         )
-    return {tensor.name: _padded(given.get(tensor.name, []), tensor) for tensor in tensors}
+    return {tensor.name: _padded(inputs.get(tensor.name, []), tensor) for tensor in tensors}
 
 
 def _padded(values: list[Any], tensor: TensorInfo) -> Any:
@@ -115,14 +115,14 @@ def _padded(values: list[Any], tensor: TensorInfo) -> Any:
 def _begins(written: tuple[int, ...], shape: tuple[int, ...]) -> bool:
     """Return whether values of the shape `written` are a whole input of `shape`, or its first rows."""
     size, whole = math.prod(written), math.prod(shape)
-    given, taken = ([length for length in each if length > 1] for each in (written, shape))
+    supplied, taken = ([length for length in lengths if length > 1] for lengths in (written, shape))
     if size > whole:
         return False
     if len(written) == 1 and size == whole:
         return True
     if len(taken) <= 1:  # the model takes its rows one after the other
         return len(written) > 1 and whole % written[-1] == 0
-    return taken[1:] in (given, given[1:]) or given == taken[-1:]
+    return taken[1:] in (supplied, supplied[1:]) or supplied == taken[-1:]
 
 
 def describe_violation(case: Case, outputs: Mapping[str, Array]) -> str:
@@ -131,7 +131,7 @@ def describe_violation(case: Case, outputs: Mapping[str, Array]) -> str:
     Raises:
         CaseMisfitError: The case expects an output that the model lacks.
     """
-    if len(outputs) == len({each.output for each in case.expect}) == 1:
+    if len(outputs) == len({expectation.output for expectation in case.expect}) == 1:
         outputs = {case.expect[0].output: next(iter(outputs.values()))}
     for expected in case.expect:
         name = one_line(expected.output) + ("" if expected.index is None else f".{expected.index}")
@@ -149,9 +149,9 @@ def _values(expected: Expectation, name: str, outputs: Mapping[str, Array]) -> A
     numbers = {key: array for key, array in outputs.items() if array.dtype.kind != "U"}
     array = numbers.get(expected.output)
     if array is None or (expected.index or 0) >= array.size:
-        given = ", ".join(f"{key} {each.shape}" for key, each in numbers.items()) or "only text"
+        listing = ", ".join(f"{key} {array.shape}" for key, array in numbers.items()) or "only text"
         raise CaseMisfitError(
-            f"expect.{name:.60} is not a numeric output of the model, which gives {given}"
+            f"expect.{name:.60} is not a numeric output of the model, which gives {listing}"
         )
     values = array.ravel().astype(np.float32)
     return values if expected.index is None else values[expected.index : expected.index + 1]

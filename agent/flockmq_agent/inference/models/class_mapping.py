@@ -93,7 +93,7 @@ def class_mapping(own: Classes, other: Classes) -> ClassMapping:
             positions[at] = candidates.popleft()
     further = tuple((at, name) for at, name in enumerate(other_names) if positions[at] < 0)
     lacking = frozenset(own_names) - {own_names[at] for at in positions if at >= 0}
-    is_in_place = all(each in {at, -1} for at, each in enumerate(positions.tolist()))
+    is_in_place = all(position in {at, -1} for at, position in enumerate(positions.tolist()))
     is_alike = bool(further) and is_in_place and len(other_names) == len(own_names)
     return ClassMapping(positions, len(own_names), further, lacking, is_alike)
 

@@ -85,8 +85,8 @@ def find_holders(
             if any(content.sha256 == sha256 for content in read_manifest(data).contents):
                 versions.add(sha256_of(data))
     same = [(device, status.state) for device, status in statuses if status.manifest in versions]
-    found = [device for device, state in same if state in HOLDING]
-    return list(dict.fromkeys(found or [device for device, state in same if state in BAD]))
+    holders = [device for device, state in same if state in HOLDING]
+    return list(dict.fromkeys(holders or [device for device, state in same if state in BAD]))
 
 
 def _fits(*_: ModelInfo | None) -> str:

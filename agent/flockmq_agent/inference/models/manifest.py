@@ -355,7 +355,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         if self.tensors is None or self.variant(Kind.TFLITE) is None:
             return usage  # only TFLite's inputs and outputs have scales
         forms = *self.tensors.inputs, *self.tensors.outputs
-        integers = tuple(each.name for each in forms if each.dtype.endswith(_WIDE_INTEGERS))
+        integers = tuple(form.name for form in forms if form.dtype.endswith(_WIDE_INTEGERS))
         return msgspec.structs.replace(usage, integers=integers) if integers else usage
 
     @property
@@ -367,9 +367,13 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         return self.usage.describe_outputs(
             [
                 TensorInfo(
-                    each.shape, each.dtype, name=each.name, open=each.open, labels=each.labels or ()
+                    output.shape,
+                    output.dtype,
+                    name=output.name,
+                    open=output.open,
+                    labels=output.labels or (),
                 )
-                for each in self.tensors.outputs
+                for output in self.tensors.outputs
             ]
         )
 
@@ -520,13 +524,13 @@ def _check_kinds(variants: tuple[Variant, ...]) -> None:
 def _check_sample(
     sample: Sample, inputs: Sequence[Tensor | TensorForm], outputs: Sequence[Tensor | TensorForm]
 ) -> None:
-    taken, given = _values(inputs), _values(outputs)
+    taken, output_size = _values(inputs), _values(outputs)
     if sample.data and len(sample.data) != taken:
         raise ValueError(f"the sample has {len(sample.data)} values, but the input has {taken}")
-    wanted = -(-given // sample.stride)
-    if len(sample.expected) != wanted:
+    sample_size = -(-output_size // sample.stride)
+    if len(sample.expected) != sample_size:
         raise ValueError(
-            f"the sample expects {len(sample.expected)} values, but there are {wanted}"
+            f"the sample expects {len(sample.expected)} values, but there are {sample_size}"
         )
 
 
@@ -543,9 +547,9 @@ def _check_stages(draft: Draft) -> None:
     first, last = draft.stages[0], draft.stages[-1]
     if any(stage.tensors for stage in draft.stages[:-1]) or bool(last.tensors) == draft.plain:
         raise ValueError("only the last stage may list tensors, and only if the model does")
-    given = (*(draft.inputs or (first.input,)), *(stage.output for stage in draft.stages))
+    supplied = (*(draft.inputs or (first.input,)), *(stage.output for stage in draft.stages))
     taken = (*(stage.input for stage in draft.stages), *(draft.outputs or (last.output,)))
-    for number, (before, after) in enumerate(zip(given, taken, strict=True)):
+    for number, (before, after) in enumerate(zip(supplied, taken, strict=True)):
         if not before.fits(after):
             raise ValueError(
                 f"stage {names[number]} does not accept the tensor that precedes it"
@@ -578,7 +582,9 @@ def unguarded(data: bytes) -> bytes:
         return data
     fields = msgspec.json.decode(data, type=dict[str, Any])
     variants = msgspec.convert(fields.get("variants"), list[Any])
-    return msgspec.json.encode(fields | {"variants": [each for each in variants if each != GUARD]})
+    return msgspec.json.encode(
+        fields | {"variants": [variant for variant in variants if variant != GUARD]}
+    )
 
 
 def read_manifest(data: bytes) -> Manifest:

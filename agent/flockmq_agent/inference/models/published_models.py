@@ -52,11 +52,11 @@ class PublishedModels:
         if not payload:
             self._manifests.pop(name, None)
             return None
-        known = self._manifests.get(name)
-        if known is None or known[0] != payload:
+        cached = self._manifests.get(name)
+        if cached is None or cached[0] != payload:
             try:
-                known = payload, read_manifest(manifest_in(read_envelope(payload)))
+                cached = payload, read_manifest(manifest_in(read_envelope(payload)))
             except (InvalidManifestError, ManifestSignatureError):
                 return None
-            self._manifests[name] = known
-        return known[1]
+            self._manifests[name] = cached
+        return cached[1]

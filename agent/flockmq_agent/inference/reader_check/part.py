@@ -49,7 +49,7 @@ class ReaderCheckPart(Part):
         self._config = context.config
         self._inputs = inputs = list(inference.input_paths()) if inference is not None else []
         paths = [*paths_in(context.config), *((who, path, None) for who, path in inputs)]
-        self._readers = [each for each in paths if each[1].kind == "inference"]
+        self._readers = [reader for reader in paths if reader[1].kind == "inference"]
         self._checked: object = None
         """The manifests, teachers and experts for which `_findings` is cached. Many classes take milliseconds."""
         self._findings: list[ProblemFinding] = []
@@ -73,20 +73,24 @@ class ReaderCheckPart(Part):
         if not self._readers:
             return resources
         # The device's list of problems is up to a second old, so it may be about the version before.
-        listed = {each.about: each for each in resources.problems if each.kind == READER}
+        listed = {
+            problem.about: problem for problem in resources.problems if problem.kind == READER
+        }
         own = [
-            problem_of(each, listed[each.about].for_s if each.about in listed else 0)
-            for each in (
-                found._replace(device=self._world.device)
-                for found in self.problems()
-                if found.kind == READER
+            problem_of(finding, listed[finding.about].for_s if finding.about in listed else 0)
+            for finding in (
+                own._replace(device=self._world.device)
+                for own in self.problems()
+                if own.kind == READER
             )
         ]
-        others = [each for each in resources.problems if each.kind != READER]
+        others = [problem for problem in resources.problems if problem.kind != READER]
         room = max(1, PROBLEMS_SENT_MAX - len(others))
         named = {path.name for _, path, _ in self._readers}
         reads = dict.fromkeys(sorted(named - {"+"}), 0) | {
-            name: each.counter for name, each in self._manifests().items() if named & {name, "+"}
+            name: manifest.counter
+            for name, manifest in self._manifests().items()
+            if named & {name, "+"}
         }
         return msgspec.structs.replace(
             resources,
@@ -95,8 +99,8 @@ class ReaderCheckPart(Part):
         )
 
     def _manifests(self) -> dict[str, Manifest]:
-        found = {name: self._published.manifest(name) for name in self._published}
-        return {name: each for name, each in found.items() if each is not None}
+        manifests = {name: self._published.manifest(name) for name in self._published}
+        return {name: manifest for name, manifest in manifests.items() if manifest is not None}
 
     def _advisers(self) -> _Advisers:
         return {
@@ -117,7 +121,7 @@ class ReaderCheckPart(Part):
             for who, path in self._inputs:
                 readers.add(who, path)
             for who, read in readers.by_class(manifests[name].results):
-                if all(read in each.lacking for each in mappings):
+                if all(read in mapping.lacking for mapping in mappings):
                     yield ProblemFinding(
                         "model",
                         f"{who} reads the class {read} of model {name}, which {listed} "
@@ -134,11 +138,11 @@ class ReaderCheckPart(Part):
             lacks = {}
             for name in manifests.keys() if path.name == "+" else manifests.keys() & {path.name}:
                 further = [
-                    each
+                    class_name
                     for model, others in advisers
                     if model == name
                     for mapping in _mappings(name, others, manifests)
-                    for _, each in mapping.further
+                    for _, class_name in mapping.further
                 ]
                 lacks[name] = describe_lack(path.field, equals, manifests[name].results, further)
             if lacks and all(lacks.values()):
@@ -158,8 +162,10 @@ def _mappings(
 ) -> list[ClassMapping]:
     """Match a model's classes with those of each other model whose classes are matched by name."""
     own, *theirs = (
-        manifests[each].usage.classes if each in manifests else None for each in (name, *others)
+        manifests[model].usage.classes if model in manifests else None for model in (name, *others)
     )
-    found = [class_mapping(own, each) for each in theirs if own is not None and each is not None]
+    mappings = [
+        class_mapping(own, classes) for classes in theirs if own is not None and classes is not None
+    ]
     is_teacher = len(others) == 1  # a gate chooses among several experts
-    return [each for each in found if not (is_teacher and each.may_be_renamed)]
+    return [mapping for mapping in mappings if not (is_teacher and mapping.may_be_renamed)]

@@ -75,15 +75,15 @@ def find_accelerators(name: str = "") -> list[Accelerator]:
 
     Numbers count PCIe devices first, then USB devices in the order of their ports.
     """
-    found = [Accelerator("pci", path) for path in sorted(DEVICE_FILES.glob(PCI_DEVICES))]
-    found += [
+    devices = [Accelerator("pci", path) for path in sorted(DEVICE_FILES.glob(PCI_DEVICES))]
+    devices += [
         Accelerator("usb", path)
         for path in sorted(USB_DEVICES.glob("*"))
         if (_attribute(path, "idVendor"), _attribute(path, "idProduct")) in USB_IDS
     ]
     bus, _, number = name.partition(":")
-    found = [each for each in found if bus in {"", each.bus}]
-    return found[int(number) : int(number) + 1] if number else found
+    devices = [device for device in devices if bus in {"", device.bus}]
+    return devices[int(number) : int(number) + 1] if number else devices
 
 
 def _attribute(device: Path, name: str) -> str:

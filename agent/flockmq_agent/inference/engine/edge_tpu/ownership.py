@@ -73,11 +73,15 @@ class Owners:
 
     def users(self) -> dict[str, str]:
         """Return the name of the model that runs on each accelerator."""
-        return dict(sorted((each.in_use, each.name) for each in self.members if each.in_use))
+        return dict(
+            sorted((member.in_use, member.name) for member in self.members if member.in_use)
+        )
 
     def is_named_by_a_model(self) -> bool:
         """Return whether a model has an accelerator because its `edge_tpu` names it."""
-        return any(each.rank[0] is TpuPriority.NAMED and each.accelerator for each in self.members)
+        return any(
+            member.rank[0] is TpuPriority.NAMED and member.accelerator for member in self.members
+        )
 
     async def take(self, claimant: Owner, candidates: Sequence[Accelerator]) -> Accelerator:
         """Return the first candidate that is free, or else take one from its owner. Hold `opening` meanwhile.
@@ -85,14 +89,20 @@ class Owners:
         Raises:
             RuntimeUnavailable: The claimant can have none of the candidates.
         """
-        owners = {each.accelerator: each for each in self.members if each.accelerator in candidates}
-        obstacles = {each: each.obstacle() for each in candidates if each not in owners}
+        owners = {
+            member.accelerator: member
+            for member in self.members
+            if member.accelerator in candidates
+        }
+        obstacles = {
+            candidate: candidate.obstacle() for candidate in candidates if candidate not in owners
+        }
         for accelerator, obstacle in obstacles.items():
             if not obstacle:
                 return accelerator
         reasons = list(obstacles.values())
         for accelerator in sorted(
-            filter(None, owners), key=lambda each: owners[each].rank, reverse=True
+            filter(None, owners), key=lambda accelerator: owners[accelerator].rank, reverse=True
         ):
             owner = owners[accelerator]
             if claimant.rank < owner.rank:

@@ -299,7 +299,7 @@ class EdgeTpuRunner:
         if not candidates:
             self._set_reason("no Edge TPU is plugged in", logging.DEBUG)
         else:
-            candidates.sort(key=lambda each: each == self._failed_on)
+            candidates.sort(key=lambda candidate: candidate == self._failed_on)
             try:
                 self.accelerator = await Owners.of_running_loop().take(self, candidates)
             except RuntimeUnavailable as problem:

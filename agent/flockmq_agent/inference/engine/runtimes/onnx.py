@@ -138,7 +138,7 @@ class OnnxBackend(Backend):
             raise ModelRejected(f"does not load: {_reason(problem)}") from problem
         raw_inputs, raw_outputs = self._session.get_inputs(), self._session.get_outputs()
         self._input_names, self._output_names = (
-            [each.name for each in tensors] for tensors in (raw_inputs, raw_outputs)
+            [tensor.name for tensor in tensors] for tensors in (raw_inputs, raw_outputs)
         )
         self.inputs, self.outputs = (
             _describe_tensors("input", raw_inputs),
@@ -168,22 +168,22 @@ class OnnxBackend(Backend):
                 raise ModelRejected(
                     f"input {tensor.name} has {values} texts; the limit is {VALUES_MAX}"
                 )
-        inputs, found = list(self.inputs), {}
-        for name, known in known_categories(model, rows).items():
+        inputs, by_input = list(self.inputs), {}
+        for name, columns in known_categories(model, rows).items():
             at = self._input_names.index(name)
-            if inputs[at].is_text or any(each.only for each in known):
-                found[at] = known
-                samples = tuple(_sample(each, is_text=inputs[at].is_text) for each in known)
+            if inputs[at].is_text or any(column.only for column in columns):
+                by_input[at] = columns
+                samples = tuple(_sample(column, is_text=inputs[at].is_text) for column in columns)
                 inputs[at] = inputs[at]._replace(known=samples)
         self.inputs = tuple(inputs)
-        return found
+        return by_input
 
     def _check_categories(self, arrays: Sequence[Array]) -> None:
         """Raise UnknownCategoryError for a category that the model does not know."""
         from flockmq_agent.inference.engine.runtimes.onnx_categories import unknown_category  # noqa: PLC0415 - few models need it
 
-        for at, known in self._categories.items():
-            problem = unknown_category(self.inputs[at].name, arrays[at], known)
+        for at, columns in self._categories.items():
+            problem = unknown_category(self.inputs[at].name, arrays[at], columns)
             if problem:
                 raise UnknownCategoryError(problem)
 
@@ -194,8 +194,8 @@ class OnnxBackend(Backend):
             return InvokeFailed(reason)
         # The value reached its encoder through operators that onnx_categories.py does not trace.
         names = " or ".join(
-            f"inputs.{each.name}"
-            for at, each in enumerate(self.inputs)
+            f"inputs.{tensor.name}"
+            for at, tensor in enumerate(self.inputs)
             if at in self._categories or not self._categories
         )
         return UnknownCategoryError(
@@ -283,8 +283,8 @@ def _describe_tensors(kind: str, tensors: Sequence[Any]) -> tuple[TensorInfo, ..
 
 def _describe_tensor(kind: str, tensor: Any, name: str) -> TensorInfo:
     """Describe an input or output. Raises ModelRejected."""
-    known = ARRAYS if kind == "input" else ARRAYS | OTHER_OUTPUTS
-    dtype = known.get(tensor.type)
+    dtypes = ARRAYS if kind == "input" else ARRAYS | OTHER_OUTPUTS
+    dtype = dtypes.get(tensor.type)
     if dtype is None:
         raise ModelRejected(
             f"{kind} {name} is {tensor.type}, which is not supported; export the model with numbers or text"
@@ -300,9 +300,9 @@ def _describe_tensor(kind: str, tensor: Any, name: str) -> TensorInfo:
 def _sample(known: ColumnCategories, *, is_text: bool) -> str | float | None:
     """Return a valid category for sample inputs; None if any number is valid."""
     if is_text:
-        texts = (each for each in known.categories if isinstance(each, str))
+        texts = (category for category in known.categories if isinstance(category, str))
         return next((text for text in texts if len(text) <= NAME_CHARACTERS_MAX), "")
-    numbers = (each for each in known.only if not isinstance(each, str))
+    numbers = (category for category in known.only if not isinstance(category, str))
     return min((number for number in numbers if abs(number) <= EXACT_MAX), default=None)
 
 

@@ -75,18 +75,20 @@ def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[
         model: The ONNX file.
         inputs: The number of columns, by input name.
     """
-    found = {name: [ColumnCategories()] * length for name, length in inputs.items()}
+    by_input = {name: [ColumnCategories()] * length for name, length in inputs.items()}
     rows: dict[str, list[Value]] = {
         name: [(name, at) for at in range(length)] for name, length in inputs.items()
     }
     try:
         for graph in parts_of(memoryview(model), GRAPH):
-            constants = {text_of(each, TENSOR_NAME): each for each in parts_of(graph, INITIALIZER)}
+            constants = {
+                text_of(tensor, TENSOR_NAME): tensor for tensor in parts_of(graph, INITIALIZER)
+            }
             for node in parts_of(graph, NODE):
-                _trace_node(node, constants, rows, found)
+                _trace_node(node, constants, rows, by_input)
     except (ValueError, LookupError):  # corrupt, or a construct that only the runtime understands
         pass
-    return found
+    return by_input
 
 
 def unknown_category(name: str, array: Array, known: Sequence[ColumnCategories]) -> str:
@@ -100,7 +102,7 @@ def unknown_category(name: str, array: Array, known: Sequence[ColumnCategories])
     rows = array.reshape(-1, len(known))
     for at, (categories, only) in enumerate(known):
         as_encoded = (
-            np.float32 if any(isinstance(each, float) for each in only) else int
+            np.float32 if any(isinstance(category, float) for category in only) else int
         )  # cast the value as the encoder does
         for value in dict.fromkeys(rows[:, at].tolist()) if only else ():
             if (value if isinstance(value, str) else as_encoded(value)) not in only:
@@ -115,7 +117,9 @@ def unknown_category(name: str, array: Array, known: Sequence[ColumnCategories])
 def format_categories(categories: Sequence[Category]) -> str:
     """Format the first few categories for an error message."""
     few = categories[:SHOWN_MAX]
-    shown = ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in few)[:256]
+    shown = ", ".join(
+        f"{category:g}" if isinstance(category, float) else str(category) for category in few
+    )[:256]
     return shown + (", ..." if len(categories) > SHOWN_MAX else "")
 
 
@@ -123,7 +127,7 @@ def _trace_node(
     node: memoryview,
     constants: Mapping[str, memoryview],
     rows: dict[str, list[Value]],
-    found: dict[str, list[ColumnCategories]],
+    by_input: dict[str, list[ColumnCategories]],
 ) -> None:
     """Trace input columns through one graph node. Raises ValueError, LookupError."""
     node_inputs = [bytes(value).decode() for value in parts_of(node, NODE_INPUT)]
@@ -139,23 +143,26 @@ def _trace_node(
     elif kind in SELECTING_OPERATORS and node_inputs[1] in constants:
         rows[output] = [rows[node_inputs[0]][at] for at in _integers(constants[node_inputs[1]])]
     elif kind in ENCODERS:
-        known = _encoder_categories(node, kind)
+        categories = _encoder_categories(node, kind)
         for name, at in rows[node_inputs[0]]:
-            found[name][at] = _merge(found[name][at], known)
+            by_input[name][at] = _merge(by_input[name][at], categories)
 
 
 def _encoder_categories(node: memoryview, kind: str) -> ColumnCategories:
     """Return the categories of an encoder node."""
-    attributes = {text_of(each, ATTRIBUTE_NAME): each for each in parts_of(node, NODE_ATTRIBUTE)}
-    found: list[Category] = []
+    attributes = {
+        text_of(attribute, ATTRIBUTE_NAME): attribute
+        for attribute in parts_of(node, NODE_ATTRIBUTE)
+    }
+    categories: list[Category] = []
     for name in ENCODERS[kind]:
         for attribute in _named(attributes, name):
-            found += [bytes(text).decode() for text in parts_of(attribute, ATTRIBUTE_STRINGS)]
-            found += integers_of(attribute, ATTRIBUTE_INTS)
-            found += _floats(attribute, "<f4", ATTRIBUTE_FLOATS)
+            categories += [bytes(text).decode() for text in parts_of(attribute, ATTRIBUTE_STRINGS)]
+            categories += integers_of(attribute, ATTRIBUTE_INTS)
+            categories += _floats(attribute, "<f4", ATTRIBUTE_FLOATS)
             for tensor in parts_of(attribute, ATTRIBUTE_TENSOR):
-                found += [bytes(text).decode() for text in parts_of(tensor, TENSOR_STRINGS)]
-                found += _values(tensor)
+                categories += [bytes(text).decode() for text in parts_of(tensor, TENSOR_STRINGS)]
+                categories += _values(tensor)
     if kind == "OneHotEncoder":  # by default this encoder maps unknown categories to zeros
         zeros = [
             field.value
@@ -166,7 +173,7 @@ def _encoder_categories(node: memoryview, kind: str) -> ColumnCategories:
         only = zeros == [0] or ("zeros" in attributes and not zeros)
     else:
         only = not any(name.startswith("default_") for name in attributes)
-    return ColumnCategories(tuple(found), frozenset(found if only else ()))
+    return ColumnCategories(tuple(categories), frozenset(categories if only else ()))
 
 
 def _merge(one: ColumnCategories, other: ColumnCategories) -> ColumnCategories:
@@ -175,7 +182,9 @@ def _merge(one: ColumnCategories, other: ColumnCategories) -> ColumnCategories:
         return other
     if one.only and other.only:
         only = one.only & other.only
-        return ColumnCategories(tuple(each for each in one.categories if each in only), only)
+        return ColumnCategories(
+            tuple(category for category in one.categories if category in only), only
+        )
     return other if other.only else one
 
 

@@ -73,18 +73,18 @@ def text_of(data: memoryview, number: int) -> str:
 
 def integers_of(data: memoryview, number: int) -> list[int]:
     """Return the values of a repeated int64 field, packed or not."""
-    found: list[int] = []
+    integers: list[int] = []
     for field in fields_of(data):
         if field.number != number:
             continue
         if isinstance(field.value, int):
-            found.append(field.value)
+            integers.append(field.value)
             continue
         at = 0
         while at < len(field.value):
             value, at = read_varint(field.value, at)
-            found.append(value)
-    return [value - (1 << 64) if value >> 63 else value for value in found]
+            integers.append(value)
+    return [value - (1 << 64) if value >> 63 else value for value in integers]
 
 
 def bytes_field(number: int, data: bytes) -> bytes:

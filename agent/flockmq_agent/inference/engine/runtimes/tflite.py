@@ -159,10 +159,10 @@ class TfliteBackend(Backend):
                 {detail["index"]: name for name, detail in details.items()}
                 for details in (runner.get_input_details(), runner.get_output_details())
             ]
-            if all(set(each) <= names.keys() for each, names in zip(indexes, named, strict=True)):
+            if all(set(side) <= names.keys() for side, names in zip(indexes, named, strict=True)):
                 inputs, outputs = (
-                    [names[index] for index in each]
-                    for each, names in zip(indexes, named, strict=True)
+                    [names[index] for index in side]
+                    for side, names in zip(indexes, named, strict=True)
                 )
                 return inputs, outputs
         return [detail["name"] for detail in input_details], [
@@ -176,7 +176,10 @@ class TfliteBackend(Backend):
             [tensor["name"] for tensor in self._interpreter.get_output_details()],
         )
         signatures = self._interpreter.get_signature_list().values()
-        named = [tensors, *((each["inputs"], each["outputs"]) for each in signatures)]
+        named = [
+            tensors,
+            *((signature["inputs"], signature["outputs"]) for signature in signatures),
+        ]
         return [
             (input_details[0], output_details[0] if len(output_details) == 1 else "output")
             for input_details, output_details in named
@@ -227,8 +230,8 @@ class TfliteBackend(Backend):
             for index, array, tensor in zip(self._input_indexes, arrays, self.inputs, strict=True):
                 values = array
                 if values.dtype != tensor.dtype:
-                    held = np.empty(array.shape, tensor.dtype)
-                    values = quantise(array, tensor, np.empty(array.shape, np.float32), held)
+                    quantised = np.empty(array.shape, tensor.dtype)
+                    values = quantise(array, tensor, np.empty(array.shape, np.float32), quantised)
                 self._interpreter.set_tensor(index, values)
             self._interpreter.invoke()
             outputs = self._results()

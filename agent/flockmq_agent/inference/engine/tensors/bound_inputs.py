@@ -45,7 +45,7 @@ def bind(
         ModelRejected: The model has no tensor of one of these names, or no other one.
     """
     tensors = *backend.inputs, *backend.outputs
-    if any(each.is_wide_quantised and each.name in integers for each in tensors):
+    if any(tensor.is_wide_quantised and tensor.name in integers for tensor in tensors):
         backend.ignore_wide_scales()
     if feedback or constants or shapes:
         backend = _BoundBackend(backend, feedback, constants, shapes)
@@ -61,8 +61,10 @@ class _BoundBackend(Backend):
         shapes: Mapping[str, Sequence[int]],
     ) -> None:
         inputs = [
-            each._replace(shape=tuple(shapes[each.name]), open=()) if each.name in shapes else each
-            for each in backend.inputs
+            tensor._replace(shape=tuple(shapes[tensor.name]), open=())
+            if tensor.name in shapes
+            else tensor
+            for tensor in backend.inputs
         ]
         self._backend = backend
         self._feedback = feedback
@@ -90,15 +92,16 @@ class _BoundBackend(Backend):
         return self._feed_back(self._backend.step(self._all_inputs(arrays)))
 
     def _all_inputs(self, arrays: Sequence[Array]) -> list[Array]:
-        given, bound = iter(arrays), self._bound
+        unbound, bound = iter(arrays), self._bound
         return [
-            bound[each.name] if each.name in bound else next(given) for each in self._backend.inputs
+            bound[tensor.name] if tensor.name in bound else next(unbound)
+            for tensor in self._backend.inputs
         ]
 
     def _feed_back(self, results: Sequence[Array]) -> list[Array]:
         """Keep the state for the next step, and return the other outputs. Raises FeedbackMismatchError."""
         named = {
-            each.name: array for each, array in zip(self._backend.outputs, results, strict=True)
+            tensor.name: array for tensor, array in zip(self._backend.outputs, results, strict=True)
         }
         for name, output in self._feedback.items():
             before, after = self._bound[name], named[output]
@@ -108,19 +111,21 @@ class _BoundBackend(Backend):
                     f"{name}, which is {before.shape} {before.dtype}"
                 )
             self._bound[name] = after
-        return [named[each.name] for each in self.outputs]
+        return [named[tensor.name] for tensor in self.outputs]
 
 
 def _without(
     kind: str, tensors: Sequence[TensorInfo], names: Iterable[str]
 ) -> tuple[TensorInfo, ...]:
     """Return the tensors that have none of these names. Raises ModelRejected."""
-    bound, known = set(names), [each.name for each in tensors if not each.is_text]
-    if unknown := bound.difference(known):
-        raise ModelRejected(f"has no numeric {kind} named {min(unknown)}, only {', '.join(known)}")
+    bound, numeric_names = set(names), [tensor.name for tensor in tensors if not tensor.is_text]
+    if unknown := bound.difference(numeric_names):
+        raise ModelRejected(
+            f"has no numeric {kind} named {min(unknown)}, only {', '.join(numeric_names)}"
+        )
     if len(bound) == len(tensors):
         raise ModelRejected(f"would have no {kind} left")
-    return tuple(each for each in tensors if each.name not in bound)
+    return tuple(tensor for tensor in tensors if tensor.name not in bound)
 
 
 def _filled(tensor: TensorInfo, value: float) -> Array:

@@ -64,12 +64,13 @@ def _match(
     verb: str, compiled: Sequence[TensorInfo], reference: Sequence[TensorInfo]
 ) -> tuple[int, ...]:
     """Return the position in `compiled` of each tensor of `reference`. Raises InterfaceMismatchError."""
-    names, wanted = (
-        [tensor.graph_name or tensor.name for tensor in each] for each in (compiled, reference)
+    names, reference_names = (
+        [tensor.graph_name or tensor.name for tensor in tensors]
+        for tensors in (compiled, reference)
     )
     order = tuple(range(len(compiled)))
-    if sorted(names) == sorted(wanted) and len(set(names)) == len(names):
-        order = tuple(map(names.index, wanted))
+    if sorted(names) == sorted(reference_names) and len(set(names)) == len(names):
+        order = tuple(map(names.index, reference_names))
     theirs, ours = _forms([compiled[at] for at in order]), _forms(reference)
     if theirs != ours:
         raise InterfaceMismatchError(
@@ -81,5 +82,6 @@ def _match(
 def _forms(tensors: Sequence[TensorInfo]) -> str:
     """Describe tensors as callers see them, for whom quantised tensors are float32."""
     return ", ".join(
-        f"{each.shape}" if each.is_float else f"{each.shape} of {each.dtype}" for each in tensors
+        f"{tensor.shape}" if tensor.is_float else f"{tensor.shape} of {tensor.dtype}"
+        for tensor in tensors
     )

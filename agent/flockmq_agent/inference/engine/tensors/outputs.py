@@ -135,15 +135,15 @@ def _best_classes(
     if further:
         names = (*names, *further)
         scores = np.append(scores, np.fromiter(further.values(), np.float32))
-    found: dict[str, float] = {}
+    best_scores: dict[str, float] = {}
     unseen = {name for name in watched if name in names}
     for at in np.argsort(-scores, kind="stable").tolist():
-        if len(found) < BEST_CLASSES or names[at] in unseen:
-            found.setdefault(names[at], float(str(scores[at])))  # ImageNet has two "crane"
+        if len(best_scores) < BEST_CLASSES or names[at] in unseen:
+            best_scores.setdefault(names[at], float(str(scores[at])))  # ImageNet has two "crane"
             unseen.discard(names[at])
         elif not unseen:
             break
-    return found
+    return best_scores
 
 
 def _as_json(array: Array) -> bytes:

@@ -50,6 +50,6 @@ def picture_as_input(picture: Array, tensor: TensorInfo) -> Array:
     if channels == 1:
         picture = np.rint(picture @ LUMA).astype(np.uint8)
     if tensor.pixels:
-        mean, deviation = (np.array(each, np.float32) for each in tensor.pixels)
+        mean, deviation = (np.array(values, np.float32) for values in tensor.pixels)
         picture = (picture - mean) / deviation
     return (picture.transpose(2, 0, 1) if channels_first else picture).reshape(tensor.shape)

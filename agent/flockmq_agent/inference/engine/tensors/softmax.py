@@ -43,7 +43,7 @@ class SoftmaxBackend(Backend):
     """
 
     def __init__(self, backend: Backend, position: int, graph_name: str = "") -> None:
-        names = [each.graph_name or each.name for each in backend.outputs]
+        names = [output.graph_name or output.name for output in backend.outputs]
         self._at = names.index(graph_name) if graph_name in names else position
         if self._at >= len(names) or backend.outputs[self._at].is_text:
             raise ModelRejected(f"has no scores for a softmax in its output {position}")
@@ -82,6 +82,6 @@ class SoftmaxBackend(Backend):
 
     def _describe(self) -> tuple[TensorInfo, ...]:
         return tuple(
-            each._replace(dtype="float32", scale=0.0, zero_point=0) if at == self._at else each
-            for at, each in enumerate(self._backend.outputs)
+            output._replace(dtype="float32", scale=0.0, zero_point=0) if at == self._at else output
+            for at, output in enumerate(self._backend.outputs)
         )

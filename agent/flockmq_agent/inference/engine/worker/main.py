@@ -221,11 +221,11 @@ def run(settings: WorkerSettings, channel: int, memory: int, find: Find) -> None
 def _read_model(descriptors: list[int], model_bytes: int) -> tuple[bytes, bytes]:
     """Return the model in an attached file, and the JSON arguments of `bind` that follow it. Raises ModelRejected."""
     # Copy the bytes instead of mapping the file, since the sender could still change it.
-    model = b"".join(os.pread(each, model_bytes, 0) for each in descriptors)
+    model = b"".join(os.pread(descriptor, model_bytes, 0) for descriptor in descriptors)
     if len(model) != model_bytes:
         raise ModelRejected(f"{len(model)} of {model_bytes} bytes arrived")
     size = wire.DESCRIPTION_BYTES_MAX
-    return model, b"".join(os.pread(each, size, model_bytes) for each in descriptors)
+    return model, b"".join(os.pread(descriptor, size, model_bytes) for descriptor in descriptors)
 
 
 def _receive(device: socket.socket) -> tuple[bytes, list[int]]:

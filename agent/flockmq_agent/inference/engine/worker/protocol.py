@@ -140,7 +140,7 @@ def unpack_loaded(packed: bytes) -> LoadedModel:
     """Decode a model's description, which is untrusted: the model may control the worker. Raises ValueError."""
     try:
         runtime, plain, *tensors, state = json.loads(packed)
-        inputs, outputs = (tuple(map(_read_tensor, each)) for each in tensors)
+        inputs, outputs = (tuple(map(_read_tensor, side)) for side in tensors)
     except (TypeError, RecursionError) as problem:
         raise ValueError(str(problem)) from None
     if not inputs or not outputs or (plain and len(inputs) + len(outputs) != 2):
@@ -165,10 +165,12 @@ def _read_tensor(raw: Any) -> TensorInfo:
         is_unscaled=bool(is_unscaled),
     )
     whole = all(isinstance(size, int) and size > 0 for size in shape)
-    known = all(isinstance(text, str) for text in (dtype, name, graph_name, *labels))
+    typed = all(isinstance(text, str) for text in (dtype, name, graph_name, *labels))
     numbers = all(isinstance(number, int | float) for number in (scale, zero_point, *free))
-    known &= all(each is None or isinstance(each, str | int | float) for each in categories)
-    if not (whole and known and numbers) or tensor.float_bytes > TENSOR_BYTES_MAX:
+    typed &= all(
+        category is None or isinstance(category, str | int | float) for category in categories
+    )
+    if not (whole and typed and numbers) or tensor.float_bytes > TENSOR_BYTES_MAX:
         raise ValueError(f"an invalid tensor: {raw!r:.40}")
     return tensor
 

@@ -55,13 +55,13 @@ class Graph:
 
     def between(self, taken: TensorKey, given: Sequence[TensorKey]) -> list[int]:
         """Return the indices of the operators that compute the tensors `given` from the tensor `taken`."""
-        wanted, indices = set(given), []
+        needed_tensors, indices = set(given), []
         for number in range(len(self._operators) - 1, -1, -1):
             operator = self._operators[number]
-            if wanted.intersection(operator.outputs):
+            if needed_tensors.intersection(operator.outputs):
                 indices.append(number)
-                wanted.update(operator.inputs)
-                wanted.discard(taken)
+                needed_tensors.update(operator.inputs)
+                needed_tensors.discard(taken)
         return indices[::-1]
 
     def reads(self, taken: TensorKey, given: Sequence[TensorKey]) -> set[TensorKey]:

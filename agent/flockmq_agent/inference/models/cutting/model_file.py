@@ -110,7 +110,7 @@ class CuttableFile(ABC):
 
     def cuts(self) -> list[Cut]:
         """Describe the points where the file can be cut, in the order in which they run."""
-        found: list[Cut] = []
+        cuts: list[Cut] = []
         source = self.activations[self.source]
         layout = picture_layout(TensorInfo(source.shape, source.dtype))
         whole = self.graph.work(self.graph.between(self.source, self.results)) or 1.0
@@ -118,9 +118,9 @@ class CuttableFile(ABC):
             name, shape, dtype, *_ = self.activations[key]
             before = self.graph.work(self.graph.between(self.source, (key,)))
             size_bytes = math.prod(shape) * VALUE_BYTES[dtype]
-            shows = layout is not None and _shows_picture(shape, layout, source, found)
-            found.append(Cut(name, shape, dtype, size_bytes, before / whole, shows))
-        return found
+            shows = layout is not None and _shows_picture(shape, layout, source, cuts)
+            cuts.append(Cut(name, shape, dtype, size_bytes, before / whole, shows))
+        return cuts
 
     def explain_no_cuts(self) -> str:
         """Return why a file cannot be cut anywhere."""
@@ -136,11 +136,11 @@ class CuttableFile(ABC):
             ModelUnusable: The file cannot be cut at one of them.
         """
         order = self.possible()
-        found = [self._find(name, order) for name in names]
-        for key in found:
-            if found.count(key) > 1:
+        keys = [self._find(name, order) for name in names]
+        for key in keys:
+            if keys.count(key) > 1:
                 raise ModelUnusable(f"--cut names {self.activations[key].name} twice")
-        return sorted(found, key=order.index)
+        return sorted(keys, key=order.index)
 
     def _find(self, name: str, order: list[TensorKey]) -> TensorKey:
         keys = {activation.name: key for key, activation in self.activations.items()}
@@ -151,7 +151,7 @@ class CuttableFile(ABC):
         if key is None:
             if other := self.locate(name):
                 raise ModelUnusable(f"{self.what} cannot be cut at {name}: {other}; {listed}")
-            possible = [self.activations[each].name for each in order]
+            possible = [self.activations[candidate].name for candidate in order]
             near = difflib.get_close_matches(name, possible, NAMED_MAX, cutoff=0.5)
             hint = f"; did you mean {' or '.join(near)}?" if near else ""
             raise ModelUnusable(f"{self.what} has no tensor {name}{hint}; {listed}")
@@ -167,7 +167,7 @@ class CuttableFile(ABC):
         if crossing is None or not crossing:
             return "it does not lead from the model's input to its output"
         if crossing != {key}:
-            names = sorted(self.activations[each].name for each in crossing)
+            names = sorted(self.activations[tensor].name for tensor in crossing)
             more = ", ..." if len(names) > NAMED_MAX else ""
             return (
                 f"{len(names)} tensors would cross the cut, but devices can pass on only one: "

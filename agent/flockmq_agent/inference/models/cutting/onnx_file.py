@@ -55,11 +55,14 @@ class OnnxFile(CuttableFile):
         graph = self._model.graph
         self._weights = {weight.name: math.prod(weight.dims) for weight in graph.initializer}
         self._weights |= {weight.values.name: 1 for weight in graph.sparse_initializer}
-        inputs = [each for each in graph.input if each.name not in self._weights]
-        self.source, self.results = inputs[source].name, tuple(each.name for each in graph.output)
-        self.joined = tuple(each.name for each in inputs if each.name != self.source)
-        for each in inputs:
-            _fix_shape(each)
+        inputs = [tensor for tensor in graph.input if tensor.name not in self._weights]
+        self.source, self.results = (
+            inputs[source].name,
+            tuple(tensor.name for tensor in graph.output),
+        )
+        self.joined = tuple(tensor.name for tensor in inputs if tensor.name != self.source)
+        for tensor in inputs:
+            _fix_shape(tensor)
         try:
             inferred = inference.infer_shapes(self._model, data_prop=True)
         except Exception as problem:  # noqa: BLE001 - the package raises several classes of its own
@@ -116,7 +119,9 @@ class OnnxFile(CuttableFile):
             sparse_initializer=[w for w in graph.sparse_initializer if w.values.name in used],
         )
         part.quantization_annotation.extend(
-            each for each in graph.quantization_annotation if each.tensor_name in used
+            annotation
+            for annotation in graph.quantization_annotation
+            if annotation.tensor_name in used
         )
         model = helper.make_model(
             part,
@@ -144,9 +149,9 @@ class OnnxFile(CuttableFile):
             shape = _shape(self._values.get(node.input[0]))
             if shape and all(shape):
                 part = {attribute.name: attribute.i for attribute in node.attribute}
-                known = np.array(shape[part.get("start", 0) : part.get("end")], np.int64)
-                graph.initializer.append(helper.from_array(known, node.output[0]))
-                self._weights[node.output[0]] = known.size
+                lengths = np.array(shape[part.get("start", 0) : part.get("end")], np.int64)
+                graph.initializer.append(helper.from_array(lengths, node.output[0]))
+                self._weights[node.output[0]] = lengths.size
                 graph.node.remove(node)
 
     def _operator(self, node: Any) -> Operator:
@@ -216,5 +221,7 @@ def _read_by(node: Any) -> Sequence[str]:
         own = _defined_in(graph)
         for inner in graph.node:
             names.update(dict.fromkeys(name for name in _read_by(inner) if name not in own))
-        names.update(dict.fromkeys(each.name for each in graph.output if each.name not in own))
+        names.update(
+            dict.fromkeys(output.name for output in graph.output if output.name not in own)
+        )
     return list(names)

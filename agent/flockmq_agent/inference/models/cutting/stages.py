@@ -104,10 +104,10 @@ class _PipelineRun(NamedTuple):
 
 def open_file(data: bytes, what: str, tensors: Sequence[str] = ()) -> CuttableFile:
     """Open a model file for cutting at `tensors`, with the input that feeds them as source. Raises ModelUnusable."""
-    wanted = {name.partition(";")[0] for name in tensors}
+    names = {name.partition(";")[0] for name in tensors}
     return max(
         open_sources(data, what),
-        key=lambda file: sum(file.activations[key].name in wanted for key in file.possible()),
+        key=lambda file: sum(file.activations[key].name in names for key in file.possible()),
     )
 
 
@@ -124,11 +124,11 @@ def open_sources(data: bytes, what: str) -> list[CuttableFile]:
             f"{kind.traits.source} file that it was made from"
         )
     backend = load(data, what, kind)  # a damaged file gets the runtime's message
-    for each in (*backend.inputs, *backend.outputs):
-        if each.is_text or each.open not in {(), (0,)}:
+    for tensor in (*backend.inputs, *backend.outputs):
+        if tensor.is_text or tensor.open not in {(), (0,)}:
             raise ModelUnusable(
-                f"{what} cannot be cut, because stages pass on numbers in fixed shapes, and {each.name} is "
-                + ("text" if each.is_text else each.shape_text)
+                f"{what} cannot be cut, because stages pass on numbers in fixed shapes, and {tensor.name} is "
+                + ("text" if tensor.is_text else tensor.shape_text)
             )
     opened = OnnxFile if kind is Kind.ONNX else TfliteFile
     return [opened(data, what, source) for source in range(len(backend.inputs))]
@@ -157,7 +157,7 @@ def cut(
     """
     plans = plans or [StagePlan(f"stage-{number}") for number in range(1, len(tensors) + 2)]
     _check_plans(plans, len(tensors))
-    kind, *others = (each for each in SOURCE_KINDS if each in files)
+    kind, *others = (source_kind for source_kind in SOURCE_KINDS if source_kind in files)
     what, data = files[kind]
     if draft.usage.state is StateKind.KEPT or any(draft.usage.bindings):
         raise ModelUnusable(
@@ -172,9 +172,9 @@ def cut(
     file = open_file(data, what, tensors)
     keys = file.find(tensors)
     ends = [(file.source,), *((key,) for key in keys), file.results]
-    pieces = [file.extract(taken[0], given) for taken, given in pairwise(ends)]
+    pieces = [file.extract(taken[0], outputs) for taken, outputs in pairwise(ends)]
     whole = load(data, what, kind, draft.usage)
-    loaded = [load(each, "a stage", kind) for each in pieces[:-1]]
+    loaded = [load(piece, "a stage", kind) for piece in pieces[:-1]]
     loaded.append(load(pieces[-1], "a stage", kind, draft.usage))  # it has the softmax
     inputs = [_features(described, whole, number) for number in range(INPUTS)]
     run = _run(whole, loaded, inputs, (described.low, described.high))
@@ -188,7 +188,7 @@ def cut(
             name=plan.name,
             input=tensor_of(taken, backend.inputs[0]),
             output=tensor_of(
-                given,
+                output_name,
                 backend.output
                 if backend.output.is_float
                 else TensorInfo(backend.output.shape, "float32"),
@@ -200,7 +200,7 @@ def cut(
             if backend is loaded[-1] and not draft.plain
             else msgspec.UNSET,
         )
-        for plan, (taken, given), backend, piece, span, values in zip(
+        for plan, (taken, output_name), backend, piece, span, values in zip(
             plans, pairwise(names), loaded, pieces, run.ranges, run.inputs, strict=True
         )
     ]
@@ -222,7 +222,7 @@ def cut(
         cut_draft = msgspec.structs.replace(draft, stages=tuple(stages))
     except ValueError as error:
         raise ModelUnusable(str(error)) from None
-    joined = tuple(each.name for each in loaded[-1].inputs[1:])
+    joined = tuple(tensor.name for tensor in loaded[-1].inputs[1:])
     return StagedVersion(cut_draft.with_usage(joined=joined), contents, run.difference)
 
 
@@ -248,26 +248,28 @@ def split_compiled(
 def _ends(name: str, data: bytes) -> tuple[Tensor, Tensor]:
     """Return the input and the output of a TFLite file."""
     file = TfliteFile(data, name)
-    taken, given = (
-        tensor_of(each.name, TensorInfo(each.shape, each.dtype, each.scale, each.zero_point))
-        for each in (file.activations[file.source], file.activations[file.results[0]])
+    taken, output = (
+        tensor_of(
+            tensor.name, TensorInfo(tensor.shape, tensor.dtype, tensor.scale, tensor.zero_point)
+        )
+        for tensor in (file.activations[file.source], file.activations[file.results[0]])
     )
-    return taken, given
+    return taken, output
 
 
 def _add_compiled(stages: list[Stage], name: str, data: bytes, *, has_softmax: bool) -> None:
     """Add a file for an Edge TPU to the stage with the same input and output."""
-    taken, given = _ends(name, data)
+    taken, output = _ends(name, data)
     for number, stage in enumerate(stages):
         is_converted = has_softmax and stage is stages[-1]
-        gives = stage.output.shape == given.shape if is_converted else stage.output.fits(given)
+        gives = stage.output.shape == output.shape if is_converted else stage.output.fits(output)
         if stage.input.fits(taken) and gives and not stage.variant(Kind.EDGETPU):
             variant = Variant(kind=Kind.EDGETPU, content=content_of(data))
             stages[number] = msgspec.structs.replace(stage, variants=(*stage.variants, variant))
             return
     raise ModelUnusable(
         f"{name} was compiled for an Edge TPU, but neither from the model nor from one of its stages: it takes "
-        f"{taken.shape} and gives {given.shape}; compile it again from the stage's TFLite file"
+        f"{taken.shape} and gives {output.shape}; compile it again from the stage's TFLite file"
     )
 
 
@@ -310,12 +312,12 @@ def _run(
     ranges = [span, *([(math.inf, -math.inf)] * (len(stages) - 1))]
     taken: list[FloatArray] = []
     max_difference = 0.0
-    names = [each.name for each in whole.inputs]
+    names = [tensor.name for tensor in whole.inputs]
     try:
         for features in inputs:
-            given = dict(zip(names, split_flattened(features, whole.inputs), strict=True))
-            joined = [given.pop(each.name) for each in stages[-1].inputs[1:]]
-            (values,) = given.values()
+            arrays = dict(zip(names, split_flattened(features, whole.inputs), strict=True))
+            joined = [arrays.pop(tensor.name) for tensor in stages[-1].inputs[1:]]
+            (values,) = arrays.values()
             for place, stage in enumerate(stages):
                 if place:
                     low, high = ranges[place]

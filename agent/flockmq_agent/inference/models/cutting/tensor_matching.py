@@ -51,9 +51,9 @@ def cut_at_same_values(
     """
     file = OnnxFile(data, what)
     ends: list[tuple[tuple[TensorKey, ...], bool]] = [((file.source,), False)]
-    for number, wanted in enumerate(values, 1):
+    for number, expected in enumerate(values, 1):
         match = min(
-            _compare(file, features, wanted), default=None, key=lambda each: each.difference
+            _compare(file, features, expected), default=None, key=lambda match: match.difference
         )
         if match is None or not match.difference <= DIFFERENCE_MAX:
             raise ModelUnusable(
@@ -63,22 +63,22 @@ def cut_at_same_values(
         ends.append(((match.key,), match.turned))
     ends.append((file.results, False))
     return [
-        file.extract(taken[0], given, turned=(before, after))
-        for (taken, before), (given, after) in pairwise(ends)
+        file.extract(taken[0], outputs, turned=(before, after))
+        for (taken, before), (outputs, after) in pairwise(ends)
     ]
 
 
-def _compare(file: OnnxFile, features: FloatArray, wanted: FloatArray) -> Iterator[_Match]:
-    """Yield the difference from `wanted` for each possible cut whose tensor has the same shape."""
-    span = float(np.ptp(wanted)) or 1.0
+def _compare(file: OnnxFile, features: FloatArray, expected: FloatArray) -> Iterator[_Match]:
+    """Yield the difference from `expected` for each possible cut whose tensor has the same shape."""
+    span = float(np.ptp(expected)) or 1.0
     for key in file.possible():
         shape = file.activations[key].shape
         for turned in (False, True)[: 1 + (len(shape) == 4)]:
-            if (channels_last(shape) if turned else shape) != wanted.shape:
+            if (channels_last(shape) if turned else shape) != expected.shape:
                 continue
             before = file.extract(file.source, (key,), turned=(False, turned))
             try:
                 seen = load(before, f"a part of {file.what}", Kind.ONNX).invoke(features)
             except InferenceError:
                 continue
-            yield _Match(float(np.mean(np.abs(seen - wanted))) / span, key, turned)
+            yield _Match(float(np.mean(np.abs(seen - expected))) / span, key, turned)

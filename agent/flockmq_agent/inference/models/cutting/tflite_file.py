@@ -55,10 +55,10 @@ class TfliteFile(CuttableFile):
         self._main, *self._inner = self._model.subgraphs
         self._codes = {v: k for k, v in vars(self._schema.BuiltinOperator).items() if k.isupper()}
         inputs, results = (
-            tuple(map(int, each)) for each in (self._main.inputs, self._main.outputs)
+            tuple(map(int, indices)) for indices in (self._main.inputs, self._main.outputs)
         )
         self.source, self.results = inputs[source], results
-        self.joined = tuple(each for each in inputs if each != self.source)
+        self.joined = tuple(index for index in inputs if index != self.source)
         operators = [self._operator(operator) for operator in self._main.operators]
         self.graph = Graph(operators, self.source, self.results)
         self.activations = self._activations(operators)
@@ -79,12 +79,14 @@ class TfliteFile(CuttableFile):
         used = {*inputs, *given}
         for operator in operators:
             used.update(*map(_indices, (operator.inputs, operator.outputs, operator.intermediates)))
-        kept = sorted(used)
-        new_indices: dict[TensorKey, int] = {old: new for new, old in enumerate(kept)} | {-1: -1}
+        old_indices = sorted(used)
+        new_indices: dict[TensorKey, int] = {old: new for new, old in enumerate(old_indices)} | {
+            -1: -1
+        }
 
         part = copy.copy(self._main)
-        part.tensors = [copy.copy(self._main.tensors[index]) for index in kept]
-        part.inputs, part.outputs = ([new_indices[key] for key in each] for each in (inputs, given))
+        part.tensors = [copy.copy(self._main.tensors[index]) for index in old_indices]
+        part.inputs, part.outputs = ([new_indices[key] for key in keys] for keys in (inputs, given))
         part.operators = [_moved(operator, new_indices) for operator in operators]
         part.debugMetadataIndex = -1
         inner = self._inner if any(map(_refers_to_graph, operators)) else []
@@ -93,7 +95,7 @@ class TfliteFile(CuttableFile):
         model.signatureDefs = self._signatures(inputs, given, new_indices)
         model.metadataBuffer = None
         model.metadata = [
-            copy.copy(each) for each in self._model.metadata or [] if each.name in METADATA
+            copy.copy(entry) for entry in self._model.metadata or [] if entry.name in METADATA
         ]
         _keep_used(model)
         return self._packed(model)
@@ -150,24 +152,29 @@ class TfliteFile(CuttableFile):
     def _signatures(
         self,
         taken: tuple[TensorKey, ...],
-        given: tuple[TensorKey, ...],
+        ends: tuple[TensorKey, ...],
         new_indices: dict[TensorKey, int],
     ) -> list[Any]:
         """Return the signature of a stage, if the model has one. Tensors at a cut appear under their own names."""
         whole = next(
-            (each for each in self._model.signatureDefs or [] if each.subgraphIndex == 0), None
+            (
+                signature
+                for signature in self._model.signatureDefs or []
+                if signature.subgraphIndex == 0
+            ),
+            None,
         )
         if whole is None:
             return []
-        names = {each.tensorIndex: each.name for each in (*whole.inputs, *whole.outputs)}
+        names = {tensor.tensorIndex: tensor.name for tensor in (*whole.inputs, *whole.outputs)}
         part = copy.copy(whole)
         part.inputs, part.outputs = [], []
-        for held, keys in ((part.inputs, taken), (part.outputs, given)):
+        for entries, keys in ((part.inputs, taken), (part.outputs, ends)):
             for key in keys:
                 entry = self._schema.TensorMapT()
                 entry.name = names.get(int(key)) or self.activations[key].name
                 entry.tensorIndex = new_indices[int(key)]
-                held.append(entry)
+                entries.append(entry)
         return [part]
 
     def _packed(self, model: Any) -> bytes:
@@ -188,10 +195,10 @@ def _indices(indices: Any) -> list[int]:
 
 def _quantisation(tensor: Any) -> tuple[list[float], list[int]]:
     """Return the scales and the zero points of a tensor."""
-    found = tensor.quantization
-    if found is None or found.scale is None or found.zeroPoint is None:
+    parameters = tensor.quantization
+    if parameters is None or parameters.scale is None or parameters.zeroPoint is None:
         return [], []
-    return list(map(float, found.scale)), list(map(int, found.zeroPoint))
+    return list(map(float, parameters.scale)), list(map(int, parameters.zeroPoint))
 
 
 def _moved(operator: Any, new_indices: dict[TensorKey, int]) -> Any:
@@ -207,7 +214,7 @@ def _moved(operator: Any, new_indices: dict[TensorKey, int]) -> Any:
 
 def _refers_to_graph(operator: Any) -> bool:
     options = (operator.builtinOptions, operator.builtinOptions2)
-    return any("subgraph" in name.lower() for each in options if each for name in vars(each))
+    return any("subgraph" in name.lower() for table in options if table for name in vars(table))
 
 
 def _copied(graph: Any) -> Any:

@@ -86,7 +86,7 @@ class Labels(NamedTuple):
         is_coco = (self.names.get(0), self.names.get(number - 1)) == COCO_ENDS
         if is_coco and classes + may_name_nothing == COCO_LAST + 1:
             numbers = range(1, COCO_LAST + 1)
-            for listed in (numbers, [each for each in numbers if each not in COCO_UNUSED]):
+            for listed in (numbers, [number for number in numbers if number not in COCO_UNUSED]):
                 if number == len(listed):
                     return {listed[at]: name for at, name in self.names.items()}
         if number == classes or (may_name_nothing and number == classes + 1):

@@ -48,21 +48,21 @@ def without_title(lines: list[str]) -> list[str]:
     column `name` is the last resort. A class may be called `label`, so any other heading, or the row of class 0, counts
     only below lines that cannot be such rows.
     """
-    known = {*NAME_HEADINGS, *NUMBER_HEADINGS, *OTHER_HEADINGS} - {""}
+    headings = {*NAME_HEADINGS, *NUMBER_HEADINGS, *OTHER_HEADINGS} - {""}
     starts = []
     for separator in SEPARATORS:
         rows = [_cells(line, separator, skips_spaces=False) for line in lines]
         for at, row in enumerate(rows[: TITLE_LINES_MAX + 1]):
-            below = [each for each in rows[at + 1 :] if any(each)]
-            if len(row) < 2 or 2 * sum(len(each) > 1 for each in below) <= len(below):
+            below = [cells for cells in rows[at + 1 :] if any(cells)]
+            if len(row) < 2 or 2 * sum(len(cells) > 1 for cells in below) <= len(below):
                 continue
             keys = [_key(cell) for cell in row]
             is_heading = any(map(NAME_HEADINGS.__contains__, keys)) and not any(
                 map(str.isdecimal, keys)
             )
-            has_title = all(_filled(each) < 2 for each in rows[:at])
+            has_title = all(_filled(cells) < 2 for cells in rows[:at])
             is_above_numbers = _filled(row) > 1 and _begins_counting(rows[: at + 1], below)
-            if is_above_numbers or (is_heading and sum(key in known for key in keys) > 1):
+            if is_above_numbers or (is_heading and sum(key in headings for key in keys) > 1):
                 starts.append((0, at))
             elif has_title and (
                 (is_heading and _filled(row) > 1) or _counts_from_zero([row, *below])
@@ -82,11 +82,11 @@ def in_table(lines: list[str]) -> dict[int, str]:
     for separator in SEPARATORS if len(lines) > 1 else ():
         heading, *rows = (_cells(line, separator, skips_spaces=True) for line in lines)
         columns = {_key(cell): at for at, cell in enumerate(heading)}
-        numbers = [columns[each] for each in NUMBER_HEADINGS if each in columns]
+        numbers = [columns[heading] for heading in NUMBER_HEADINGS if heading in columns]
         numbers = [
             at for at in numbers if all("".join(row[at : at + 1]).isdecimal() for row in rows)
         ]
-        names = [columns[each] for each in NAME_HEADINGS if each in columns]
+        names = [columns[heading] for heading in NAME_HEADINGS if heading in columns]
         names = [at for at in names if at not in numbers]
         is_plain = len(heading) == 2 and any(
             all("".join(row[at : at + 1]).isdecimal() for row in rows) for at in (0, 1)
@@ -113,7 +113,7 @@ def _key(heading: str) -> str:
 def _counts_from_zero(rows: list[list[str]]) -> bool:
     """Return whether the first or the last column has a number in each row, and begins with 0."""
     columns = ([row[at].strip() for row in rows] for at in (0, -1))
-    return any(each[0] == "0" and all(map(str.isdecimal, each)) for each in columns)
+    return any(column[0] == "0" and all(map(str.isdecimal, column)) for column in columns)
 
 
 def _begins_counting(above: list[list[str]], below: list[list[str]]) -> bool:
@@ -121,7 +121,7 @@ def _begins_counting(above: list[list[str]], below: list[list[str]]) -> bool:
     for at in (0, -1):
         column = [row[at].strip() for row in below]
         is_counted = any(
-            column == [str(first + each) for each in range(len(below))] for first in (0, 1)
+            column == [str(first + offset) for offset in range(len(below))] for first in (0, 1)
         )
         if (
             is_counted

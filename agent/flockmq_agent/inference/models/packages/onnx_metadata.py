@@ -51,12 +51,12 @@ def facts_of(data: bytes) -> OnnxFacts:
         for entry in parts_of(memoryview(data), METADATA):
             metadata[text_of(entry, 1)] = text_of(entry, 2)
         for graph in parts_of(memoryview(data), GRAPH):
-            weights = {text_of(each, TENSOR_NAME) for each in parts_of(graph, INITIALIZER)}
-            outputs |= {text_of(each, 1): _shape(each) for each in parts_of(graph, OUTPUT)}
+            weights = {text_of(tensor, TENSOR_NAME) for tensor in parts_of(graph, INITIALIZER)}
+            outputs |= {text_of(tensor, 1): _shape(tensor) for tensor in parts_of(graph, OUTPUT)}
             inputs |= {
-                name: _shape(each)
-                for each in parts_of(graph, INPUT)
-                if (name := text_of(each, 1)) not in weights
+                name: _shape(tensor)
+                for tensor in parts_of(graph, INPUT)
+                if (name := text_of(tensor, 1)) not in weights
             }
     except (ValueError, IndexError):
         return OnnxFacts({}, {}, {})
@@ -93,7 +93,7 @@ def with_inputs(
                 parts.append(bytes_field(INPUT, reshaped(value, TO_SHAPE, shapes[name])))
             elif name not in constants:
                 parts.append(field.whole)
-        parts += [bytes_field(INITIALIZER, _constant(*each)) for each in constants.items()]
+        parts += [bytes_field(INITIALIZER, _constant(*constant)) for constant in constants.items()]
         return b"".join(parts)
 
     return _replaced(memoryview(data), GRAPH, change)
@@ -137,10 +137,10 @@ def with_joined_outputs(data: bytes, names: Sequence[str], joined: str) -> bytes
     output = bytes_field(1, joined.encode()) + bytes_field(2, bytes_field(1, _number(1, FLOAT)))
 
     def change(graph: memoryview) -> bytes:
-        kept = [field.whole for field in fields_of(graph) if field.number != OUTPUT]
+        other_fields = [field.whole for field in fields_of(graph) if field.number != OUTPUT]
         added = [bytes_field(NODE, node) for node in nodes]
         constant = bytes_field(INITIALIZER, _constant(columns, np.array([0, 0, -1])))
-        return b"".join([*kept, *added, constant, bytes_field(OUTPUT, output)])
+        return b"".join([*other_fields, *added, constant, bytes_field(OUTPUT, output)])
 
     return _replaced(memoryview(data), GRAPH, change)
 

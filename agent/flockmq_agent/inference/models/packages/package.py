@@ -120,7 +120,7 @@ def read_package(directory: Path) -> Package:
     if set(listed.stages) != stages:
         raise ModelMissing(f"{path} does not name the files of its stages; pack it again")
     paths = {kind: directory / name for kind, name in listed.files.items()}
-    files = {variants[kind]: each for kind, each in paths.items()}
+    files = {variants[kind]: path for kind, path in paths.items()}
     more = listed.deltas | listed.stages
     if draft.labels is not None:
         if isinstance(listed.labels, msgspec.UnsetType):

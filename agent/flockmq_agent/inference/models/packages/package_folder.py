@@ -35,10 +35,10 @@ class PackageFolder:
 
     def _scan(self) -> dict[str, Package]:
         """Return the package of each file, by digest. Several threads may scan at once."""
-        found: list[Path] = []
+        paths: list[Path] = []
         try:
             next(self._directory.iterdir(), None)  # `glob` treats an unreadable folder as empty
-            found = sorted(self._directory.glob(f"*/{PACKAGE_FILE}"))
+            paths = sorted(self._directory.glob(f"*/{PACKAGE_FILE}"))
         except (FileNotFoundError, ValueError):
             pass  # as if it were empty; a name with a null byte is a ValueError
         except OSError as error:
@@ -48,12 +48,12 @@ class PackageFolder:
             ) from None
         packages: list[Package] = []
         problems = []
-        if not found:
+        if not paths:
             problems.append(
                 f"{self._directory} contains no model package, so versions come from other devices; `flockmq model "
                 "pack` creates one"
             )
-        for path in found:
+        for path in paths:
             try:
                 packages.append(read_package(path.parent))
             except ModelMissing as error:

@@ -151,7 +151,7 @@ def _show_sizes(backend: Backend, what: str) -> None:
     except FeedbackMismatchError as error:
         raise ModelUnusable(f"{what}: {error.reason}; correct --state") from None
     except InferenceError as error:
-        reasons = [reason for each in backend.inputs if (reason := _what_is_open(each))]
+        reasons = [reason for tensor in backend.inputs if (reason := _what_is_open(tensor))]
         if reasons:
             raise ModelUnusable(f"{what} {'. It '.join(reasons)} ({error.reason})") from None
         if not backend.plain:  # the sample of a plain model may still run, or will show the reason
@@ -232,7 +232,7 @@ def pack(
         ).with_usage(
             state=usage.state_of(backend.state),
             has_wide_integers=any(
-                each.is_wide_quantised for each in (*backend.inputs, *backend.outputs)
+                tensor.is_wide_quantised for tensor in (*backend.inputs, *backend.outputs)
             ),
         )
     except ValueError as error:
@@ -246,7 +246,7 @@ def _tensor_names(backend: Backend) -> tuple[tuple[str, str], ...]:
     The names that the configuration uses come first, then the file's other names.
     """
     names = dict.fromkeys([(backend.input.name, backend.output.name), *backend.tensor_names()])
-    return tuple(pair for pair in names if all(0 < len(each) <= TENSOR_NAME_MAX for each in pair))[
+    return tuple(pair for pair in names if all(0 < len(name) <= TENSOR_NAME_MAX for name in pair))[
         :TENSOR_NAMES_MAX
     ]
 
@@ -295,13 +295,13 @@ def tensors_of(backend: Backend) -> Tensors:
     inputs, outputs = (
         tuple(
             TensorForm(
-                name=each.name,
-                shape=each.shape,
-                dtype="float32" if each.is_float else each.dtype,
-                open=each.open,
-                labels=each.labels if _can_be_listed(each.labels) else msgspec.UNSET,
+                name=tensor.name,
+                shape=tensor.shape,
+                dtype="float32" if tensor.is_float else tensor.dtype,
+                open=tensor.open,
+                labels=tensor.labels if _can_be_listed(tensor.labels) else msgspec.UNSET,
             )
-            for each in tensors
+            for tensor in tensors
         )
         for tensors in (backend.inputs, backend.outputs)
     )

@@ -63,7 +63,9 @@ def read_cases(path: Path) -> tuple[Case, ...]:
 def _cases_in(document: dict[str, Any]) -> tuple[Case, ...]:
     _refuse_other_keys(document, ("case",), "")
     tables = document.get("case")
-    if not (isinstance(tables, list) and tables and all(isinstance(each, dict) for each in tables)):
+    if not (
+        isinstance(tables, list) and tables and all(isinstance(table, dict) for table in tables)
+    ):
         raise ValueError(f"it has no [[case]], with two brackets; {EXAMPLE}")
     cases: dict[str, Case] = {}
     for number, table in enumerate(tables, 1):
@@ -92,15 +94,19 @@ def _case_of(table: dict[str, Any]) -> Case:
         _check_values(f"inputs.{key}", values)
     return Case(
         name=name,
-        inputs={key: each if isinstance(each, list) else [each] for key, each in inputs.items()},
-        expect=tuple(each for item in expect.items() for each in _expectations(*item)),
+        inputs={
+            key: value if isinstance(value, list) else [value] for key, value in inputs.items()
+        },
+        expect=tuple(
+            expectation for item in expect.items() for expectation in _expectations(*item)
+        ),
     )
 
 
 def _check_values(key: str, values: object) -> None:
     if isinstance(values, list):
-        for each in values:
-            _check_values(key, each)
+        for value in values:
+            _check_values(key, value)
     elif not isinstance(values, str | bool) and not _is_number(values):
         raise ValueError(
             f"{key} has {values!s:.40}; give finite numbers or text, in a list or in rows"
@@ -133,10 +139,10 @@ def _is_number(value: object) -> bool:
     )
 
 
-def _refuse_other_keys(table: dict[str, Any], known: Sequence[str], prefix: str) -> None:
+def _refuse_other_keys(table: dict[str, Any], valid_keys: Sequence[str], prefix: str) -> None:
     for key in table:
-        if key not in known:
-            raise ValueError(f"{prefix}{key:.60} is unknown; write {' or '.join(known)}")
+        if key not in valid_keys:
+            raise ValueError(f"{prefix}{key:.60} is unknown; write {' or '.join(valid_keys)}")
 
 
 def check_case_names(cases: Sequence[Case], backend: Backend) -> None:
@@ -148,7 +154,7 @@ def check_case_names(cases: Sequence[Case], backend: Backend) -> None:
     for case in cases:
         for key, names, tensors in (
             ("inputs", match_keras_name(case.inputs, backend.inputs), backend.inputs),
-            ("expect", [each.output for each in case.expect], backend.outputs),
+            ("expect", [expectation.output for expectation in case.expect], backend.outputs),
         ):
             for name in names:
                 if all(name != tensor.name for tensor in tensors):

@@ -73,11 +73,11 @@ def make_deltas(
 
 def add_deltas(draft: Draft, tried: Iterable[DeltaAttempt]) -> tuple[Draft, dict[str, bytes]]:
     """Return the draft with its deltas added, and the bytes of each delta by digest."""
-    found = [(each.delta, each.data) for each in tried if each.delta is not None]
-    deltas = tuple(delta for delta, _ in found)
+    pairs = [(attempt.delta, attempt.data) for attempt in tried if attempt.delta is not None]
+    deltas = tuple(delta for delta, _ in pairs)
     return (
         msgspec.structs.replace(draft, deltas=deltas),
-        {delta.content.sha256: data for delta, data in found},
+        {delta.content.sha256: data for delta, data in pairs},
     )
 
 
@@ -121,11 +121,12 @@ def _try(kind: Kind, base: Package, data: bytes) -> DeltaAttempt:
 def _fitting(tried: list[DeltaAttempt]) -> list[DeltaAttempt]:
     """Remove the largest deltas if there are more than a manifest allows."""
     result = sorted(
-        (each for each in tried if each.delta is not None), key=lambda each: len(each.data)
+        (attempt for attempt in tried if attempt.delta is not None),
+        key=lambda attempt: len(attempt.data),
     )
-    over = {id(each) for each in result[DELTAS_MAX:]}
+    over = {id(attempt) for attempt in result[DELTAS_MAX:]}
     reason = f"a manifest has at most {DELTAS_MAX} deltas, and the others are smaller"
     return [
-        each._replace(delta=None, data=b"", reason=reason) if id(each) in over else each
-        for each in tried
+        attempt._replace(delta=None, data=b"", reason=reason) if id(attempt) in over else attempt
+        for attempt in tried
     ]

@@ -131,12 +131,12 @@ def _embed_tensor(data: memoryview, weights: _Weights) -> bytes | None:
     described = {}
     for field in fields:
         if field.number == EXTERNAL_DATA and isinstance(field.value, memoryview):
-            entry = {each.number: each.value for each in fields_of(field.value)}
+            entry = {part.number: part.value for part in fields_of(field.value)}
             key, value = (bytes(entry.get(number, b"")).decode() for number in (1, 2))
             described[key] = value
-    kept = [
+    other_fields = [
         field.whole
         for field in fields
         if field.number not in {RAW_DATA, EXTERNAL_DATA, DATA_LOCATION}
     ]
-    return b"".join([*kept, bytes_field(RAW_DATA, weights.read(described))])
+    return b"".join([*other_fields, bytes_field(RAW_DATA, weights.read(described))])

@@ -37,15 +37,17 @@ def with_length(
     if kind.traits.source:
         return data, usage  # the compiler has fixed its shapes
     shapes = {
-        name: each for name, each in _open_shapes(data, kind).items() if name not in usage.feedback
+        name: shape
+        for name, shape in _open_shapes(data, kind).items()
+        if name not in usage.feedback
     }
     if not shapes:
         raise ModelUnusable(f"{what} has no input of variable length; remove --length")
     has_batch = any(0 in shape[1:] for shape in shapes.values())
     fixed = {}
     for name, shape in shapes.items():
-        lengths = [each or 1 for each in shape]
-        last = max(at for at, each in enumerate(shape) if not each)
+        lengths = [length or 1 for length in shape]
+        last = max(at for at, length in enumerate(shape) if not length)
         if last or not has_batch:
             lengths[last] = length
         fixed[name] = tuple(lengths)
@@ -69,12 +71,14 @@ def _open_shapes(data: bytes, kind: Kind) -> dict[str, tuple[int, ...]]:
         shapes = facts_of(data).inputs
     else:
         shapes = {
-            name: tuple(map(each.ShapeSignature, range(each.ShapeSignatureLength())))
-            for name, each in _tflite_inputs(bytearray(data)).items()
+            name: tuple(map(tensor.ShapeSignature, range(tensor.ShapeSignatureLength())))
+            for name, tensor in _tflite_inputs(bytearray(data)).items()
         }
     # Some exporters write -1, which protobuf stores as a huge number.
-    known = {name: tuple(n if 0 < n < 2**63 else 0 for n in each) for name, each in shapes.items()}
-    return {name: shape for name, shape in known.items() if 0 in shape}
+    normalised = {
+        name: tuple(n if 0 < n < 2**63 else 0 for n in shape) for name, shape in shapes.items()
+    }
+    return {name: shape for name, shape in normalised.items() if 0 in shape}
 
 
 def _tflite_inputs(data: bytearray) -> dict[str, Any]:
@@ -86,7 +90,7 @@ def _tflite_inputs(data: bytearray) -> dict[str, Any]:
         if model.SignatureDefsLength():
             signature = model.SignatureDefs(0)
             entries = map(signature.Inputs, range(signature.InputsLength()))
-            names |= {each.TensorIndex(): each.Name() for each in entries}
+            names |= {entry.TensorIndex(): entry.Name() for entry in entries}
         return {(name or b"").decode(): graph.Tensors(index) for index, name in names.items()}
     except RuntimeUnavailable as error:
         raise ModelUnusable(f"an input of variable length needs LiteRT: {error.reason}") from None

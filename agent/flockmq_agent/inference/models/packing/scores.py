@@ -38,7 +38,7 @@ class ScoreRange(NamedTuple):
 
 def probe_scores(backend: Backend, position: int) -> ScoreRange | None:
     """Return the range of the output at a position; None if the model has run on none of the inputs."""
-    random, length, found = (
+    random, length, batches = (
         np.random.default_rng(0),
         row_length(backend.outputs[position].shape),
         [],
@@ -49,10 +49,10 @@ def probe_scores(backend: Backend, position: int) -> ScoreRange | None:
             inputs = split_flattened(with_categories(features, backend.inputs), backend.inputs)
             scores = backend.run(inputs)[position].astype(np.float32)
             if scores.size and not scores.size % length and np.isfinite(scores).all():
-                found.append(scores.reshape(-1, length))
-    if not found:
+                batches.append(scores.reshape(-1, length))
+    if not batches:
         return None
-    rows = np.concatenate(found)
+    rows = np.concatenate(batches)
     sums_to_one = np.allclose(
         rows.sum(axis=1), 1, atol=ROUNDING + length * backend.outputs[position].scale / 2
     )

@@ -117,7 +117,7 @@ class DeviceCalls:
                 f"{fleet.device} is not configured for {name}, and no other device with a model answers; check that "
                 "the identity is an operator's, or configure a device with a [model] of that name, or that shares it"
             )
-        for device in [each for each in others if each in answered][:RECEIVERS_MAX]:
+        for device in [other for other in others if other in answered][:RECEIVERS_MAX]:
             yield device
 
     async def _probe(self, devices: list[str], question: bytes) -> set[str]:
@@ -145,7 +145,7 @@ class DeviceCalls:
 
 def devices_with(fleet: FleetSnapshot, kind: str, name: str | None = None) -> set[str]:
     """Return the devices with a retained value of this kind; for `status`, only those that are up."""
-    found = set()
+    devices = set()
     for topic, payload in fleet.retained.items():
         ids = parse(topic)
         if classify(topic).name != kind or (name is not None and ids.get("name") != name):
@@ -155,8 +155,8 @@ def devices_with(fleet: FleetSnapshot, kind: str, name: str | None = None) -> se
         except PayloadInvalid:
             continue
         if not isinstance(value, Status) or value.state == "up":
-            found.add(ids["device"])
-    return found
+            devices.add(ids["device"])
+    return devices
 
 
 def _is_result(payload: bytes) -> bool:

@@ -105,19 +105,19 @@ def read_published(identity: Path, site: str, name: str) -> list[PublishedVersio
     Raises:
         ModelMissing: This operator has published none.
     """
-    found = []
+    versions = []
     for path in manifest_files(identity, site, name):
         with contextlib.suppress(OSError, InvalidManifestError):
             manifest = read_manifest(path.read_bytes())
             package = _read_beside(path, FROM)
             unused = _read_beside(path, UNUSED) or ""
-            found.append(PublishedVersion(manifest, Path(package) if package else None, unused))
-    if not found:
+            versions.append(PublishedVersion(manifest, Path(package) if package else None, unused))
+    if not versions:
         raise ModelMissing(
             f"{identity / FOLDER} has no published version of {name} at site {site}; publish an older package with "
             "`flockmq model publish`"
         )
-    return found
+    return versions
 
 
 def _read_beside(path: Path, suffix: str) -> str | None:

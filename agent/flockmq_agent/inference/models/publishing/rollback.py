@@ -173,18 +173,18 @@ def _sign_earlier(
     ignores_readers: bool,
 ) -> _Earlier:
     """Find the version to go back to, and sign it with a new counter."""
-    known = _with_states(read_published(identity, fleet.site, name), fleet, name)
+    history = _with_states(read_published(identity, fleet.site, name), fleet, name)
     signer = Signer(identity, fleet.of_all_sites)
     current = current_manifest(signer, fleet.site, name)
     if current is None or signer.missed(model_topic(site=fleet.site, name=name)):
-        current = known[-1].manifest
+        current = history[-1].manifest
     if replaces is not None and current.version != replaces:
         raise ModelUnusable(
             f"version {current.version} of {name} is now current instead of {replaces}; check whether you still want "
             "to roll back"
         )
-    old, folder, unused = _find_earlier(known, current, version)
-    counters = {each.manifest.counter for each in known}
+    old, folder, unused = _find_earlier(history, current, version)
+    counters = {entry.manifest.counter for entry in history}
     if replaces is not None and any(
         counter not in counters for counter in range(old.counter + 1, current.counter)
     ):
@@ -201,7 +201,7 @@ def _sign_earlier(
 
 
 def _with_states(
-    known: list[PublishedVersion], fleet: FleetSnapshot, name: str
+    history: list[PublishedVersion], fleet: FleetSnapshot, name: str
 ) -> list[PublishedVersion]:
     """Add the connected device's failure states for the versions that another operator has replaced.
 
@@ -213,21 +213,21 @@ def _with_states(
             fleet.retained.get(VERSIONS_TOPIC, b"{}"), type=dict[str, list[TriedVersion]]
         )
     except ValueError:
-        return known
-    states = {(each.counter, each.version): each.state for each in tried.get(name, [])}
-    counters = {each.manifest.counter for each in known}
+        return history
+    states = {(attempt.counter, attempt.version): attempt.state for attempt in tried.get(name, [])}
+    counters = {entry.manifest.counter for entry in history}
     return [
-        each
-        if each.manifest.counter + 1 in counters
-        else each._replace(
-            unused=each.unused or states.get((each.manifest.counter, each.manifest.version), "")
+        entry
+        if entry.manifest.counter + 1 in counters
+        else entry._replace(
+            unused=entry.unused or states.get((entry.manifest.counter, entry.manifest.version), "")
         )
-        for each in known
+        for entry in history
     ]
 
 
 def _find_earlier(
-    known: list[PublishedVersion], current: Manifest, version: str | None
+    history: list[PublishedVersion], current: Manifest, version: str | None
 ) -> PublishedVersion:
     """Return the version to go back to.
 
@@ -235,17 +235,17 @@ def _find_earlier(
         ModelMissing: There is none.
     """
     if version is not None:
-        earlier = [each for each in known if each.manifest.version == version]
+        earlier = [entry for entry in history if entry.manifest.version == version]
     else:
-        others = [each for each in known if _used_files(each.manifest) != _used_files(current)]
-        wanted = [each for each in others if not _is_rejected(each, known)]
-        earlier = [each for each in wanted if not each.unused] or wanted
+        others = [entry for entry in history if _used_files(entry.manifest) != _used_files(current)]
+        candidates = [entry for entry in others if not _is_rejected(entry, history)]
+        earlier = [entry for entry in candidates if not entry.unused] or candidates
     if earlier:
         return earlier[-1]
-    states = {each.manifest.version: each.unused for each in known}
+    states = {entry.manifest.version: entry.unused for entry in history}
     versions = ", ".join(
-        f"{each} ({state} on devices)" if state in REJECTED else each
-        for each, state in states.items()
+        f"{name} ({state} on devices)" if state in REJECTED else name
+        for name, state in states.items()
     )
     sought = "version with other files" if version is None else f"version {version}"
     raise ModelMissing(
@@ -253,10 +253,10 @@ def _find_earlier(
     )
 
 
-def _is_rejected(version: PublishedVersion, known: list[PublishedVersion]) -> bool:
+def _is_rejected(version: PublishedVersion, history: list[PublishedVersion]) -> bool:
     """Return whether devices rejected a version's files when they were last published."""
     files = _used_files(version.manifest)
-    return [each for each in known if _used_files(each.manifest) == files][-1].is_rejected
+    return [entry for entry in history if _used_files(entry.manifest) == files][-1].is_rejected
 
 
 def _used_files(manifest: Manifest) -> tuple[object, ...]:

@@ -118,11 +118,11 @@ async def publish_to_sites(
         manifest = next(iter(signed.values())).manifest
         await _put_files(session, package, manifest)
         assert access.identity is not None, "sites accept nobody without one"
-        for each in signed.values():
+        for document in signed.values():
             await asyncio.to_thread(
-                remember, access.identity, each.manifest, each.data, package.folder
+                remember, access.identity, document.manifest, document.data, package.folder
             )
-        values = {topic: each.payload for topic, each in signed.items()}
+        values = {topic: document.payload for topic, document in signed.items()}
         await session.publish(values)
         if await _put_files(session, package, manifest):
             await save(session.client)
@@ -156,7 +156,7 @@ async def _list(client: Connection, topic: str, listed: _FileList) -> None:
 def _counters_observed(session: BackboneSession, manifest: Manifest) -> set[int]:
     """Return a version's counter, and the counters of all file lists written during this session."""
     lists = map(_listed, session.observed[f"{_LISTS}{manifest.name}"])
-    return {manifest.counter, *(each.counter for each in lists)}
+    return {manifest.counter, *(file_list.counter for file_list in lists)}
 
 
 def _chunk_topic(sha256: str, index: int) -> str:
@@ -170,7 +170,10 @@ def _ends(content: Content) -> set[str]:
 
 async def _put_files(session: BackboneSession, package: Package, manifest: Manifest) -> bool:
     """Add a version's files to the list, and upload any that are incomplete. Return whether there were any."""
-    topic, contents = f"{_LISTS}{manifest.name}", {each.sha256: each for each in manifest.contents}
+    topic, contents = (
+        f"{_LISTS}{manifest.name}",
+        {content.sha256: content for content in manifest.contents},
+    )
     listed = _listed((await session.read(f"{_LISTS}+")).get(topic, b""))
     files = listed.files | {sha256: content.count for sha256, content in contents.items()}
     new = _FileList(files, max(_counters_observed(session, manifest)))
@@ -179,7 +182,7 @@ async def _put_files(session: BackboneSession, package: Package, manifest: Manif
     there = await session.read(
         *(end for content in contents.values() for end in sorted(_ends(content)))
     )
-    missing = [each for each in contents.values() if not all(map(there.get, _ends(each)))]
+    missing = [content for content in contents.values() if not all(map(there.get, _ends(content)))]
     for content in missing:
         data = await asyncio.to_thread(package.read_content, content.sha256)
         for index, start in enumerate(range(0, len(data), content.chunk_bytes)):
@@ -195,19 +198,23 @@ async def _delete_other_files(session: BackboneSession, manifest: Manifest) -> N
         ModelUnusable: A version that was published meanwhile uses one of the deleted files.
     """
     topic = f"{_LISTS}{manifest.name}"
-    found = await session.read(f"{_LISTS}+")
+    retained = await session.read(f"{_LISTS}+")
     if _counters_observed(session, manifest) != {manifest.counter}:
         return
-    files = _listed(found.pop(topic, b"")).files
+    files = _listed(retained.pop(topic, b"")).files
     own = {content.sha256: content.count for content in manifest.contents}
-    others = (_listed(each).files for name, each in found.items() if name.startswith(_LISTS))
+    others = (
+        _listed(payload).files for name, payload in retained.items() if name.startswith(_LISTS)
+    )
     unused = sorted(set(files).difference(own, *others))
-    parts = [_chunk_topic(each, index) for each in unused for index in reversed(range(files[each]))]
+    parts = [
+        _chunk_topic(digest, index) for digest in unused for index in reversed(range(files[digest]))
+    ]
     await retain(session.client, [(part, b"") for part in parts])
-    found = await session.read()
-    if topic not in found and files != own:
+    retained = await session.read()
+    if topic not in retained and files != own:
         await _list(session.client, topic, _FileList(own, manifest.counter))
-    for other in _versions_in(session, found):
+    for other in _versions_in(session, retained):
         has_lost = other.name == manifest.name and other.counter <= manifest.counter
         if not has_lost and any(content.sha256 in unused for content in other.contents):
             raise ModelUnusable(

@@ -76,7 +76,10 @@ async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelI
 def _nudged(features: FloatArray, sample: Sample, info: ModelInfo, seed: int) -> FloatArray:
     """Return the flattened inputs with each value changed at random by up to one quantisation step."""
     steps = np.concatenate(
-        [np.full(math.prod(each.shape), _step(each, sample), np.float32) for each in info.inputs]
+        [
+            np.full(math.prod(tensor.shape), _step(tensor, sample), np.float32)
+            for tensor in info.inputs
+        ]
     )
     steps *= np.random.default_rng(seed).integers(-1, 2, steps.size, np.int8)
     nudged: FloatArray = features + steps.reshape(features.shape)

@@ -322,8 +322,8 @@ class ManifestValidator:
     def _find_stored(self, digest: str) -> PublishedManifest | None:
         """Return the stored manifest with this digest, or None."""
         payloads = self._history.taken(self._model)
-        found = next((each for each in payloads if manifest_digest(each) == digest), None)
-        return None if found is None else self._read(found)
+        match = next((payload for payload in payloads if manifest_digest(payload) == digest), None)
+        return None if match is None else self._read(match)
 
     def _select_variant(self, published: PublishedManifest) -> AcceptedManifest:
         """Return the manifest together with the preferred variant that runs on this device."""
@@ -331,15 +331,15 @@ class ManifestValidator:
         if self._stage:
             stage = manifest.stage(self._stage)
             if stage is None:
-                there = ", ".join(each.name for each in manifest.stages) or "none"
+                there = ", ".join(stage.name for stage in manifest.stages) or "none"
                 raise ManifestRefusedError(
                     "no stage", f"it has no stage {self._stage}; its stages are: {there}", published
                 )
             manifest = manifest_of_stage(manifest, stage)
-        found = (manifest.variant(kind) for kind in self._kinds)
-        variant = next((each for each in found if each is not None), None)
+        variants = (manifest.variant(kind) for kind in self._kinds)
+        variant = next((candidate for candidate in variants if candidate is not None), None)
         if variant is None:
-            there = ", ".join(each.kind for each in manifest.variants)
+            there = ", ".join(candidate.kind for candidate in manifest.variants)
             here = ", ".join(self._kinds)
             raise ManifestRefusedError(
                 "no variant",

@@ -63,11 +63,11 @@ class StandbyVersion:
 
     def end(self, unless: LoadedVersion | None = None) -> None:
         """Drop the standby version and stop its worker. If that version is `unless`, its worker keeps running."""
-        kept, self._kept = self._kept, None
+        standby, self._kept = self._kept, None
         if self._timer is not None:
             self._timer.cancel()
-        if kept is not None and kept[1] is not unless:
-            self._retire(kept[1])
+        if standby is not None and standby[1] is not unless:
+            self._retire(standby[1])
 
     def _check(self, left_s: float) -> None:
         if left_s <= 0 or memory_free_mb() < FREE_MB_MIN:

@@ -102,20 +102,20 @@ class UploadReceiver:
             ]
         except TransferError as error:
             return OfferReply(refused=str(error))
-        wanted = tuple(dict.fromkeys(content.sha256 for content in missing))
+        digests = tuple(dict.fromkeys(content.sha256 for content in missing))
         if offer == self._offer and self._task is not None:
             if not self._task.done():
-                return OfferReply(wanted)
+                return OfferReply(digests)
             if self._failure:
                 failure, self._failure, self._offer = self._failure, "", ""
-                return OfferReply(wanted, failure)
+                return OfferReply(digests, failure)
         await self.close()
         self._offer, self._failure = offer, ""
         if missing:
             self._library.allow_upload_from(sender)
             name = f"{self._device} receiving an upload"
             self._task = start_task(self._fetch(missing, manifest), name)
-        return OfferReply(wanted)
+        return OfferReply(digests)
 
     async def _fetch(self, missing: list[Content], manifest: Manifest) -> None:
         for content in missing:

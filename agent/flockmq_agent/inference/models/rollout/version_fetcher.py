@@ -55,11 +55,11 @@ class VersionFetcher:
             RetryLaterError: They cannot be fetched or stored.
         """
         variants = [accepted.variant]
-        for each in accepted.manifest.variants:
-            traits = each.kind.traits
-            if traits.accelerator and not traits.has_own_worker and each.kind.is_installed:
-                variants.append(each)
-        files = {each.kind: await self._fetch(accepted, each.content) for each in variants}
+        for variant in accepted.manifest.variants:
+            traits = variant.kind.traits
+            if traits.accelerator and not traits.has_own_worker and variant.kind.is_installed:
+                variants.append(variant)
+        files = {variant.kind: await self._fetch(accepted, variant.content) for variant in variants}
         await self.fetch_labels(accepted)
         return files | await self.fetch_compiled(accepted)
 

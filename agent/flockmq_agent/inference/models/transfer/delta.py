@@ -197,21 +197,21 @@ class _Stream:
 
     def read(self, size_bytes: int) -> bytes:
         """Return this many bytes, or fewer at the end."""
-        found = b""
-        while len(found) < size_bytes and not self._unpack.eof:
+        unpacked = b""
+        while len(unpacked) < size_bytes and not self._unpack.eof:
             if not self._given:
                 self._given = bytes(self._packed[:DELTA_STEP_BYTES])
                 self._packed = self._packed[DELTA_STEP_BYTES:]
             last = not self._packed
             try:
-                more = self._unpack.decompress(self._given, size_bytes - len(found))
+                more = self._unpack.decompress(self._given, size_bytes - len(unpacked))
             except zlib.error as error:
                 raise DeltaRefusedError(f"it cannot be decompressed: {error}") from None
             self._given = self._unpack.unconsumed_tail
             if not more and last:
                 break
-            found += more
-        return found
+            unpacked += more
+        return unpacked
 
     @property
     def ended(self) -> bool:

@@ -79,7 +79,9 @@ class DeltaFetcher:
         """Return how many chunks of these files in progress have arrived."""
         progress = self._transfers.progress()
         return sum(
-            progress[each.sha256].chunks_there for each in contents if each.sha256 in progress
+            progress[content.sha256].chunks_there
+            for content in contents
+            if content.sha256 in progress
         )
 
     def report(self) -> DeltaCounters:

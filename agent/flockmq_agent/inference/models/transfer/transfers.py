@@ -254,8 +254,8 @@ class Transfers:
         """
         if len(self._pulls) <= PULLS_MAX:
             return False
-        earlier = takewhile(lambda each: each is not pull, self._pulls.values())
-        return sum(each.puller.has_source(now_ns) for each in earlier) >= PULLS_MAX
+        earlier = takewhile(lambda other: other is not pull, self._pulls.values())
+        return sum(other.puller.has_source(now_ns) for other in earlier) >= PULLS_MAX
 
     def _add_distant_sources(self, pull: _Pull, now_ns: int) -> None:
         """Add a few distant devices as sources when no neighbour has had a missing chunk for long."""
@@ -266,8 +266,8 @@ class Transfers:
             pull.source_seen_ns = now_ns
         elif now_ns - pull.source_seen_ns >= timeout_ns:
             pull.source_seen_ns = now_ns
-            known = {self._node.device, *pull.puller.sources}
-            holders = sorted(set(self._holders(pull.puller.content.sha256)) - known)
+            known_devices = {self._node.device, *pull.puller.sources}
+            holders = sorted(set(self._holders(pull.puller.content.sha256)) - known_devices)
             added = self._random.sample(holders, min(FAR_MAX, len(holders)))
             pull.distant += added
             linked = set(self._node.links.reachable())

@@ -265,7 +265,7 @@ class ForkServerProcess:
 def worker_environment() -> dict[str, str]:
     """Return a child's environment: this package is importable, and OpenBLAS starts no thread pool."""
     files = flockmq_agent.__file__, flockmq_broker.__file__, earlier_names.__file__
-    roots = {str(Path(each).parents[1]): None for each in files}
+    roots = {str(Path(file).parents[1]): None for file in files}
     # site-packages is in the path anyway, and must stay behind the standard library.
     path = [root for root in roots if root not in site.getsitepackages()]
     path += filter(None, [os.environ.get("PYTHONPATH")])

@@ -113,4 +113,4 @@ class CanaryGate:
 
 def _printable(text: str) -> str:
     """Replace unprintable characters in text from another device, for the log."""
-    return "".join(each if each.isprintable() else " " for each in text)
+    return "".join(character if character.isprintable() else " " for character in text)

@@ -125,7 +125,7 @@ class CanarySelection:
         if not self._share:
             return GO
         healthy = {name for name in alive if name in statuses and statuses[name].state == "active"}
-        bad = {name: each.reason for name, each in statuses.items() if each.state in BAD}
+        bad = {name: status.reason for name, status in statuses.items() if status.state in BAD}
         self._failed = {
             name: why for name, why in (self._failed | bad).items() if name not in healthy
         }
@@ -172,7 +172,7 @@ class CanarySelection:
 
 
 def _watching(statuses: Mapping[str, PeerStatus]) -> list[str]:
-    return [name for name, each in statuses.items() if each.state == "watched"]
+    return [name for name, status in statuses.items() if status.state == "watched"]
 
 
 def _names(names: list[str]) -> str:
