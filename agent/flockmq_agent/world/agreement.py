@@ -38,12 +38,12 @@ def shared_digest(world: Snapshot) -> str:
     All releases must compute the same hash, so a hash of any other state needs a new field in `Resources`.
     """
     contents = (
-        sorted((device, each.state) for device, each in world.status.items()),
-        sorted((name, each.version) for name, each in world.models.items()),
-        sorted((key, each.message.state) for key, each in world.alerts.items()),
-        sorted((key, sorted(each.zones.items())) for key, each in world.layouts.items()),
+        sorted((device, status.state) for device, status in world.status.items()),
+        sorted((name, model.version) for name, model in world.models.items()),
+        sorted((key, alert.message.state) for key, alert in world.alerts.items()),
+        sorted((key, sorted(layout.zones.items())) for key, layout in world.layouts.items()),
         sorted(name for floor in world.floors.values() for name in floor.landmarks),
-        sorted(each.name for floor in world.floors.values() for each in floor.observers),
+        sorted(observer.name for floor in world.floors.values() for observer in floor.observers),
     )
     return blake2b(msgspec.json.encode(contents), digest_size=DIGEST_BYTES).hexdigest()
 
@@ -51,13 +51,17 @@ def shared_digest(world: Snapshot) -> str:
 def shared_values(world: Snapshot) -> dict[str, object]:
     """Return, by topic, the slowly changing values that devices hash to check that they agree (`shared_digest`)."""
     values: dict[tuple[str, ...], object] = {}
-    values |= {("status", device): each.state for device, each in world.status.items()}
-    values |= {("model", name): each.version for name, each in world.models.items()}
-    values |= {("alert", *key): each.message.state for key, each in world.alerts.items()}
-    values |= {("floor", *key): sorted(each.zones.items()) for key, each in world.layouts.items()}
+    values |= {("status", device): status.state for device, status in world.status.items()}
+    values |= {("model", name): model.version for name, model in world.models.items()}
+    values |= {("alert", *key): alert.message.state for key, alert in world.alerts.items()}
+    values |= {
+        ("floor", *key): sorted(layout.zones.items()) for key, layout in world.layouts.items()
+    }
     for floor in world.floors.values():
         values |= {("landmark", name): None for name in floor.landmarks}
-        values |= {("tracks", each.device, each.sensor): None for each in floor.observers}
+        values |= {
+            ("tracks", observer.device, observer.sensor): None for observer in floor.observers
+        }
     return {"/".join(("flock/v1", world.site, *levels)): value for levels, value in values.items()}
 
 
@@ -83,13 +87,13 @@ class AgreementCheck:
         }
         self._own[shared_digest(world)] = now_ns
         before, self._compared = self._compared, {}
-        found: dict[str, Agreement] = {}
+        agreements: dict[str, Agreement] = {}
         for device in world.alive(now_ns):
             heard = world.resources.get(device)
             if heard is None:
-                found[device] = "comparing"
+                agreements[device] = "comparing"
             elif not heard.message.digest:
-                found[device] = "untold"
+                agreements[device] = "untold"
             else:
                 heard_ns, misses = before.get(device, _Compared(-1, 0))
                 if heard.message.digest in self._own:
@@ -97,16 +101,18 @@ class AgreementCheck:
                 elif heard.heard_ns != heard_ns:
                     misses += 1
                 self._compared[device] = _Compared(heard.heard_ns, misses)
-                found[device] = _agreement(misses)
-        reporting = [each for each in found if _reports_difference(world, each)]
+                agreements[device] = _agreement(misses)
+        reporting = [device for device in agreements if _reports_difference(world, device)]
         if not reporting and _reports_difference(world, world.device):
-            reporting = list(found)
-        return found | dict.fromkeys(reporting, "differs")
+            reporting = list(agreements)
+        return agreements | dict.fromkeys(reporting, "differs")
 
 
 def _reports_difference(world: Snapshot, device: str) -> bool:
     heard = world.resources.get(device)
-    return heard is not None and any(each.kind == DISAGREEMENT for each in heard.message.problems)
+    return heard is not None and any(
+        problem.kind == DISAGREEMENT for problem in heard.message.problems
+    )
 
 
 def _agreement(misses: int) -> Agreement:

@@ -146,7 +146,7 @@ class WorldChanges:
 
     def stream(self, kinds: tuple[ChangeKind, ...]) -> ChangeStream:
         """Open a stream of the given kinds of change; by default, of all kinds except objects and zones."""
-        if unknown := [each for each in kinds if each not in (*_FIELDS, *_FLOOR_KINDS)]:
+        if unknown := [kind for kind in kinds if kind not in (*_FIELDS, *_FLOOR_KINDS)]:
             raise ValueError(
                 f"{unknown[0]!r} is not a kind of change; choose from {', '.join((*_FIELDS, *_FLOOR_KINDS))}"
             )
@@ -203,14 +203,17 @@ def _floor_changes(kind: ChangeKind, before: Snapshot | None, now: Snapshot) -> 
 def _objects(world: Snapshot) -> dict[Any, tuple[object, object]]:
     """Return each object by id, with its rounded position and observers. Only these are compared for changes."""
     return {
-        key: (each, (round(each.x_m, 2), round(each.y_m, 2), each.observers))
-        for key, each in world.objects.items()
+        key: (
+            floor_object,
+            (round(floor_object.x_m, 2), round(floor_object.y_m, 2), floor_object.observers),
+        )
+        for key, floor_object in world.objects.items()
     }
 
 
 def _zones(world: Snapshot) -> dict[Any, tuple[object, object]]:
     return {
-        (frame, name): (zone, (zone.only_kinds, {each.id for each in zone.objects}))
+        (frame, name): (zone, (zone.only_kinds, {occupant.id for occupant in zone.objects}))
         for frame, floor in world.floors.items()
         for name, zone in floor.zones.items()
     }

@@ -150,30 +150,30 @@ class Liveness:
         if incarnation <= self._ended.get(device, -1):
             return  # sent before the device published `down`
         self._ended.pop(device, None)
-        known = self.peers.get(device)
-        if known is None:
+        peer = self.peers.get(device)
+        if peer is None:
             self._evict_if_full()
             intervals = self._intervals[device] = _Intervals()
         else:
             intervals = self._intervals[device]
-            if known.incarnation == incarnation and known.is_alive(now_ns, self.factor):
-                intervals.add((now_ns - known.heard_ns) // _US)
+            if peer.incarnation == incarnation and peer.is_alive(now_ns, self.factor):
+                intervals.add((now_ns - peer.heard_ns) // _US)
         mean_ms, deviation_ms = self._expected_ms(intervals)
         patience_ns = int(patience_ms(mean_ms + PAUSE_MS, deviation_ms) * _MS)
         self.peers.set(device, PeerLiveness(incarnation, now_ns, patience_ns))
 
     def link_lost(self, device: str) -> None:
         """Expect the next heartbeat of `device` without delay, because a link to it broke, ours or another device's."""
-        known = self.peers.get(device)
-        if known is not None:
+        peer = self.peers.get(device)
+        if peer is not None:
             mean_ms, deviation_ms = self._expected_ms(self._intervals[device])
             patience_ns = int(patience_ms(mean_ms, deviation_ms) * _MS)
-            self.peers.set(device, known._replace(patience_ns=patience_ns))
+            self.peers.set(device, peer._replace(patience_ns=patience_ns))
 
     def left(self, device: str, incarnation: int) -> None:
         """Forget `device`, which published `down` in this incarnation."""
-        known = self.peers.get(device)
-        if known is not None and known.incarnation > incarnation:
+        peer = self.peers.get(device)
+        if peer is not None and peer.incarnation > incarnation:
             return
         self.forget(device)
         self._ended[device] = max(incarnation, self._ended.pop(device, -1))
@@ -207,11 +207,11 @@ class Liveness:
 
     def phi(self, device: str, now_ns: int) -> float:
         """Return the suspicion level (phi) of a device's silence, allowing for `PAUSE_MS`; infinite if unknown."""
-        known = self.peers.get(device)
-        if known is None:
+        peer = self.peers.get(device)
+        if peer is None:
             return math.inf
         mean_ms, deviation_ms = self._expected_ms(self._intervals[device])
-        return phi((now_ns - known.heard_ns) / _MS, mean_ms + PAUSE_MS, deviation_ms)
+        return phi((now_ns - peer.heard_ns) / _MS, mean_ms + PAUSE_MS, deviation_ms)
 
     def _expected_ms(self, intervals: _Intervals) -> tuple[float, float]:
         """Return the mean and deviation of the next interval."""
@@ -221,5 +221,5 @@ class Liveness:
     def _evict_if_full(self) -> None:
         """Evict the device with the longest silence if the table is full."""
         if len(self.peers) >= PEERS_MAX:
-            known = self.peers.frozen()
-            self.forget(min(known, key=lambda device: (known[device].heard_ns, device)))
+            peers = self.peers.frozen()
+            self.forget(min(peers, key=lambda device: (peers[device].heard_ns, device)))

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 def newest_report(reports: Iterable[Seen]) -> Seen:
     """Return the newest report of a shared obstacle, which determines its position."""
-    return max(reports, key=lambda each: (each.event.at_ms, each.device))
+    return max(reports, key=lambda report: (report.event.at_ms, report.device))
 
 
 class SharedObstacles:

@@ -115,7 +115,11 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         """By id: each real object on all maps once, however many observers see it."""
         if len(self.floors) == 1:
             return next(iter(self.floors.values())).objects
-        return {key: each for floor in self.floors.values() for key, each in floor.objects.items()}
+        return {
+            key: floor_object
+            for floor in self.floors.values()
+            for key, floor_object in floor.objects.items()
+        }
 
     def floor(self, frame: str = "") -> Floor:
         """Return the map of a frame, which is empty if nothing is known about it.
@@ -135,14 +139,16 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     def distinct_obstacles(self) -> list[Seen]:
         """Return the obstacles by device and id. Of the reports of a shared obstacle, only the newest is among them."""
-        found: dict[tuple[str, str], list[Seen]] = {}
+        reports: dict[tuple[str, str], list[Seen]] = {}
         for (device, obstacle), seen in self.obstacles.items():
-            found.setdefault(("" if seen.event.has_fleet_id else device, obstacle), []).append(seen)
-        return sorted(map(newest_report, found.values()), key=attrgetter("device", "obstacle"))
+            reports.setdefault(("" if seen.event.has_fleet_id else device, obstacle), []).append(
+                seen
+            )
+        return sorted(map(newest_report, reports.values()), key=attrgetter("device", "obstacle"))
 
     def unplaced(self) -> list[Seen]:
         """Return the obstacles without coordinates in a shared frame. They are on no map, and not in `objects`."""
-        return [each for each in self.obstacles.values() if not is_on_floor(each.event)]
+        return [seen for seen in self.obstacles.values() if not is_on_floor(seen.event)]
 
     def object_count(self) -> int:
         """Return the number of known objects: those on floors, and the obstacles without a place."""
@@ -177,14 +183,14 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     def agents(self, now_ns: int) -> dict[tuple[str, str], str]:
         """Return by (device, name) whether each agent is `up` or `lost`. It is lost if its device is not up."""
-        found: dict[tuple[str, str], str] = {}
+        states: dict[tuple[str, str], str] = {}
         for device, heard in self.resources.items():
             if agents := heard.message.agents:
                 is_up = self.is_up(device, now_ns)
                 for agent, state in agents.items():
                     name = name_behind(agent, heard.message.agent_names.get(agent))
-                    found[device, name] = state if is_up else "lost"
-        return found
+                    states[device, name] = state if is_up else "lost"
+        return states
 
     def is_up(self, device: str, now_ns: int) -> bool:
         """Return whether a device is up: by its heartbeats, or by its status until the first has arrived."""
@@ -201,10 +207,10 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         its status is `up` but no heartbeat has arrived since this device started.
         """
         states = {"up": "unheard", "down": "stopped", "lost": "lost"}
-        found = {name: states[status.state] for name, status in self.status.items()}
+        by_device = {name: states[status.state] for name, status in self.status.items()}
         factor = self.patience_factor
         for name, peer in self.peers.items():
-            found[name] = "up" if peer.is_alive(now_ns, factor) else "lost"
+            by_device[name] = "up" if peer.is_alive(now_ns, factor) else "lost"
         if self.device:
-            found[self.device] = "up"
-        return found
+            by_device[self.device] = "up"
+        return by_device

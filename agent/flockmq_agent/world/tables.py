@@ -88,7 +88,7 @@ class Tables:
         queries[query] = None
         if query.key == "+":
             records = self.records(query.table).values()
-            queries[query] = RunningStatistics(_value_in(each, query) for each in records)
+            queries[query] = RunningStatistics(_value_in(record, query) for record in records)
         self._changed.add(query.table)
 
     def set(self, table: str, key: str, record: StoredRecord | None) -> bool:

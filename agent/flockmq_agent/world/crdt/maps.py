@@ -71,16 +71,16 @@ class NewestMap(Generic[ValueT]):
 
         The map may then have one entry too many, which `pop_excess` removes.
         """
-        known = self._entries.get(key)
-        if known is None:
+        stored = self._entries.get(key)
+        if stored is None:
             self._entries[key] = WeightedEntry(register, weight)
             heappush(self._by_weight, (weight, key))
             return True
-        newer = register.stamp > known.register.stamp or register.is_newer_than(known.register)
-        heavier = weight > known.weight
+        newer = register.stamp > stored.register.stamp or register.is_newer_than(stored.register)
+        heavier = weight > stored.weight
         if newer or heavier:
             self._entries[key] = WeightedEntry(
-                register if newer else known.register, weight if heavier else known.weight
+                register if newer else stored.register, weight if heavier else stored.weight
             )
         return newer
 

@@ -47,8 +47,8 @@ class OrSet(msgspec.Struct, frozen=True):
 
     def remove(self, element: str) -> "OrSet":
         """Remove an element, if present. Additions that this set has not yet seen will bring the element back."""
-        kept = {name: dots for name, dots in self.elements.items() if name != element}
-        return OrSet(kept, self.context)
+        elements = {name: dots for name, dots in self.elements.items() if name != element}
+        return OrSet(elements, self.context)
 
     def join(self, other: "OrSet") -> "OrSet":
         """Return the join of both sets."""
@@ -76,9 +76,9 @@ class OrSet(msgspec.Struct, frozen=True):
             name: min(seen, last[name]) for name, seen in self.context.items() if name in last
         }
         elements = {
-            element: kept
+            element: covered_dots
             for element, dots in self.elements.items()
-            if (kept := frozenset(dot for dot in dots if dot[1] <= context.get(dot[0], 0)))
+            if (covered_dots := frozenset(dot for dot in dots if dot[1] <= context.get(dot[0], 0)))
         }
         return OrSet(elements, context)
 

@@ -67,7 +67,7 @@ class Reset(NamedTuple):
             mark
             for marks in by_device.values()
             for mark in marks
-            if not any(each != mark and each.includes(mark) for each in marks)
+            if not any(other != mark and other.includes(mark) for other in marks)
         )
         return self._replace(seen=seen)
 
@@ -75,7 +75,7 @@ class Reset(NamedTuple):
 def replaced_by(marks: Iterable[Mark], share: Mark) -> int:
     """Return how much of a device's contribution to a counter is overridden by resets that had seen `marks`."""
     ordered = sorted(filter(share.overlaps, marks), key=_LAST)
-    ups, downs = (_greatest_sum(ordered, attrgetter(each)) for each in ("ups", "downs"))
+    ups, downs = (_greatest_sum(ordered, attrgetter(field)) for field in ("ups", "downs"))
     return min(ups, share.ups) - min(downs, share.downs)
 
 

@@ -54,12 +54,12 @@ class Share(msgspec.Struct, frozen=True):
         share = self.fold(singly)
         marks = [Mark(device, share.folded_from, share.folded_until, *share.folded)]
         marks += [Mark(device, start, start, *sums) for start, sums in share.starts.items()]
-        return [each for each in marks if each.ups or each.downs]
+        return [mark for mark in marks if mark.ups or mark.downs]
 
     def join(self, other: "Share") -> "Share":
         """Merge two versions of a share: keep the newer compacted sum, and the greater sums of each later run."""
         until, folded, first = max(
-            (each.folded_until, each.folded, each.folded_from) for each in (self, other)
+            (share.folded_until, share.folded, share.folded_from) for share in (self, other)
         )
         starts: dict[int, Sums] = {}
         for start, sums in (*self.starts.items(), *other.starts.items()):

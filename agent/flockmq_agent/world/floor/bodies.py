@@ -46,19 +46,19 @@ class Bodies:
         """Return a copy with a robot's size added; a full table evicts its oldest. People get no size."""
         if kind == "person" or self._by_id.get(object_id) == (kind, radius_m):
             return self
-        known = {**self._by_id, object_id: (kind, radius_m)}
-        return Bodies(dict(list(known.items())[-TRACK_REPORTS_MAX:]))
+        by_id = {**self._by_id, object_id: (kind, radius_m)}
+        return Bodies(dict(list(by_id.items())[-TRACK_REPORTS_MAX:]))
 
     def widest_m(self, kinds: Collection[str]) -> float:
         """Return the radius of the largest body of these kinds, or of all; 0 if there is none."""
         return max(
-            (self._largest_m.get(each, 0.0) for each in kinds or self._largest_m), default=0.0
+            (self._largest_m.get(kind, 0.0) for kind in kinds or self._largest_m), default=0.0
         )
 
     def radius_m(self, found: CautiousObject) -> float:
         """Return an object's radius. An unidentified object gets the largest radius that is known for its kind."""
-        known = self._by_id.get(found.members[0].track.object) if found.members else None
-        return known[1] if known else self._largest_m.get(found.object.kind, 0.0)
+        body = self._by_id.get(found.members[0].track.object) if found.members else None
+        return body[1] if body else self._largest_m.get(found.object.kind, 0.0)
 
 
 NO_BODIES: Final = Bodies()

@@ -64,9 +64,12 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     def velocity_at(self, place: Point, at_ns: int) -> Point:
         """Return the object's velocity at one of its possible positions; zero if it must have stopped there."""
         stands = any(
-            place == each.track.expected_at
-            or (place == detected_place(each.track) and (each.track.age_ms or at_ns > each.due_ns))
-            for each in with_shifted(self.members)
+            place == member.track.expected_at
+            or (
+                place == detected_place(member.track)
+                and (member.track.age_ms or at_ns > member.due_ns)
+            )
+            for member in with_shifted(self.members)
         )
         return (0.0, 0.0) if stands else (self.object.vx_mps, self.object.vy_mps)
 
@@ -113,7 +116,10 @@ def with_shifted(members: Sequence[Member]) -> Sequence[Member]:
     if not any(map(_shift, members)):
         return members
     return [
-        _shifted(each, *shift) for each in members for shift in ((0, 0), each.track.shift) if shift
+        _shifted(member, *shift)
+        for member in members
+        for shift in ((0, 0), member.track.shift)
+        if shift
     ]
 
 
@@ -154,11 +160,11 @@ def cautious_objects(
     """Return the objects that decisions must allow for under one id: the map's, and any from other recent tracks."""
     if shown is not None and len(shown.observers) == len(members):
         return [CautiousObject(shown, members)]
-    found, counted = [], [m for m in members if is_recent(m.track, period_ms(m))]
+    objects, counted = [], [m for m in members if is_recent(m.track, period_ms(m))]
     if shown is not None:
-        found.append(CautiousObject(shown, [m for m in counted if _belongs(m, shown)]))
-        counted = [m for m in counted if m not in found[0].members]
-    return [*found, *from_tracks(frame, counted, is_id_taken=shown is not None)]
+        objects.append(CautiousObject(shown, [m for m in counted if _belongs(m, shown)]))
+        counted = [m for m in counted if m not in objects[0].members]
+    return [*objects, *from_tracks(frame, counted, is_id_taken=shown is not None)]
 
 
 def from_tracks(
@@ -167,7 +173,7 @@ def from_tracks(
     """Cluster the tracks of one id, whatever their state, and yield a fused object for each cluster."""
     if not members:
         return
-    at_ns = max(each.at_ns for each in members)
+    at_ns = max(member.at_ns for member in members)
     for number, (cluster, estimate) in enumerate(clusters(members, at_ns)):
         first = cluster[0]
         suffix = f"-{first.device}-{first.sensor}" if number or is_id_taken else ""

@@ -65,8 +65,8 @@ def survey(ground: Ground, views: Views, kind: str | None) -> tuple[int | None, 
     window, oldest = ground.window, None
     unseen = ground.open_cells
     gaps, trusted = window.without_slivers(unseen) & ground.cells, _trusted(window, views, kind)
-    for index, each in enumerate(views.coverages):
-        if gaps and _detects(each, kind) and (seen := _seen_on(ground, each) & trusted):
+    for index, coverage in enumerate(views.coverages):
+        if gaps and _detects(coverage, kind) and (seen := _seen_on(ground, coverage) & trusted):
             unseen &= ~seen
             if (left := window.without_slivers(unseen) & gaps) != gaps:
                 oldest, gaps = index, left
@@ -78,9 +78,9 @@ def watched_cells(raster: Raster, views: Views, kinds: Iterable[str | None]) -> 
     cells, seen_by = raster.everything, cache(partial(_seen, raster))
     for kind in kinds:
         unseen = cells = cells & _trusted(raster, views, kind)
-        for each in views.coverages:
-            if unseen and _detects(each, kind):
-                unseen &= ~seen_by(each)
+        for coverage in views.coverages:
+            if unseen and _detects(coverage, kind):
+                unseen &= ~seen_by(coverage)
         cells &= ~unseen
     return cells
 
@@ -136,9 +136,9 @@ def _detects(coverage: Coverage, kind: str | None) -> bool:
 def _trusted(raster: Raster, views: Views, kind: str | None) -> int:
     """Return the cells on which an empty scan means that nobody is there."""
     cells = raster.everything
-    for each in views.unplaced:
-        if _may_be(each, kind):
-            cells &= 0 if each.ground is None else ~raster.mask(each.ground)
+    for unplaced in views.unplaced:
+        if _may_be(unplaced, kind):
+            cells &= 0 if unplaced.ground is None else ~raster.mask(unplaced.ground)
     return cells
 
 

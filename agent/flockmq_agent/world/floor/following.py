@@ -173,7 +173,9 @@ class Followed:
             if other.report.frame != own.report.frame:
                 continue
             twins = {
-                i for i, each in patch.members.items() if i not in beside and _is_twin(last, each)
+                i
+                for i, member in patch.members.items()
+                if i not in beside and _is_twin(last, member)
             }
             if twins:
                 seen_by.add(name)
@@ -212,12 +214,12 @@ class Following:
 
     def __iter__(self) -> Iterator[Followed]:
         """Yield all tracks."""
-        return (each for tracks in self._tracks.values() for each in tracks.values())
+        return (followed for tracks in self._tracks.values() for followed in tracks.values())
 
     def on_silence(self, name: str) -> Iterable[Followed]:
         """Note that an observer's report has expired, and return its tracks."""
         if before := self.patches.get(name):
-            self.patches = {other: each for other, each in self.patches.items() if other != name}
+            self.patches = {other: patch for other, patch in self.patches.items() if other != name}
             self._on_view_changed(name, before)
         return self._tracks.pop(name, {}).values()
 
@@ -243,29 +245,31 @@ class Following:
             if member.track.age_ms and not is_recent(member.track, report.period_ms):
                 continue
             at_ns = detected_ns(member)
-            known = ended.pop(object_id, None) or _renamed(member, ended, patch)
-            if known is None:
-                known = Followed(
+            continued = ended.pop(object_id, None) or _renamed(member, ended, patch)
+            if continued is None:
+                continued = Followed(
                     member, detected_place(member.track), member, at_ns, patches, at_ns, member
                 )
-            earlier = known.last.jumped_from
-            if may_jump and _has_jumped(known.last, member):
-                known.former_id = _former_id(member, ended, patch) or known.former_id
-                jumped.append(copy(known))
-                earlier = _detections(known.last)
-                known.on_course_ns = at_ns
-            if at_ns + ambiguous_ns > known.detected_ns + JITTER_NS:
-                known.detected_ns, known.patches = at_ns + ambiguous_ns, patches
-                known.note_rest(member)
-            known.last = self._with_places(member, earlier) if earlier else member
-            if known.missed_by:
-                known.missed_by -= {n for n in known.missed_by if self._has_object(n, member)}
-            tracks[object_id] = known
+            earlier = continued.last.jumped_from
+            if may_jump and _has_jumped(continued.last, member):
+                continued.former_id = _former_id(member, ended, patch) or continued.former_id
+                jumped.append(copy(continued))
+                earlier = _detections(continued.last)
+                continued.on_course_ns = at_ns
+            if at_ns + ambiguous_ns > continued.detected_ns + JITTER_NS:
+                continued.detected_ns, continued.patches = at_ns + ambiguous_ns, patches
+                continued.note_rest(member)
+            continued.last = self._with_places(member, earlier) if earlier else member
+            if continued.missed_by:
+                continued.missed_by -= {
+                    n for n in continued.missed_by if self._has_object(n, member)
+                }
+            tracks[object_id] = continued
         if tracks:
             self._tracks[name] = tracks
-        for each in ended.values() if may_jump else ():
-            self._bequeath(each, tracks.values())
-        wider = [each.last for each in tracks.values() if each.last.jumped_from]
+        for followed in ended.values() if may_jump else ():
+            self._bequeath(followed, tracks.values())
+        wider = [followed.last for followed in tracks.values() if followed.last.jumped_from]
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
 
     def keep_misses(self, followed: Followed, others: Others) -> None:
@@ -290,15 +294,15 @@ class Following:
         """Remember which objects an observer had missed in the area that it has stopped covering."""
         if not (before.observer and (covers := before.observer.report.covers)):
             return
-        for each in self:
-            place = detected_place(each.last.track)
+        for followed in self:
+            place = detected_place(followed.last.track)
             if (
-                each.last.observer != name
+                followed.last.observer != name
                 and before.extent.touches(place, EDGE_M)
-                and self._has_failed_at(name, each)
+                and self._has_failed_at(name, followed)
                 and is_within(covers, place, EDGE_M)
             ):
-                self.keep_misses(each, each.others())
+                self.keep_misses(followed, followed.others())
 
     def _has_object(self, name: str, member: Member) -> bool:
         twin = self.patches[name].members.get(member.track.object) if name in self.patches else None
@@ -307,9 +311,11 @@ class Following:
     def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
         """Pass the detections of an ended track to the nearest one of its kind, if that may be the same object."""
         old = ended.last.track
-        alike = (each for each in tracks if each.last.track.kind == old.kind)
+        alike = (candidate for candidate in tracks if candidate.last.track.kind == old.kind)
         heir = min(
-            alike, key=lambda each: math.dist(each.last.track.position, old.position), default=None
+            alike,
+            key=lambda candidate: math.dist(candidate.last.track.position, old.position),
+            default=None,
         )
         if heir and gap_m(ended.last, heir.last) <= SAME_ID_M:
             earlier = sorted([*heir.last.jumped_from, *_detections(ended.last)])
@@ -318,7 +324,9 @@ class Following:
 
     def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
         """Return a track with the `earlier` detections attached that are unexpired at the time of its scan."""
-        recent = [each for each in earlier if each[0] + self._evidence_ns > member.at_ns]
+        recent = [
+            detection for detection in earlier if detection[0] + self._evidence_ns > member.at_ns
+        ]
         return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
     def successors(self, name: str, lost: Member, others: Others) -> Iterator[Followed]:
@@ -326,29 +334,31 @@ class Following:
         old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
         ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
         place = detected_place(old)
-        for object_id, each in tracks.items():
+        for object_id, followed in tracks.items():
             is_known = object_id in ids
-            if not (is_known or old.is_held or math.dist(each.began_at, place) <= BEGUN_M_MAX):
+            if not (is_known or old.is_held or math.dist(followed.began_at, place) <= BEGUN_M_MAX):
                 continue
-            new = each.last.track
-            if new.kind != old.kind or each.detected_ns <= lost_ns or not each.is_sustained:
+            new = followed.last.track
+            if new.kind != old.kind or followed.detected_ns <= lost_ns or not followed.is_sustained:
                 continue
             has_source_id = name == lost.observer and old.is_held and new.obstacle == old.obstacle
-            has_begun_since = detected_ns(each.first) > lost_ns and object_id not in others.beside
+            has_begun_since = (
+                detected_ns(followed.first) > lost_ns and object_id not in others.beside
+            )
             limit_m = SAME_ID_M if object_id == old.object else SAME_PLACE_M
             if (
                 is_known
                 or has_source_id
-                or (has_begun_since and gap_m(lost, each.first) <= limit_m)
+                or (has_begun_since and gap_m(lost, followed.first) <= limit_m)
             ):
-                yield each
+                yield followed
 
     def has_track_at(self, name: str, place: Point, kind: str) -> bool:
         """Return whether an observer has any object of a kind at a place."""
-        tracks = (each.last.track for each in self._tracks.get(name, {}).values())
+        tracks = (followed.last.track for followed in self._tracks.get(name, {}).values())
         return any(
-            each.kind == kind and math.dist(detected_place(each), place) <= SAME_PLACE_M
-            for each in tracks
+            track.kind == kind and math.dist(detected_place(track), place) <= SAME_PLACE_M
+            for track in tracks
         )
 
     def is_on_robot(self, observer: Observing) -> bool:
@@ -372,8 +382,8 @@ def _is_twin(one: Member, other: Member) -> bool:
 
 def _former_id(member: Member, ended: Mapping[str, Followed], patch: Patch) -> str:
     """Return the id of the ended track that a merge has turned into `member`; empty if there is none."""
-    for object_id, each in ended.items():
-        if object_id not in patch.members and _is_twin(each.last, member):
+    for object_id, followed in ended.items():
+        if object_id not in patch.members and _is_twin(followed.last, member):
             return object_id
     return ""
 

@@ -52,8 +52,8 @@ class FrameState:
     def inputs(self) -> FloorInputs | None:
         """Return an immutable copy; None if the frame is empty."""
         tiles = {
-            each: Patch.of_landmarks(self._tiles[each]) if each in self._tiles else None
-            for each in self._changed_tiles
+            tile: Patch.of_landmarks(self._tiles[tile]) if tile in self._tiles else None
+            for tile in self._changed_tiles
         }
         self._tracks = self._tracks.updated(self._changes)
         self._remembered = self._remembered.updated(tiles)

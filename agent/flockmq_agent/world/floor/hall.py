@@ -60,7 +60,7 @@ class Hall:
         self.shelves: Final = tuple(shelves)
         self.zones: Final[Mapping[str, Polygon]] = MappingProxyType(dict(zones))
         self.is_confirmed: Final = is_confirmed
-        self._bounds = [bounds_of(each.outline) for each in self.shelves]
+        self._bounds = [bounds_of(shelf.outline) for shelf in self.shelves]
         self._tiles: dict[tuple[int, int], list[int]] = {}
         self._large: list[int] = []
         for number, bounds in enumerate(self._bounds):
@@ -77,7 +77,7 @@ class Hall:
     @cached_property
     def digest(self) -> str:
         """A short hash of the hall's walls and shelves; empty if it has neither."""
-        shelves = sorted((shape_of(each.outline), float(each.height_m)) for each in self.shelves)
+        shelves = sorted((shape_of(shelf.outline), float(shelf.height_m)) for shelf in self.shelves)
         text = repr((self.walls and shape_of(self.walls), shelves))
         return "" if self.is_open else blake2b(text.encode(), digest_size=4).hexdigest()
 
@@ -85,8 +85,10 @@ class Hall:
         """Return the shelves whose bounding boxes touch a box. Distant shelves cost no time."""
         numbers: Iterable[int] = range(len(self.shelves))
         if (tiles := _tiles_of(bounds, len(self._tiles))) is not None:
-            numbers = sorted({*self._large}.union(*(self._tiles.get(each, ()) for each in tiles)))
-        return [self.shelves[each] for each in numbers if boxes_touch(self._bounds[each], bounds)]
+            numbers = sorted({*self._large}.union(*(self._tiles.get(tile, ()) for tile in tiles)))
+        return [
+            self.shelves[number] for number in numbers if boxes_touch(self._bounds[number], bounds)
+        ]
 
     def open_cells(self, window: Window) -> int:
         """Return the cells of a window on which somebody can stand.
@@ -118,7 +120,7 @@ class Hall:
 
 def _tiles_of(bounds: Bounds, most: int) -> list[tuple[int, int]] | None:
     """Return the tiles that a box touches; None if there are more than `most`."""
-    west, south, east, north = (each // TILE_M for each in bounds)
+    west, south, east, north = (edge_m // TILE_M for edge_m in bounds)
     if not (east - west + 1) * (north - south + 1) <= most:  # an infinite box gives NaN
         return None
     rows = range(int(south), int(north) + 1)

@@ -53,7 +53,7 @@ class Circle(NamedTuple):
             return cls((0.0, 0.0), -math.inf)
         left, bottom, right, top = bounds_of(points)
         centre = (left + right) / 2, (bottom + top) / 2
-        return cls(centre, max([math.dist(centre, each) for each in points]) + margin_m)
+        return cls(centre, max([math.dist(centre, point) for point in points]) + margin_m)
 
     def joined(self, other: Circle) -> Circle:
         """Return a circle that contains this one and another, around the centre of the larger."""
@@ -103,14 +103,19 @@ class Patch:
     @classmethod
     def of_landmarks(cls, landmarks: Mapping[str, Landmark]) -> Patch:
         """Build the index entry for a group of landmarks, which are given by object id."""
-        return cls({key: (each.position, ROUNDING_M, each.kind) for key, each in landmarks.items()})
+        return cls(
+            {
+                key: (landmark.position, ROUNDING_M, landmark.kind)
+                for key, landmark in landmarks.items()
+            }
+        )
 
     def with_members(self, members: Sequence[Member]) -> Patch:
         """Return a copy of this index entry with some tracks replaced, and their bounding circles recomputed."""
-        spots, by_id = dict(self.spots), {each.track.object: each for each in members}
-        for object_id, each in by_id.items():
-            radius_m = reach_m(each.track, each.jumped_from) + ROUNDING_M
-            spots[object_id] = each.track.position, radius_m, each.track.kind
+        spots, by_id = dict(self.spots), {member.track.object: member for member in members}
+        for object_id, member in by_id.items():
+            radius_m = reach_m(member.track, member.jumped_from) + ROUNDING_M
+            spots[object_id] = member.track.position, radius_m, member.track.kind
         patch = Patch(spots, self.observer)
         patch.view, patch.members = self.view, {**self.members, **by_id}
         return patch
@@ -119,7 +124,7 @@ class Patch:
     def members(self) -> Mapping[str, Member]:
         """The tracks by object id."""
         members = self.observer.members() if self.observer else ()
-        return {each.track.object: each for each in members}
+        return {member.track.object: member for member in members}
 
     @cached_property
     def extent(self) -> Circle:
@@ -181,28 +186,30 @@ class SpatialIndex:
         if not changes.keys() <= self.patches.keys():
             new.patches = dict(sorted(new.patches.items()))
         circle, local = self._vicinity
-        kept = [each for each in local.items() if each[0] not in changes]
-        kept += [(key, patch) for key, patch in changes.items() if patch and patch.concerns(circle)]
-        new._vicinity = circle, dict(sorted(kept))
+        entries = [entry for entry in local.items() if entry[0] not in changes]
+        entries += [
+            (key, patch) for key, patch in changes.items() if patch and patch.concerns(circle)
+        ]
+        new._vicinity = circle, dict(sorted(entries))
         return new
 
     def around(self, circle: Circle) -> Iterable[Patch]:
         """Return at least all entries whose objects or coverage may overlap a circle, sorted by key."""
         if not math.isfinite(circle.radius_m):
             return self.patches.values()
-        known, local = self._vicinity
+        vicinity, local = self._vicinity
         wanted_m = max(circle.radius_m, LOCAL_M) + SKIN_M
-        needed_m = math.dist(known.centre, circle.centre) + circle.radius_m + ROUNDING_M
-        if not needed_m <= known.radius_m <= 2 * wanted_m:
-            known = Circle(circle.centre, wanted_m)
-            local = {key: each for key, each in self.patches.items() if each.concerns(known)}
-            self._vicinity = known, local
+        needed_m = math.dist(vicinity.centre, circle.centre) + circle.radius_m + ROUNDING_M
+        if not needed_m <= vicinity.radius_m <= 2 * wanted_m:
+            vicinity = Circle(circle.centre, wanted_m)
+            local = {key: patch for key, patch in self.patches.items() if patch.concerns(vicinity)}
+            self._vicinity = vicinity, local
         return local.values()
 
     @cached_property
     def kinds(self) -> set[str]:
         """The kinds of all objects in the index, such as `person`."""
-        return set[str]().union(*(each.kinds for each in self.patches.values()))
+        return set[str]().union(*(patch.kinds for patch in self.patches.values()))
 
     def members(self, object_id: str) -> list[Member]:
         """Return the tracks with an id, wherever they are."""
@@ -212,14 +219,16 @@ class SpatialIndex:
         """Return the index entries that may have an object in a circle."""
         (centre, radius_m), dist = circle, math.dist
         return [
-            each
-            for each in self.around(circle)
-            if dist(centre, each.bounds[0]) <= radius_m + each.bounds[1]
+            patch
+            for patch in self.around(circle)
+            if dist(centre, patch.bounds[0]) <= radius_m + patch.bounds[1]
         ]
 
     def touching(self, circle: Circle, kinds: Collection[str] = ()) -> set[str]:
         """Return the ids of the objects that may be in a circle, filtered by `kinds` if given."""
-        return {each for patch in self.near(circle) for each in patch.touching(circle, kinds)}
+        return {
+            object_id for patch in self.near(circle) for object_id in patch.touching(circle, kinds)
+        }
 
     def twins(self, object_id: str) -> set[str]:
         """Return the ids of a landmark and its duplicates, which have the same kind and nearly the same position."""
@@ -238,12 +247,12 @@ class SpatialIndex:
         # The vicinity comes first, so a caller that stops early never scans the rest of the floor.
         for outer_m in sorted({min(circle.radius_m, LOCAL_M), circle.radius_m}):
             ring = [
-                (gap_m, each)
-                for each in self.around(Circle(centre, outer_m))
+                (gap_m, patch)
+                for patch in self.around(Circle(centre, outer_m))
                 if inner_m
-                < (gap_m := math.dist(centre, each.bounds[0]) - each.bounds[1])
+                < (gap_m := math.dist(centre, patch.bounds[0]) - patch.bounds[1])
                 <= outer_m
-                and not (kinds and each.kinds.isdisjoint(kinds))
+                and not (kinds and patch.kinds.isdisjoint(kinds))
             ]
             for gap_m, patch in sorted(ring, key=itemgetter(0)):
                 while spots and spots[0][0] <= gap_m:
@@ -261,4 +270,6 @@ _NOWHERE: Final = Circle.around(())
 
 
 def _spots(tracks: Sequence[Track]) -> dict[str, _Spot]:
-    return {each.object: (each.position, reach_m(each) + ROUNDING_M, each.kind) for each in tracks}
+    return {
+        track.object: (track.position, reach_m(track) + ROUNDING_M, track.kind) for track in tracks
+    }

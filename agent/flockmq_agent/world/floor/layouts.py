@@ -26,14 +26,18 @@ class Layouts:
     def __init__(self, by_device: Mapping[str, FloorLayout], hall: Hall = NO_HALL) -> None:
         self.by_device, self.hall = by_device, hall
         layouts = sorted(by_device.items(), reverse=True)
-        outlines = {name: outline for _, each in layouts for name, outline in each.zones.items()}
+        outlines = {
+            name: outline for _, layout in layouts for name, outline in layout.zones.items()
+        }
         outlines |= hall.zones
         self.outlines: Mapping[str, Polygon] = MappingProxyType(dict(sorted(outlines.items())))
-        self.circles = {name: Circle.around(each) for name, each in self.outlines.items()}
+        self.circles = {name: Circle.around(outline) for name, outline in self.outlines.items()}
         conflicts = zone_conflicts(by_device).items()
         self.disputed = {name: devices for name, devices in conflicts if name not in hall.zones}
-        self.poses = {device: each.pose for device, each in by_device.items() if each.pose}
-        unconfirmed = {name for _, each in layouts for name in each.unconfirmed} - hall.zones.keys()
+        self.poses = {device: layout.pose for device, layout in by_device.items() if layout.pose}
+        unconfirmed = {
+            name for _, layout in layouts for name in layout.unconfirmed
+        } - hall.zones.keys()
         self.unwatchable = {
             name: f"the zone {name} awaits confirmation, since the operator who saved it is revoked"
             for name in (unconfirmed if hall.is_confirmed else outlines)
@@ -45,5 +49,7 @@ class Layouts:
     def all_outlines(self, name: str) -> list[Polygon]:
         """Return a zone's outline; several if devices define it differently, and none if it is unknown."""
         if name in self.disputed:
-            return [each.zones[name] for each in self.by_device.values() if name in each.zones]
+            return [
+                layout.zones[name] for layout in self.by_device.values() if name in layout.zones
+            ]
         return [self.outlines[name]] if name in self.outlines else []

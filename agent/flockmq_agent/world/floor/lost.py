@@ -197,51 +197,55 @@ class LostObjects:
         """Return, by frame, the lost objects that still stop a robot and the possibly occupied places."""
         if self._by_frame is None:
             frames: dict[str, list[_Lost]] = {}
-            for each in self._lost:
-                frames.setdefault(each.stored.frame, []).append(each)
-            self._by_frame = {frame: _remembered(frame, each) for frame, each in frames.items()}
+            for lost in self._lost:
+                frames.setdefault(lost.stored.frame, []).append(lost)
+            self._by_frame = {frame: _remembered(frame, losts) for frame, losts in frames.items()}
         return self._by_frame
 
     def failed(self) -> list[LostTrack]:
         """Return the lost tracks whose observers have failed."""
-        return [each.stored for each in self._lost if each.has_failed]
+        return [lost.stored for lost in self._lost if lost.has_failed]
 
     def nearby(self) -> list[LostTrack]:
         """Return the nearby tracks to save for a restart: established ones, and those lost by working observers."""
         lost = [
-            each.stored
-            for each in self._lost
-            if not (each.has_failed or each.discarded_ns) and self._is_near(each)
+            lost.stored
+            for lost in self._lost
+            if not (lost.has_failed or lost.discarded_ns) and self._is_near(lost)
         ]
         followed = [
-            _Lost.of(each, each.others()).stored
-            for each in _by_each_interpretation(self._following)
-            if self._decider.is_near(each.observer.report.frame, each.last.track.position)
-            and each.is_sustained
-            and self._decider.takes(each.last)
+            _Lost.of(followed, followed.others()).stored
+            for followed in _by_each_interpretation(self._following)
+            if self._decider.is_near(followed.observer.report.frame, followed.last.track.position)
+            and followed.is_sustained
+            and self._decider.takes(followed.last)
         ]
         return lost + followed[:LOST_MAX]
 
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
         """Restore the lost tracks saved before a restart. Their observers count as failed until they report."""
-        for each in tracks:
-            last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
-            others = Others(each.seen_by, each.missed_by).after_failure()
-            self._add(_Lost(each, last, detected_place(each.track), others, hold_ended_ns=now_ns))
+        for stored in tracks:
+            last = Member(
+                stored.device, stored.sensor, stored.observer, stored.track, now_ns, now_ns
+            )
+            others = Others(stored.seen_by, stored.missed_by).after_failure()
+            self._add(
+                _Lost(stored, last, detected_place(stored.track), others, hold_ended_ns=now_ns)
+            )
 
     def lasting(self) -> list[LostTrack]:
         """Return the lost tracks that have no time-out."""
-        return [each.stored for each in self._lost if self._end_ns(each) == math.inf]
+        return [lost.stored for lost in self._lost if self._end_ns(lost) == math.inf]
 
     def release(self, is_checked: Callable[[LostTrack], bool]) -> None:
         """Forget the lost objects whose places an operator has checked."""
-        self._forget([each for each in self._lost if is_checked(each.stored)])
+        self._forget([lost for lost in self._lost if is_checked(lost.stored)])
 
     def on_silence(self, name: str) -> None:
         """Note that an observer's report has expired."""
         self._unplaced.pop(name, None)
-        for each in _by_each_interpretation(self._following.on_silence(name)):
-            self._lose(each, None, None)
+        for followed in _by_each_interpretation(self._following.on_silence(name)):
+            self._lose(followed, None, None)
 
     def on_report(self, observer: Observing, patch: Patch) -> Patch:
         """Update the lost objects with a report. Return its index entry, plus the positions tracks jumped from."""
@@ -252,13 +256,13 @@ class LostObjects:
         if report.unplaced is not None:
             self._unplaced[name] = report.frame, report.unplaced
         step = self._following.on_report(observer, patch)
-        for each in _by_each_interpretation(step.ended):
-            self._lose(each, observer, before)
-        for each in _by_each_interpretation(step.jumped):
-            self._keep_previous_place(each, observer)
+        for followed in _by_each_interpretation(step.ended):
+            self._lose(followed, observer, before)
+        for followed in _by_each_interpretation(step.jumped):
+            self._keep_previous_place(followed, observer)
         if self._lost:
             concerned = self._concerned(name, patch.extent)
-            self._forget([each for each in concerned if not self._stays(each, observer, before)])
+            self._forget([lost for lost in concerned if not self._stays(lost, observer, before)])
         if observer.published_ns >= self._expiry_ns:
             self._expire(observer.published_ns)
         return step.patch
@@ -339,11 +343,15 @@ class LostObjects:
         last = lost.last
         distrusts_ids = self._evidence_ns and not last.track.is_held
         for name in names:
-            for each in self._following.successors(name, last, lost.others):
-                self._following.keep_misses(each, lost.others)
-                is_bystander = each.former_id in lost.others.beside
+            for successor in self._following.successors(name, last, lost.others):
+                self._following.keep_misses(successor, lost.others)
+                is_bystander = successor.former_id in lost.others.beside
                 is_guess = distrusts_ids and (lost.stored.has_stood or is_bystander)
-                if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
+                if (
+                    not is_guess
+                    or successor.last.sensor == POSE_REPORT
+                    or successor.has_trail_from(last)
+                ):
                     return True
                 self._end_hold(lost, now_ns)
         return False
@@ -408,11 +416,11 @@ class LostObjects:
         """Return the lost objects that an observer may cover or track, and those lost through its failure."""
         if self._index is None:
             self._index = (
-                Scatter([(Circle(each.place, SAME_ID_M), each) for each in self._lost]),
+                Scatter([(Circle(lost.place, SAME_ID_M), lost) for lost in self._lost]),
                 {},
             )
-            for each in [each for each in self._lost if each.has_failed]:
-                self._index[1].setdefault(each.last.observer, []).append(each)
+            for lost in [lost for lost in self._lost if lost.has_failed]:
+                self._index[1].setdefault(lost.last.observer, []).append(lost)
         by_place, by_observer = self._index
         return dict.fromkeys([*by_observer.get(observer, ()), *by_place.touching(*extent)])
 
@@ -421,13 +429,13 @@ class LostObjects:
         self._index = None
         self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
         if len(self._lost) > LOST_MAX:
-            self._lost.sort(key=lambda each: (not self._is_near(each), each.stored.is_doubted))
+            self._lost.sort(key=lambda other: (not self._is_near(other), other.stored.is_doubted))
             del self._lost[LOST_MAX * 7 // 8 :]  # so that not each new one needs sorting
 
     def _forget(self, ended: Sequence[_Lost]) -> None:
         if gone := set(ended):
             self._index = None
-            self._lost, self._by_frame = [each for each in self._lost if each not in gone], None
+            self._lost, self._by_frame = [lost for lost in self._lost if lost not in gone], None
 
     def _end_hold(self, lost: _Lost, now_ns: int) -> None:
         if not lost.stored.is_doubted:
@@ -445,10 +453,10 @@ class LostObjects:
         return math.inf if lost.stored.has_stood else detected_ns(lost.last) + WALKED_NS
 
     def _expire(self, now_ns: int) -> None:
-        due = [each for each in self._lost if self._end_ns(each) <= now_ns]
-        for each in due:
-            self._end_hold(each, now_ns)
-        self._forget([each for each in due if self._end_ns(each) <= now_ns])
+        due = [lost for lost in self._lost if self._end_ns(lost) <= now_ns]
+        for lost in due:
+            self._end_hold(lost, now_ns)
+        self._forget([lost for lost in due if self._end_ns(lost) <= now_ns])
         self._expiry_ns = min(map(self._end_ns, self._lost), default=math.inf)
 
 
@@ -458,20 +466,20 @@ def _by_each_interpretation(tracks: Iterable[Followed]) -> Iterator[Followed]:
 
 def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
     groups: dict[str, tuple[tuple[Member, bool], ...]] = {}
-    for each in losts:
-        if not each.stored.is_doubted:
-            object_id = each.last.track.object
-            groups[object_id] = (*groups.get(object_id, ()), (each.last, each.has_failed))
+    for lost in losts:
+        if not lost.stored.is_doubted:
+            object_id = lost.last.track.object
+            groups[object_id] = (*groups.get(object_id, ()), (lost.last, lost.has_failed))
     possibly_occupied = [
         (
-            Circle(each.place, 0.0),
-            PossiblyOccupied(each.place, each.last.track.kind, each.last.observer),
+            Circle(lost.place, 0.0),
+            PossiblyOccupied(lost.place, lost.last.track.kind, lost.last.observer),
         )
-        for each in losts
-        if each.stored.reports >= _SUSTAINED
+        for lost in losts
+        if lost.stored.reports >= _SUSTAINED
     ]
-    held = [each for group in groups.values() for each in _held(frame, group)]
-    return Remembered(Scatter(held), Scatter(possibly_occupied))
+    held_objects = [entry for group in groups.values() for entry in _held(frame, group)]
+    return Remembered(Scatter(held_objects), Scatter(possibly_occupied))
 
 
 @lru_cache(maxsize=LOST_MAX)
@@ -482,18 +490,21 @@ def _held(
 
     Each stands at its last detection. If its observer has failed, it also keeps its predicted position.
     """
-    members, held = [last if has_failed else _standing(last) for last, has_failed in tracks], []
+    members, held_objects = (
+        [last if has_failed else _standing(last) for last, has_failed in tracks],
+        [],
+    )
     for fused in from_tracks(frame, members, is_id_taken=True):
         x, y = detected_place(fused.members[0].track)
         radius_m = max(
-            math.dist((x, y), each.track.position) + reach_m(each.track, each.jumped_from)
-            for each in fused.members
+            math.dist((x, y), member.track.position) + reach_m(member.track, member.jumped_from)
+            for member in fused.members
         )
         standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
-        held.append(
+        held_objects.append(
             (Circle((x, y), radius_m), CautiousObject(standing, fused.members, is_lost=True))
         )
-    return held
+    return held_objects
 
 
 def _standing(last: Member) -> Member:

@@ -65,38 +65,38 @@ class NearbySearch:
 
     def within(self, range_m: float) -> Iterator[Nearby]:
         """Yield the possible positions of objects, nearest first, within `range_m` (at most the search's range)."""
-        found = self._found
+        nearest = self._found
         for index in count():
-            while index == len(found) or found[index].distance_m >= self._clear_m:
+            while index == len(nearest) or nearest[index].distance_m >= self._clear_m:
                 if self._clear_m > range_m or self._clear_m == math.inf:
                     return
                 self._advance()
-            if found[index].distance_m > range_m:
+            if nearest[index].distance_m > range_m:
                 return
-            yield found[index]
+            yield nearest[index]
 
     def _advance(self) -> None:
         own_x, own_y, cos, sin = self._pose
         objects, clear_m = next(self._steps)
         self._clear_m = clear_m - self._widest_m
-        for each in objects:
-            hall = NO_HALL if self._is_in_own_sight(each) else self._floor.hall
-            radius_m = self._bodies.radius_m(each)
-            for x, y in each.places(self._now_ns):
+        for cautious in objects:
+            hall = NO_HALL if self._is_in_own_sight(cautious) else self._floor.hall
+            radius_m = self._bodies.radius_m(cautious)
+            for x, y in cautious.places(self._now_ns):
                 dx, dy = x - own_x, y - own_y
                 ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
                 centre_m = way_m(hall, (own_x, own_y), (x, y), self.range_m + radius_m)
-                near = Nearby(max(centre_m - radius_m, 0.0), ahead_m, left_m, (x, y), each)
+                near = Nearby(max(centre_m - radius_m, 0.0), ahead_m, left_m, (x, y), cautious)
                 insort(self._found, near, key=_nearest_first)
 
-    def _is_in_own_sight(self, found: CautiousObject) -> bool:
+    def _is_in_own_sight(self, cautious: CautiousObject) -> bool:
         """Return whether a sensor of the device detects an object, or did so until it failed.
 
         No wall can then stand between sensor and object. If the hall's plan has one, the plan or the pose is wrong.
         """
-        for member in found.members:
+        for member in cautious.members:
             if member.device == self._device:
                 sensor = self._floor.observer(member.device, member.sensor)
-                if not found.is_lost or sensor is None or sensor.is_blind:
+                if not cautious.is_lost or sensor is None or sensor.is_blind:
                     return True
         return False

@@ -116,7 +116,7 @@ def fused_objects(object_id: str, frame: str, members: Sequence[Member]) -> dict
     # A dead observer's tracks are extrapolated in a straight line. They count as evidence, but not for the position.
     punctual = seen
     if due_ns < at_ns:
-        punctual = [each for each in seen if each.due_ns >= at_ns] or seen
+        punctual = [member for member in seen if member.due_ns >= at_ns] or seen
     for cluster, estimate in clusters(punctual, at_ns):
         if not objects and _counts(cluster, len(seen) - len(punctual)):
             objects[object_id] = object_of(object_id, frame, cluster, estimate, at_ns)
@@ -130,13 +130,13 @@ def _seen(members: Sequence[Member]) -> tuple[list[Member], int, int]:
     """Return the detected tracks, the time of their newest scan, and the earliest time at which a report is due."""
     seen: list[Member] = []
     at_ns = due_ns = 0
-    for each in members:
-        if each.track.state in {"seen", "doubted"}:
-            if not seen or each.at_ns > at_ns:
-                at_ns = each.at_ns
-            if not seen or each.due_ns < due_ns:
-                due_ns = each.due_ns
-            seen.append(each)
+    for member in members:
+        if member.track.state in {"seen", "doubted"}:
+            if not seen or member.at_ns > at_ns:
+                at_ns = member.at_ns
+            if not seen or member.due_ns < due_ns:
+                due_ns = member.due_ns
+            seen.append(member)
     return seen, at_ns, due_ns
 
 
@@ -165,16 +165,17 @@ def _add_remembered(
     Two parts of a split network remember the same pallet under different ids.
     """
     cells: dict[tuple[str, float, float], list[FloorObject]] = {}
-    for each in objects.values():
-        cells.setdefault((each.kind, each.x_m // 1, each.y_m // 1), []).append(each)
+    for tracked in objects.values():
+        cells.setdefault((tracked.kind, tracked.x_m // 1, tracked.y_m // 1), []).append(tracked)
     for object_id in sorted(landmarks.keys() - objects.keys(), key=seniority):
         landmark, at_ns = landmarks[object_id]
         kind, (x, y) = landmark.kind, landmark.position
         columns, rows = (
-            {(each - SAME_PLACE_M) // 1, (each + SAME_PLACE_M) // 1} for each in (x, y)
+            {(coordinate - SAME_PLACE_M) // 1, (coordinate + SAME_PLACE_M) // 1}
+            for coordinate in (x, y)
         )
-        near = (each for i in columns for j in rows for each in cells.get((kind, i, j), ()))
-        if all(math.hypot(each.x_m - x, each.y_m - y) > SAME_PLACE_M for each in near):
+        near = (other for i in columns for j in rows for other in cells.get((kind, i, j), ()))
+        if all(math.hypot(other.x_m - x, other.y_m - y) > SAME_PLACE_M for other in near):
             objects[object_id] = remembered = FloorObject(
                 object_id, kind, landmark.frame, x, y, 0.0, 0.0, landmark.error_m, (), at_ns
             )

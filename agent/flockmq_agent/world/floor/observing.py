@@ -67,4 +67,4 @@ class Observing(NamedTuple):
         at_ns, due_ns = self.scanned_ns, self.due_ns
         if self.report.is_partial:  # a blind observer repeats its last tracks, which renews nothing
             due_ns -= self.published_ns - at_ns
-        return [Member(device, sensor, name, each, at_ns, due_ns) for each in self.report.tracks]
+        return [Member(device, sensor, name, track, at_ns, due_ns) for track in self.report.tracks]

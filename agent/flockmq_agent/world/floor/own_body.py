@@ -44,12 +44,12 @@ class OwnBody:
 
     def others(self, objects: Iterable[CautiousObject], own: OwnPose) -> Iterator[CautiousObject]:
         """Yield the given objects, leaving out the tracks that show this robot itself."""
-        for each in objects:
-            if each.object.kind != self._kind or each.is_lost:
-                yield each
+        for cautious in objects:
+            if cautious.object.kind != self._kind or cautious.is_lost:
+                yield cautious
                 continue
-            rest = [member for member in each.members if not self.is_seen_in(member, own)]
-            if len(rest) == len(each.members):
-                yield each
+            rest = [member for member in cautious.members if not self.is_seen_in(member, own)]
+            if len(rest) == len(cautious.members):
+                yield cautious
             else:
-                yield from from_tracks(each.object.frame, rest, is_id_taken=True)
+                yield from from_tracks(cautious.object.frame, rest, is_id_taken=True)

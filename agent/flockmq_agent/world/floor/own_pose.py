@@ -111,7 +111,7 @@ class OwnPose(NamedTuple):
 
         Scans are still placed on the map with an expired pose. So after an expiry, any different pose counts as a jump.
         """
-        known = self.jump if self.is_suspect(at_ns) else None
+        open_jump = self.jump if self.is_suspect(at_ns) else None
         expected, surprise = self.at(at_ns), SURPRISE_PER_S * (at_ns - self.at_ns) / 1e9
         if at_ns > self.expires_ns:
             is_near, before = _is_near(pose, expected, 0), expected
@@ -119,8 +119,8 @@ class OwnPose(NamedTuple):
             is_near = _is_near(pose, expected, surprise) or _is_near(pose, self.pose, surprise)
             before = self.at(self.at_ns + BRAKING_NS)
         if is_near:
-            return known
-        before = known.before if known else before
+            return open_jump
+        before = open_jump.before if open_jump else before
         return Jump(before, at_ns + (UNDONE_NS if _is_near(pose, before, 0) else SUSPECT_NS))
 
     def is_suspect(self, at_ns: int) -> bool:
@@ -163,7 +163,7 @@ class OwnPose(NamedTuple):
         before = _motion_between(self._around(middle[0] - BASELINE_NS)[0], middle)
         velocity, turn, seconds = last
         if math.dist(velocity, before.velocity_mps) > RATE_NOISE + ACCELERATION_MPS2_MAX * seconds:
-            velocity = min(velocity, before.velocity_mps, key=lambda each: math.hypot(*each))
+            velocity = min(velocity, before.velocity_mps, key=lambda vector: math.hypot(*vector))
         if abs(turn - before.turn_radps) > RATE_NOISE + TURN_ACCELERATION_RADPS2_MAX * seconds:
             turn = min(turn, before.turn_radps, key=abs)
         return _Motion(velocity, turn, seconds)

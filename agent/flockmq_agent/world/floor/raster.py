@@ -66,7 +66,9 @@ class Window(NamedTuple):
         """Return a window that contains a circle. Its size depends on the radius alone."""
         cell_m = max(CELL_M, radius_m / RADIUS_CELLS_MAX)
         half = math.ceil(radius_m / cell_m) + BORDER_CELLS
-        column, row = (round(each / cell_m) // STEP_CELLS * STEP_CELLS - half for each in (x, y))
+        column, row = (
+            round(metres / cell_m) // STEP_CELLS * STEP_CELLS - half for metres in (x, y)
+        )
         return cls(column, row, 2 * half + STEP_CELLS, cell_m)
 
     @property
@@ -90,7 +92,7 @@ class Window(NamedTuple):
         while mask:
             points.append(self.point_in(mask))
             mask ^= 1 << mask.bit_length() - 1
-        return min(points, key=lambda each: math.dist(each, (x, y)))
+        return min(points, key=lambda point: math.dist(point, (x, y)))
 
     def touches(self, bounds: Bounds) -> bool:
         """Return whether a box overlaps the window."""

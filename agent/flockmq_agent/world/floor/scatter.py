@@ -40,5 +40,5 @@ class Scatter(Generic[T]):
         """Return the things whose circles touch a circle, in their given order."""
         x, half_m = centre[0], radius_m + self._widest_m
         strip = self._by_x[bisect_left(self._xs, x - half_m) : bisect_right(self._xs, x + half_m)]
-        found = [index for at, own_m, index in strip if math.dist(centre, at) <= radius_m + own_m]
-        return [self._things[index][1] for index in sorted(found)]
+        indices = [index for at, own_m, index in strip if math.dist(centre, at) <= radius_m + own_m]
+        return [self._things[index][1] for index in sorted(indices)]

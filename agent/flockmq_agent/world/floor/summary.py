@@ -27,12 +27,12 @@ def floor_summary(floor: Floor, device: str, now_ns: int) -> dict[str, Any]:
         },
         "observers": [
             {
-                "device": each.device,
-                "sensor": each.sensor,
-                "age_ms": (now_ns - each.published_ns) // 1_000_000,
-                "report": msgspec.to_builtins(each.report),
+                "device": observer.device,
+                "sensor": observer.sensor,
+                "age_ms": (now_ns - observer.published_ns) // 1_000_000,
+                "report": msgspec.to_builtins(observer.report),
             }
-            for each in floor.observers
+            for observer in floor.observers
         ],
         "poses": dict(floor.poses),
     }
@@ -42,22 +42,30 @@ def objects_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, An
     """Return all objects: the nearest to the device first if it has a pose, otherwise by id."""
     pose = floor.poses.get(device)
     if pose is None:
-        ordered = [floor.objects[each] for each in sorted(floor.objects)]
+        ordered = [floor.objects[object_id] for object_id in sorted(floor.objects)]
     else:
         ordered = sorted(
             floor.objects.values(),
-            key=lambda each: (math.dist(pose[:2], (each.x_m, each.y_m)), each.id),
+            key=lambda floor_object: (
+                math.dist(pose[:2], (floor_object.x_m, floor_object.y_m)),
+                floor_object.id,
+            ),
         )
-    return [_object_summary(floor, each, pose, now_ns) for each in ordered]
+    return [_object_summary(floor, floor_object, pose, now_ns) for floor_object in ordered]
 
 
 def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[str, Any]]:
     """Return, as JSON values, the nearest possible object of each kind to a device, which must have a pose."""
     pose = floor.poses[device]
     nearest = {
-        kind: each for kind in sorted(floor.kinds) for each in floor.nearest(*pose[:2], 1, [kind])
+        kind: floor_object
+        for kind in sorted(floor.kinds)
+        for floor_object in floor.nearest(*pose[:2], 1, [kind])
     }
-    return {kind: _object_summary(floor, each, pose, now_ns) for kind, each in nearest.items()}
+    return {
+        kind: _object_summary(floor, floor_object, pose, now_ns)
+        for kind, floor_object in nearest.items()
+    }
 
 
 def around_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any]]:
@@ -65,9 +73,9 @@ def around_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any
     pose = floor.poses[device]
     count = len(floor.without_body(floor.cautious_in(Circle(pose[:2], REACH_M))))
     return [
-        _object_summary(floor, each, pose, now_ns)
-        for each in floor.nearest(*pose[:2], count)
-        if math.dist(pose[:2], (each.x_m, each.y_m)) <= REACH_M
+        _object_summary(floor, floor_object, pose, now_ns)
+        for floor_object in floor.nearest(*pose[:2], count)
+        if math.dist(pose[:2], (floor_object.x_m, floor_object.y_m)) <= REACH_M
     ]
 
 
@@ -84,29 +92,29 @@ def zone_summary(zone: Zone) -> dict[str, Any]:
         "count": zone.at_least() if is_watched else None,
         "at_least": zone.at_least(),
         "kinds": dict(sorted(zone.kinds.items())),
-        "objects": sorted(each.id for each in zone.objects),
+        "objects": sorted(occupant.id for occupant in zone.objects),
     }
 
 
 def _object_summary(
-    floor: Floor, each: FloorObject, pose: Pose | None, now_ns: int
+    floor: Floor, floor_object: FloorObject, pose: Pose | None, now_ns: int
 ) -> dict[str, Any]:
-    members = floor.track_index.members(each.id)
+    members = floor.track_index.members(floor_object.id)
     obstacle = next((member.obstacle for member in members if member.obstacle), "")
     summary = {
-        "id": each.id,
+        "id": floor_object.id,
         **({"obstacle": obstacle} if obstacle else {}),
-        "kind": each.kind,
-        "x_m": round(each.x_m, 2),
-        "y_m": round(each.y_m, 2),
-        "vx_mps": round(each.vx_mps, 2),
-        "vy_mps": round(each.vy_mps, 2),
-        "error_m": round(each.error_m, 2),
-        "age_ms": max(now_ns - each.at_ns, 0) // 1_000_000,
-        "observers": each.observers,
+        "kind": floor_object.kind,
+        "x_m": round(floor_object.x_m, 2),
+        "y_m": round(floor_object.y_m, 2),
+        "vx_mps": round(floor_object.vx_mps, 2),
+        "vy_mps": round(floor_object.vy_mps, 2),
+        "error_m": round(floor_object.error_m, 2),
+        "age_ms": max(now_ns - floor_object.at_ns, 0) // 1_000_000,
+        "observers": floor_object.observers,
     }
     if pose is not None:
-        ahead_m, left_m = to_pose(pose, each.x_m, each.y_m)
+        ahead_m, left_m = to_pose(pose, floor_object.x_m, floor_object.y_m)
         summary["distance_m"] = round(math.hypot(ahead_m, left_m), 2)
         summary["bearing_rad"] = round(math.atan2(left_m, ahead_m), 3)
     return summary

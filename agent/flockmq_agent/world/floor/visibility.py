@@ -101,27 +101,31 @@ class Occluders:
         None if the sensor is not on free ground, or if no part of its view can be described within the limits.
         """
         # Whole metres, so that the shelves near a moving sensor stay selected.
-        reach_m = math.ceil(1.02 * max(math.dist(pose[:2], each) for each in outline)) + 3 * SLACK_M
+        reach_m = (
+            math.ceil(1.02 * max(math.dist(pose[:2], point) for point in outline)) + 3 * SLACK_M
+        )
         if (sight := self._sight(pose, reach_m, 360)) is None:
             return None
         eye, range_m, fan, low = sight
-        claimed = [to_pose(eye, *each) for each in outline]
+        claimed = [to_pose(eye, *point) for point in outline]
         bounds, casting = bounds_of(claimed), []
         for far_m, shelf in low:
             behind = _behind_low(eye, shelf, self.height_m, reach_m)
-            if shadows := [each for each in behind if boxes_touch(bounds_of(each), bounds)]:
+            if shadows := [shadow for shadow in behind if boxes_touch(bounds_of(shadow), bounds)]:
                 casting.append((far_m, shelf, shadows))
         while range_m >= RANGE_M_MIN:
             spots = list(_behind_fan(fan, claimed, reach_m))
-            spots += [each for _, _, shadows in casting for each in shadows]
+            spots += [shadow for _, _, shadows in casting for shadow in shadows]
             if len(spots) <= spots_max and sum(map(len, spots)) <= points_max:
-                return tuple([tuple([from_pose(eye, *each) for each in spot]) for spot in spots])
+                return tuple([tuple([from_pose(eye, *point) for point in spot]) for spot in spots])
             # The furthest low shelves count as high first, which keeps the view along an aisle.
-            kept = max(int(len(casting) * SHRINK), sum(each[0] <= SLACK_M for each in casting))
-            range_m *= SHRINK if kept == len(casting) else 1
-            for _, shelf, _ in casting[kept:]:
+            low_count = max(
+                int(len(casting) * SHRINK), sum(caster[0] <= SLACK_M for caster in casting)
+            )
+            range_m *= SHRINK if low_count == len(casting) else 1
+            for _, shelf, _ in casting[low_count:]:
                 _cut_all(fan, _facing(eye, shelf.outline))
-            del casting[kept:]
+            del casting[low_count:]
             _cut_all(fan, _arc(range_m, 360))
         return None
 
@@ -129,20 +133,20 @@ class Occluders:
         near = self._nearest_first(pose[:2], range_m)
         range_m = near[NEAR_MAX][0] if len(near) > NEAR_MAX else range_m
         near = near[:NEAR_MAX]
-        high = [(far_m, each.outline) for far_m, each in near if each.height_m >= self.height_m]
-        eye = self._eye(pose, [each for far_m, each in high if far_m <= 2 * SLACK_M])
+        high = [(far_m, shelf.outline) for far_m, shelf in near if shelf.height_m >= self.height_m]
+        eye = self._eye(pose, [solid for far_m, solid in high if far_m <= 2 * SLACK_M])
         if eye is None:
             return None
         range_m -= math.dist(eye[:2], pose[:2])
         if range_m < RANGE_M_MIN:
             return None
-        sides = [each for _, solid in high for each in _facing(eye, solid)]
+        sides = [side for _, solid in high for side in _facing(eye, solid)]
         if self.hall.walls:
             sides += _facing(eye, self.hall.walls, is_hollow=True)
         fan = [*_arc(range_m, view_deg)]
-        _cut_all(fan, (each for each in sides if math.hypot(*each[2]) * range_m > 1))
+        _cut_all(fan, (side for side in sides if math.hypot(*side[2]) * range_m > 1))
         return _Sight(
-            eye, range_m, fan, [each for each in near if each[1].height_m < self.height_m]
+            eye, range_m, fan, [pair for pair in near if pair[1].height_m < self.height_m]
         )
 
     def _nearest_first(self, place: Point, range_m: float) -> list[tuple[float, Shelf]]:
@@ -150,14 +154,14 @@ class Occluders:
         (x, y), (centre, selected_m) = place, self._selected_for
         if math.dist(place, centre) > ROAM_M or range_m != selected_m:
             half_m = range_m + ROAM_M
-            found = self.hall.shelves_in((x - half_m, y - half_m, x + half_m, y + half_m))
-            boxed = [(bounds_of(each.outline), each) for each in found]
-            ranked = sorted(((_distance_m(each[0], x, y), each) for each in boxed), key=_first)
+            shelves = self.hall.shelves_in((x - half_m, y - half_m, x + half_m, y + half_m))
+            boxed = [(bounds_of(shelf.outline), shelf) for shelf in shelves]
+            ranked = sorted(((_distance_m(pair[0], x, y), pair) for pair in boxed), key=_first)
             reach_m = ranked[NEAR_MAX][0] + 2 * ROAM_M if len(ranked) > NEAR_MAX else math.inf
-            self._near = [each for far_m, each in ranked if far_m <= reach_m]
+            self._near = [pair for far_m, pair in ranked if far_m <= reach_m]
             self._selected_for = place, range_m
         near = ((_distance_m(bounds, x, y), shelf) for bounds, shelf in self._near)
-        return sorted((each for each in near if each[0] < range_m), key=_first)
+        return sorted((pair for pair in near if pair[0] < range_m), key=_first)
 
     def _eye(self, pose: Pose, solids: list[Polygon]) -> Pose | None:
         """Return the sensor's pose, moved to the nearest free ground if needed; None if there is none nearby."""
@@ -166,7 +170,7 @@ class Occluders:
             for eighths in (0, 1, -1, 2, -2, 3, -3, 4):
                 x, y = from_pose((*pose[:2], pose[2] + eighths * math.tau / 8), step_m, 0.0)
                 is_in_hall = not walls or depth_in(walls, x, y) > CLEARANCE_M
-                if is_in_hall and all(depth_in(each, x, y) < -CLEARANCE_M for each in solids):
+                if is_in_hall and all(depth_in(solid, x, y) < -CLEARANCE_M for solid in solids):
                     return x, y, pose[2]
         return None
 
@@ -252,7 +256,7 @@ def _cut(fan: list[_Wedge], start: float, end: float, line: _Line) -> None:
         if high == old_end and index + 1 < len(fan) and fan[index + 1][2] is line:
             high = old_end = fan.pop(index + 1)[1]
         parts = (old_start, low, old), (low, high, line), (high, old_end, old)
-        fan[index : index + 1] = [each for each in parts if each[0] < each[1]]
+        fan[index : index + 1] = [wedge for wedge in parts if wedge[0] < wedge[1]]
 
 
 @lru_cache(maxsize=SECTORS_MAX)
@@ -298,34 +302,34 @@ def _behind_fan(fan: list[_Wedge], claimed: list[Point], reach_m: float) -> Iter
                 if line[0] * cos + line[1] * sin > ratio * (p * cos + q * sin):
                     hiding.add(index)
     for hides, group in groupby(range(len(fan)), hiding.__contains__):
-        wedges = _joined(fan[each] for each in group) if hides else []
+        wedges = _joined(fan[index] for index in group) if hides else []
         for first in range(0, len(wedges), SIDES_MAX):
             run = wedges[first : first + SIDES_MAX]
             start, end = run[0][0], run[-1][1]
             steps = math.ceil((end - start) / (math.pi / 2))
             far_m = 1.01 * reach_m / math.cos((end - start) / steps / 2)
             bearings = (end - (end - start) * step / steps for step in range(steps + 1))
-            far = [(far_m * math.cos(each), far_m * math.sin(each)) for each in bearings]
+            far = [(far_m * math.cos(bearing), far_m * math.sin(bearing)) for bearing in bearings]
             yield _outline(run, has_apex=False) + far
 
 
 def _joined(wedges: Iterable[_Wedge]) -> list[_Wedge]:
     """Return consecutive wedges, with those joined that end at the same line."""
-    runs = (list(each) for _, each in groupby(wedges, itemgetter(2)))
+    runs = (list(run) for _, run in groupby(wedges, itemgetter(2)))
     return [(run[0][0], run[-1][1], run[0][2]) for run in runs]
 
 
 def _behind_low(eye: Pose, shelf: Shelf, height_m: float, reach_m: float) -> Iterator[list[Point]]:
     """Yield the ground between the far sides of a low shelf and the shadow of its top, relative to the sensor."""
-    points = [to_pose(eye, *each) for each in shelf.outline]
+    points = [to_pose(eye, *point) for point in shelf.outline]
     if sum(cross_product((0, 0), a, b) for a, b in sides_of(points)) < 0:
         points.reverse()
     sides = [(cross_product((0, 0), a, b) > 0, a, b) for a, b in sides_of(points)]
-    first = next((number for number, each in enumerate(sides) if not each[0]), 0)
+    first = next((number for number, side in enumerate(sides) if not side[0]), 0)
     # A shelf that is almost as high as the sensor has an endless shadow, and coordinates have a limit.
     scale = min(height_m / (height_m - shelf.height_m), reach_m / STEPS_OUT_M[0])
     for is_far, group in groupby(sides[first:] + sides[:first], _first):
         run = list(group) if is_far else []
         for start in range(0, len(run), SIDES_MAX):
-            chain = [run[start][1], *(each[2] for each in run[start : start + SIDES_MAX])]
+            chain = [run[start][1], *(side[2] for side in run[start : start + SIDES_MAX])]
             yield chain + [(scale * x, scale * y) for x, y in reversed(chain)]

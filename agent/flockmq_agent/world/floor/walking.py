@@ -79,7 +79,7 @@ class Ways:
             )
             tall = wide if is_diagonal else last
             reached.append((wide | tall << side | tall >> side) & self._walkable)
-        return bisect_left(reached, True, key=lambda each: bool(each & cells))  # noqa: FBT003 - the sought value
+        return bisect_left(reached, True, key=lambda mask: bool(mask & cells))  # noqa: FBT003 - the sought value
 
 
 def ways_from(hall: Hall, x: float, y: float, range_m: float) -> Ways:

@@ -76,7 +76,7 @@ def newest_setter(shares: Mapping[str, Share]) -> str:
 
 def total_of(shares: Mapping[str, Share]) -> int:
     """Return the total of a counter from its shares by device."""
-    total = sum(ups - downs for ups, downs in (each.sums for each in shares.values()))
+    total = sum(ups - downs for ups, downs in (share.sums for share in shares.values()))
     setter = newest_setter(shares)
     marks: dict[str, list[Mark]] = {}
     for device, share in shares.items():
@@ -121,16 +121,16 @@ class Counts(Merge):
 
     def put(self, key: tuple[str, ...], message: Count | None, clock: int) -> None:
         """Apply a device's newest count. A `key` with three ids is an overwritten count from `outdone-count/`."""
-        known = self._shares.setdefault(share := (key[0], key[1]), KnownShares())
+        shares = self._shares.setdefault(share := (key[0], key[1]), KnownShares())
         if len(key) == 2:
-            known.message = message
-            known.newest = Share(clock) if message is None else share_of(message, clock)
-            self._update(share, known.newest)
+            shares.message = message
+            shares.newest = Share(clock) if message is None else share_of(message, clock)
+            self._update(share, shares.newest)
             return
         if message is None:
-            known.superseded.pop(key[2], None)
+            shares.superseded.pop(key[2], None)
         else:
-            known.superseded[key[2]] = share_of(message, 0)
+            shares.superseded[key[2]] = share_of(message, 0)
         self._update(share, Share())
 
     def put_older(self, key: tuple[str, ...], message: Count, clock: int, _newest: object) -> None:
@@ -191,15 +191,15 @@ def share_of(message: Count, clock: int) -> Share:
     if min(folded) < 0 or not (message.starts or message.folded_until):
         return Share(clock, (ups, downs))
     reset = None
-    if (given := message.reset) is not None:
-        seen = tuple(map(Mark._make, given.seen))
-        reset = Reset(given.clock, given.total - given.below_zero, seen)
+    if (sent_reset := message.reset) is not None:
+        seen = tuple(map(Mark._make, sent_reset.seen))
+        reset = Reset(sent_reset.clock, sent_reset.total - sent_reset.below_zero, seen)
     return Share(message.folded_until, folded, message.starts, message.folded_from, reset)
 
 
 def to_count(share: Share, start: int, incarnation: int, name: str = "") -> Count:
     """Encode this device's contribution to a counter. `start` and `incarnation` identify its current run."""
-    others = (sums for each, sums in share.starts.items() if each != start)
+    others = (sums for other, sums in share.starts.items() if other != start)
     earlier = add_up((share.folded, *others))
     replicas = {str(incarnation - 1): earlier} if any(earlier) else {}
     replicas[str(incarnation)] = share.starts.get(start, (0, 0))
@@ -213,9 +213,11 @@ def to_superseded_count(share: Share) -> SupersededCount:
 
 def _history_of(share: Share) -> dict[str, Any]:
     reset = None
-    if (held := share.reset) is not None:
-        seen = tuple(each[:] for each in held.seen)
-        reset = CountReset(held.clock, max(held.total, 0), seen, max(-held.total, 0))
+    if (share_reset := share.reset) is not None:
+        seen = tuple(mark[:] for mark in share_reset.seen)
+        reset = CountReset(
+            share_reset.clock, max(share_reset.total, 0), seen, max(-share_reset.total, 0)
+        )
     return {
         "starts": dict(sorted(share.starts.items())),
         "folded_until": share.folded_until,
@@ -250,8 +252,8 @@ def _read_addition(text: str) -> tuple[int, str]:
     if not text.startswith("{"):
         return _whole(text, read_number(text), -AMOUNT_MAX, AMOUNT_MAX), ""
     # Unlike `read_free_form`, this does not round an id such as `uuid4().int`.
-    given = read_typed(with_nulls(text.encode()).decode(), dict)
-    addition = read_struct(given, text, _Addition)
+    fields = read_typed(with_nulls(text.encode()).decode(), dict)
+    addition = read_struct(fields, text, _Addition)
     return _whole(text, addition.amount, -AMOUNT_MAX, AMOUNT_MAX), str(addition.id)
 
 

@@ -67,26 +67,26 @@ class _Report(msgspec.Struct):
 
 
 def _read_report(text: str) -> ReportObstacle | WithWarning:
-    given = read_free_form(text, "ttl_s", "shared")
-    report = read_struct(given, text, _Report)
-    if given.get("state") == "gone":  # as in a raw event
+    content = read_free_form(text, "ttl_s", "shared")
+    report = read_struct(content, text, _Report)
+    if content.get("state") == "gone":  # as in a raw event
         raise ValueError(
             "a report cannot mark an obstacle as gone; to remove it, use the verb remove"
         )
-    frame = read_frame(given, "sighting")
+    frame = read_frame(content, "sighting")
     if frame == OWN_FRAME:
         raise ValueError("its position must be on the map; only a scan may be relative")
     if len(frame) > 32:
         raise ValueError("its frame has more than 32 characters")
     first, second = _metres("x", report.x, report.x_m), _metres("y", report.y, report.y_m)
     if is_geodetic := first is None and second is None:
-        first, second = _degrees(given, _LAT_KEYS, 90), _degrees(given, _LON_KEYS, 180)
+        first, second = _degrees(content, _LAT_KEYS, 90), _degrees(content, _LON_KEYS, 180)
         frame = "" if _RECEIVER_FRAME.search(frame) else frame
     if first is None or second is None:
         needs = "it needs one x and one y in metres, or lat and lon"
         field = describe_non_finite(text.encode(), *_POSITION_KEYS)
         raise ValueError(f"{field}, but {needs}" if field else needs)
-    fields = {key: each for key, each in given.items() if key not in _Report.__struct_fields__}
+    fields = {key: value for key, value in content.items() if key not in _Report.__struct_fields__}
     position, ttl_ms = (first, second), round(report.ttl_s * 1000)
     read = ReportObstacle(report.kind, position, frame, ttl_ms, is_geodetic, report.shared, fields)
     return WithWarning(read, warning) if (warning := _warning_about(read, text)) else read
@@ -99,10 +99,10 @@ def _metres(axis: str, plain: float | None, metres: float | None) -> float | Non
     return metres if plain is None else plain
 
 
-def _degrees(given: Mapping[str, Any], keys: tuple[str, ...], most: int) -> float | None:
+def _degrees(fields: Mapping[str, Any], keys: tuple[str, ...], most: int) -> float | None:
     """Return a latitude or a longitude under the first of its keys. Raises PlacementError."""
-    key = next((each for each in keys if given.get(each) is not None), keys[0])
-    if (degrees := read_number(given, key)) is None:
+    key = next((name for name in keys if fields.get(name) is not None), keys[0])
+    if (degrees := read_number(fields, key)) is None:
         return None
     if abs(degrees) > most:
         raise PlacementError(f"{key} is {degrees:g}; give decimal degrees from -{most} to {most}")
@@ -129,11 +129,11 @@ def _warning_about(report: ReportObstacle, text: str) -> InputWarning | None:
             "give one lifetime of up to an hour, as ttl_s",
         )
     for keys, tolerance in _SPELLINGS if fields else ():
-        given = [key for key in keys if isinstance(fields.get(key), int | float)]
-        for other in given[1:]:
-            if abs(fields[other] - fields[given[0]]) > tolerance:
+        present_keys = [key for key in keys if isinstance(fields.get(key), int | float)]
+        for other in present_keys[1:]:
+            if abs(fields[other] - fields[present_keys[0]]) > tolerance:
                 return InputWarning(
-                    f"{given[0]} is {fields[given[0]]}, but {other} is {fields[other]} and is ignored",
+                    f"{present_keys[0]} is {fields[present_keys[0]]}, but {other} is {fields[other]} and is ignored",
                     "give each coordinate once, or rename the field that describes something else",
                 )
     if not fields or report.is_geodetic:

@@ -41,12 +41,12 @@ def read_operation(
     typed, _, verb = rest.rpartition("/")
     form = _FORMS.get((kind, verb))
     if form is None:
-        alike = [each for each in _FORMS if kind.startswith(each[0])] or _FORMS
-        topics = " or ".join(_pattern(*each) for each in alike)
+        alike = [form for form in _FORMS if kind.startswith(form[0])] or _FORMS
+        topics = " or ".join(_pattern(*form) for form in alike)
         raise OperationRefused(
             f"{one_line(topic):.100} is not a valid operation", f"publish on {topics}"
         )
-    names = [read_name(each) for each in typed.split("/")]
+    names = [read_name(level) for level in typed.split("/")]
     if not all(names) or len(names) != form.names.count("/") + 1:
         raise OperationRefused(
             f"{typed!r:.140} is not a valid {form.names.lower().replace('/', ' and ')}",

@@ -91,7 +91,9 @@ def prune_context(tasks: OrSet, published: Iterable[OrSet]) -> OrSet:
         return tasks
     oldest_first = sorted(tasks.context, key=lambda name: int(name.partition(":")[2]))
     latest = {name.partition(":")[0]: name for name in oldest_first}
-    needed = {name for each in published for dots in each.elements.values() for name, _ in dots}
+    needed = {
+        name for replica in published for dots in replica.elements.values() for name, _ in dots
+    }
     needed.update(latest.values())
     dropped = frozenset([name for name in oldest_first if name not in needed][:excess])
     context = {name: seen for name, seen in tasks.context.items() if name not in dropped}

@@ -126,7 +126,7 @@ KIND: Final = SharedKind(
     field="tables",
     paths=Paths("table", _FORMS, _split_path, _find),
     report=lambda tables: {
-        name: {"size": each.size, "first": {key: decode_value(one) for key, one in each.first}}
-        for name, each in sorted(tables.items())
+        name: {"size": table.size, "first": {key: decode_value(one) for key, one in table.first}}
+        for name, table in sorted(tables.items())
     },
 )

@@ -32,10 +32,10 @@ class AggregateValues(NamedTuple):
 
     def result(self, function: str) -> float | None:
         """Return the result of a function; None if there is nothing that it could combine."""
-        found: float | None = (
+        result: float | None = (
             self.values or None if function == "count" else getattr(self, function)
         )
-        return found
+        return result
 
 
 class RunningStatistics:

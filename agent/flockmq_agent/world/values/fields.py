@@ -24,9 +24,9 @@ def value_at(value: Any, place: str, missing: Any = None) -> Any:
         end = len(place)
         while end > 0:
             if place[:end] in value:
-                found = value_at(value[place[:end]], place[end + 1 :], missing)
-                if found is not missing:
-                    return found
+                inner = value_at(value[place[:end]], place[end + 1 :], missing)
+                if inner is not missing:
+                    return inner
             end = place.rfind(".", 0, end)
         return missing
     name, _, rest = place.partition(".")
@@ -44,5 +44,5 @@ def value_at(value: Any, place: str, missing: Any = None) -> Any:
 
 def split_field(text: str, mark: str) -> tuple[str, str] | None:
     """Split a text at a separator into name and dotted field; None if the field has an empty level or a wildcard."""
-    name, found, field = text.partition(mark)
-    return None if found and {"", "+", "#"} & set(field.split(".")) else (name, field)
+    name, separator, field = text.partition(mark)
+    return None if separator and {"", "+", "#"} & set(field.split(".")) else (name, field)

@@ -62,9 +62,9 @@ class FloorBasis:
     def age_max_ns(self) -> int:
         """Return the age of the oldest scan or pose on the inputs' floors, whether or not the inputs depend on it."""
         moments = self._by_frame.values()
-        patches = [each for one in moments for each in one.floor.track_index.patches.values()]
-        scans = [self.at_ns - each.observer.scanned_ns for each in patches if each.observer]
-        return max([*scans, *(each.pose_age_ns for each in moments)], default=0)
+        patches = [patch for one in moments for patch in one.floor.track_index.patches.values()]
+        scans = [self.at_ns - patch.observer.scanned_ns for patch in patches if patch.observer]
+        return max([*scans, *(moment.pose_age_ns for moment in moments)], default=0)
 
     def newest_scan_ns(self) -> int:
         """Return the time of the newest scan of the areas that the inputs read; 0 if there is none."""
@@ -72,9 +72,12 @@ class FloorBasis:
             (moment.floor, moment.circle(need.where)) for need, moment in self.moments.items()
         }
         observers = (
-            each for floor, circle in circles if circle for each in floor.observers_near(circle)
+            observer
+            for floor, circle in circles
+            if circle
+            for observer in floor.observers_near(circle)
         )
-        return max((each.scanned_ns for each in observers), default=0)
+        return max((observer.scanned_ns for observer in observers), default=0)
 
 
 def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
@@ -87,13 +90,13 @@ def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
         tried = [where.limited(NEAR_M), where.limited(REACH_M)]
     scans = []
     for grounds in zip(*map(moment.grounds, tried), strict=True):  # those of one pose
-        found = [
-            next(filter(None, (_oldest_on(each, kind, moment) for each in grounds)), None)
+        oldest = [
+            next(filter(None, (_oldest_on(ground, kind, moment) for ground in grounds)), None)
             for kind in need.kinds or [None]
         ]
-        if not any(found):
+        if not any(oldest):
             return None
-        scans += [(each.scanned_ns, each.name) for each in found if each]
+        scans += [(observer.scanned_ns, observer.name) for observer in oldest if observer]
     return min(scans, default=None)
 
 
@@ -102,8 +105,9 @@ def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observi
     if oldest := moment.floor.survey(ground, kind).oldest:
         return oldest
     unstated = (
-        each
-        for each in moment.floor.observers_near(ground.circle)
-        if not (each.report.covers or each.is_blind) and (kind is None or each.detects(kind))
+        observer
+        for observer in moment.floor.observers_near(ground.circle)
+        if not (observer.report.covers or observer.is_blind)
+        and (kind is None or observer.detects(kind))
     )
-    return max(unstated, key=lambda each: each.scanned_ns, default=None)
+    return max(unstated, key=lambda observer: observer.scanned_ns, default=None)

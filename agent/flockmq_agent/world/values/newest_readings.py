@@ -25,8 +25,8 @@ class NewestReadings(Mapping[tuple[str, str], dict[str, Any]]):
 
     def __getitem__(self, key: tuple[str, str]) -> dict[str, Any]:
         if key not in self._heard:
-            known = ", ".join(map(repr, sorted(self))) or "none"
-            raise KeyError(f"no reading {key!r}; there are: {known}")
+            names = ", ".join(map(repr, sorted(self))) or "none"
+            raise KeyError(f"no reading {key!r}; there are: {names}")
         return fields_of(self._heard[key].message)
 
     def __iter__(self) -> Iterator[tuple[str, str]]:

@@ -253,7 +253,7 @@ class ValuePath(NamedTuple):
 
     def fresh_matches(self, world: Snapshot, now_ns: int, fresh_ms: int) -> Iterator[PathMatch]:
         """Yield the values that a function combines: those of living devices that are at most `fresh_ms` old."""
-        return (each for each in self.living_matches(world, now_ns) if each.is_fresh(fresh_ms))
+        return (match for match in self.living_matches(world, now_ns) if match.is_fresh(fresh_ms))
 
     def explain_unused(self, world: Snapshot) -> str:
         """Explain why a function uses none of the existing messages or records; empty if it uses some or none exist.
@@ -279,12 +279,16 @@ class ValuePath(NamedTuple):
             )
         why = ""
         # A wildcard also matches many messages with other fields.
-        for each in self._entries(world) if self.combines_messages and self.name != "+" else ():
-            value, source = each.value(self.field), f"{each.device}/{each.name}"
-            if self.kind == "sensor" and last_measured(world.all_readings[each[:2]], self.field):
+        for candidate in (
+            self._entries(world) if self.combines_messages and self.name != "+" else ()
+        ):
+            value, source = candidate.value(self.field), f"{candidate.device}/{candidate.name}"
+            if self.kind == "sensor" and last_measured(
+                world.all_readings[candidate[:2]], self.field
+            ):
                 return ""  # the field exists, and the status names its failure
             if value is None:
-                why = why or f"{source} {missing_field_text(self.field, each.message)}"
+                why = why or f"{source} {missing_field_text(self.field, candidate.message)}"
             elif self.function != "count" and number_in(value) is None:
                 why = why or f"{self.field} of {source} is not a number"
             else:
@@ -303,16 +307,20 @@ class ValuePath(NamedTuple):
             statistics: AggregateValues = world.table_values.get(query, AggregateValues())
             return statistics
         matches = self.fresh_matches(world, now_ns, fresh_ms)
-        return RunningStatistics(each.value for each in matches).frozen()
+        return RunningStatistics(match.value for match in matches).frozen()
 
     def _entries(self, world: Snapshot) -> Iterable[PathEntry]:
         """Return the matching messages. A path without `+` needs only one lookup."""
         if self.kind == "count" and self.name != "+":
             return (entry(self.kind, self.name, world.counts.get(self.name, 0)),)
         if self.kind in _NAMED and "+" not in {self.device, self.name}:
-            held = mapping_of_kind(world, self.kind).get((self.device, self.name))
-            return () if held is None else (entry(self.kind, (self.device, self.name), held),)
-        return (each for each in entries(world, self.kind) if self.matches(each[0], each[1]))
+            stored = mapping_of_kind(world, self.kind).get((self.device, self.name))
+            return () if stored is None else (entry(self.kind, (self.device, self.name), stored),)
+        return (
+            candidate
+            for candidate in entries(world, self.kind)
+            if self.matches(candidate[0], candidate[1])
+        )
 
 
 def parse_path(text: str, device: str = "") -> ValuePath:
@@ -400,8 +408,8 @@ def _parse_plain(text: str, shown: str) -> ValuePath:
 
 def entries(world: Snapshot, kind: str) -> Iterator[PathEntry]:
     """Yield all messages of a kind that have values."""
-    for key, held in mapping_of_kind(world, kind).items():
-        yield entry(kind, key, held)
+    for key, stored in mapping_of_kind(world, kind).items():
+        yield entry(kind, key, stored)
 
 
 def mapping_of_kind(world: Snapshot, kind: str) -> Mapping[Any, Any]:
@@ -409,8 +417,8 @@ def mapping_of_kind(world: Snapshot, kind: str) -> Mapping[Any, Any]:
 
     An unchanged message is the same object in successive snapshots, and so is an unchanged mapping.
     """
-    found: Mapping[Any, Any] = getattr(world, CLASSES[kind].field)
-    return found
+    mapping: Mapping[Any, Any] = getattr(world, CLASSES[kind].field)
+    return mapping
 
 
 def entry(kind: str, key: Any, held: Any) -> PathEntry:
@@ -454,8 +462,8 @@ def walk(value: Any, items_max: int = -1, steps: Steps = ()) -> Iterator[tuple[S
     else:
         yield steps, value
         return
-    for step, each in inner:
-        yield from walk(each, items_max, (*steps, step))
+    for step, child in inner:
+        yield from walk(child, items_max, (*steps, step))
 
 
 def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
@@ -470,10 +478,10 @@ def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
         whole = FLEET_PATHS[path.kind].find(world, path.name, "", 0)
         yield from (str(path._replace(field=field)) for field, _ in leaves(whole))
         return
-    found = [] if path.kind == "floor" else list(entries(world, path.kind))
-    same_device = [each for each in found if each.device == path.device]
-    same_message = [each for each in same_device if each.name == path.name]
-    for device, name, message, *_ in same_message or same_device or found:
+    candidates = [] if path.kind == "floor" else list(entries(world, path.kind))
+    same_device = [candidate for candidate in candidates if candidate.device == path.device]
+    same_message = [candidate for candidate in same_device if candidate.name == path.name]
+    for device, name, message, *_ in same_message or same_device or candidates:
         for field, _value in leaves(message):
             yield str(path._replace(device=device, name=name, field=field))
 
@@ -490,9 +498,11 @@ def fields_in(message: Any) -> str:
 
 def results_of(inference: Inference) -> list[tuple[str, Any]]:
     """Return the values in a model's results, as `leaves` does; none if there are more than `RESULTS_MAX`."""
-    found = list(islice(leaves(inference.outputs, items=True), RESULTS_MAX + 1))
-    if len(found) > RESULTS_MAX:
+    results = list(islice(leaves(inference.outputs, items=True), RESULTS_MAX + 1))
+    if len(results) > RESULTS_MAX:
         return []
     return [
-        (f"outputs.{field}", value) for field, value in found if not isinstance(value, list | tuple)
+        (f"outputs.{field}", value)
+        for field, value in results
+        if not isinstance(value, list | tuple)
     ]
