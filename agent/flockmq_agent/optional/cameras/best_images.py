@@ -139,7 +139,7 @@ def _render(frame: Frame, masks: Sequence[Points], region: Box, side_max: int) -
 
 
 def _seen(track: Track) -> SeenObject:
-    top, left, bottom, right = (round(float(each), 3) for each in track.box)
+    top, left, bottom, right = (round(float(edge), 3) for edge in track.box)
     box = left, top, right, bottom
     return SeenObject(track.id, track.kind, round(float(track.score), 2), box, track.lost)
 

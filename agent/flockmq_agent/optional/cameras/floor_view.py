@@ -44,7 +44,7 @@ TOO_SMALL: Final = (
 
 def heights_of(options: Options) -> dict[str, float]:
     """Return the heights that are known, by the floor's name of each kind."""
-    return HEIGHTS_M | {kind_name(kind): each for kind, each in options.heights_m.items()}
+    return HEIGHTS_M | {kind_name(kind): height_m for kind, height_m in options.heights_m.items()}
 
 
 class FloorView:
@@ -66,16 +66,16 @@ class FloorView:
         self._score_min = options.score_min
         self._heights_m = heights_of(options)
         self.camera = camera = fit_camera(options.floor, options.lens, aspect).camera
-        reach_m = REACH * max(math.dist(camera.position[:2], each[2:]) for each in options.floor)
+        reach_m = REACH * max(math.dist(camera.position[:2], point[2:]) for point in options.floor)
         self._locator = BoxLocator(
             camera, 2 * reach_m, may_be_squeezed=options.lens is None and may_be_squeezed(aspect)
         )
         height_m = min(
-            self._heights_m.get(kind_name(each), HEIGHT_M) for each in options.kinds or HEIGHTS_M
+            self._heights_m.get(kind_name(kind), HEIGHT_M) for kind in options.kinds or HEIGHTS_M
         )
         covers = covered_ground(camera, reach_m, height_m, pixels, options.pixels_min)
         blind = tuple(
-            filter(None, (masked_ground(camera, reach_m, each) for each in options.masks))
+            filter(None, (masked_ground(camera, reach_m, mask) for mask in options.masks))
         )
         flaw = contradiction(options.floor, options.lens) or ("" if covers else TOO_SMALL)
         self.warning = flaw or calibration_warning(options.floor, options.lens, camera)
@@ -100,7 +100,12 @@ class FloorView:
     ) -> FloorScan:
         """Return a frame's detections on the floor, each with the id of the image's track that it has continued."""
         ids = {track.box: track.id for track in tracks if not track.missed}
-        boxes, placed, unplaced, self._scanned = [each.box for each in detections], [], [], {}
+        boxes, placed, unplaced, self._scanned = (
+            [detection.box for detection in detections],
+            [],
+            [],
+            {},
+        )
         for kind, score, box in detections:
             name, is_weak = kind_name(kind), score < self._score_min
             places = self._scanned[kind, box] = self._locate(name, box, boxes)
@@ -119,7 +124,7 @@ class FloorView:
         """Return the ground that these tiles of the image show, as far as the coverage reaches."""
         if not self._scan.covers or not tiles.any():
             return ()
-        reach_m = max(math.dist(self.camera.position[:2], each) for each in self._scan.covers)
+        reach_m = max(math.dist(self.camera.position[:2], corner) for corner in self._scan.covers)
         return ground_in_tiles(self.camera, reach_m, tiles)
 
     def _ends_on_covered_ground(self, box: Box) -> bool:

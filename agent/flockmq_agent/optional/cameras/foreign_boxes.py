@@ -37,14 +37,14 @@ class BoxPlacer:
     def __init__(self, camera: Mapping[str, Any]) -> None:
         if unknown := sorted(camera.keys() - set(KEYS)):
             raise SensorError(f'camera has the unknown key "{unknown[0]}"; use {", ".join(KEYS)}')
-        given = {"source": 0, **camera}
+        table = {"source": 0, **camera}
         try:
-            self._pixels = msgspec.convert(given.pop("pixels", None), tuple[_Side, _Side])
+            self._pixels = msgspec.convert(table.pop("pixels", None), tuple[_Side, _Side])
         except msgspec.ValidationError:
             raise SensorError(
                 "camera needs the size of the image; write pixels = [width, height]"
             ) from None
-        options = read_with_lens(given, PAGE)
+        options = read_with_lens(table, PAGE)
         if not options.floor:
             raise SensorError(f"camera has no calibration; add `floor`, and see {PAGE}")
         check_geometry(options)
@@ -65,10 +65,10 @@ class BoxPlacer:
             raise PlacementError(f"box is {box!r:.40}; give left, top, right and bottom in pixels")
         if min(shares) < -OVERHANG or max(shares) > 1 + OVERHANG:
             raise PlacementError(f"box {box!r:.40} exceeds the image; correct `pixels` in `camera`")
-        found = self._floor.scan([Detection(read_text(entry, "kind"), 1.0, shares)], (), ())
-        if not found.detections:
+        scan = self._floor.scan([Detection(read_text(entry, "kind"), 1.0, shares)], (), ())
+        if not scan.detections:
             return None
-        place = found.detections[0]
+        place = scan.detections[0]
         error_m = math.sqrt(place.covariance[0] + place.covariance[2])
         other_m = place.other[:2] if place.other else None
         return {"error_m": error_m, **entry, "x": place.x_m, "y": place.y_m, "other_m": other_m}

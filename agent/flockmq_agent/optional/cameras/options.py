@@ -193,7 +193,7 @@ def check_geometry(options: Options, *, is_floor_new: bool = True) -> None:
     """
     _check_regions("zones", options.zones)
     _check_regions("lines", options.lines)
-    _check_regions("masks", {str(number): each for number, each in enumerate(options.masks, 1)})
+    _check_regions("masks", {str(number): mask for number, mask in enumerate(options.masks, 1)})
     flaw_of = calibration_flaw if is_floor_new else fatal_flaw
     if options.floor and (flaw := flaw_of(options.floor, options.lens)):
         raise SensorError(f"floor in [sensor] {flaw}; see docs/guide/commission.md")

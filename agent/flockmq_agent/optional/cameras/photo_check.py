@@ -101,21 +101,23 @@ async def find_objects(options: Options, photo: Picture) -> PhotoResult:
         await detector.stop()
     takes = result.model.input.shape
     frame = Frame(picture, captured_ns=0, aspect=photo.shape[1] / photo.shape[0])
-    found = detector.model.read(result.outputs, takes, frame, options.score_min)
+    detections = detector.model.read(result.outputs, takes, frame, options.score_min)
     height, width = size
     objects = [
         (
-            each,
+            detection,
             tuple(
-                name for name, zone in options.zones.items() if contains(zone, *foot_of(each.box))
+                name
+                for name, zone in options.zones.items()
+                if contains(zone, *foot_of(detection.box))
             ),
         )
-        for each in found
+        for detection in detections
     ]
     return PhotoResult(objects, width, height, result.invoke_ns / 1e6)
 
 
-def draw(photo: Picture, options: Options, found: PhotoResult) -> Picture:
+def draw(photo: Picture, options: Options, result: PhotoResult) -> Picture:
     """Return a copy of the photo, annotated with masks, zones, lines and objects."""
     drawn = np.ascontiguousarray(Masks(options.masks).apply(photo))
     height, width = drawn.shape[:2]
@@ -127,7 +129,7 @@ def draw(photo: Picture, options: Options, found: PhotoResult) -> Picture:
         pen.polyline(line, LINE, is_closed=False)
         pen.arrow_to_the_right(line, LINE)
         pen.write(f"{name}: in", line[0], LINE)
-    for (kind, score, (top, left, bottom, right)), _ in reversed(found.objects):  # the best on top
+    for (kind, score, (top, left, bottom, right)), _ in reversed(result.objects):  # the best on top
         pen.polyline(((left, top), (right, top), (right, bottom), (left, bottom)), OBJECT)
         pen.write(f"{kind} {score:.2f}", (left, top), OBJECT)
     return drawn

@@ -113,7 +113,9 @@ class Scene:
         sightings = tuple(self._sighting(track, lens) for track in tracks)
         self._approaches.track(self._tracker.tracks, lens, aspect)
         self._frames += 1
-        strong = [each for each in detections if each.score >= self._options.score_min]
+        strong = [
+            detection for detection in detections if detection.score >= self._options.score_min
+        ]
         is_starting = strong and self._frames < self._options.frames_min
         if is_starting and self._counts_kinds and self.floor is None:
             return []
@@ -147,7 +149,7 @@ class Scene:
                 yield of_kind, direction
 
     def _sighting(self, track: Track, lens: Lens) -> Sighting:
-        top, left, bottom, right = (round(min(max(float(each), 0.0), 1.0), 3) for each in track.box)
+        top, left, bottom, right = (round(min(max(float(edge), 0.0), 1.0), 3) for edge in track.box)
         x_m, y_m = self.floor.place(track.kind, track.box) if self.floor else (None, None)
         return Sighting(
             track.id,

@@ -350,7 +350,7 @@ class CameraSensor:
         options, model = self._options, self._detector.model
         lens = Lens(options.view_deg, model.heights_m, options.approaches)
         self._scene.want(model.kinds)
-        self._sight.see(frame, [each.box for each in self._detections])
+        self._sight.see(frame, [detection.box for detection in self._detections])
         if self._sight.is_old:
             return
         exposed_ns = frame.captured_ns - frame.lag_ns - options.delay_ms * 1_000_000

@@ -30,9 +30,9 @@ def overridden(options: Options, values: Mapping[str, Any]) -> Options:
             f"a camera's setting has no key {unknown[0]:.40}; use {', '.join(KEYS)}", *dependent
         )
     try:
-        given = read_options({"source": 0, **values}, Options, "docs/reference/keys.md#camera")
-        changes = {key: getattr(given, key) for key in values}
-        changes["masks"] = tuple(dict.fromkeys((*options.masks, *given.masks)))
+        parsed = read_options({"source": 0, **values}, Options, "docs/reference/keys.md#camera")
+        changes = {key: getattr(parsed, key) for key in values}
+        changes["masks"] = tuple(dict.fromkeys((*options.masks, *parsed.masks)))
         result = replace(options, **changes)
         check_geometry(result, is_floor_new="floor" in values or "lens" in values)
     except SensorError as error:

@@ -79,7 +79,7 @@ class DeviceEntities:
         """The common prefix of the names that have filled all slots; empty if some slots are free."""
         is_full = len(self._values) >= VALUES_MAX
         return (
-            describe_common_prefix(each.name for each in self._values.values()) if is_full else ""
+            describe_common_prefix(value.name for value in self._values.values()) if is_full else ""
         )
 
     def find_values(self, world: Snapshot, now_ns: int) -> bool:
@@ -106,27 +106,27 @@ class DeviceEntities:
 
     def _use(self, value: MeasuredValue, heard_ns: int) -> bool:
         """Give a value a slot, or refresh its slot. Return whether its entity has changed."""
-        key, known = value.key, self._values.get(value.key)
+        key, previous = value.key, self._values.get(value.key)
         evicted = self._slots.use(key, heard_ns)
         if evicted is not None:
             self._evicted.append(self._values.pop(evicted))
             del self._kinds[evicted]
-        if known is None:
+        if previous is None:
             self._kinds[key] = KindTracker(self._described.get(key, {}))
         value = value._replace(kind=self._kinds[key].add(value))
-        if known is not None and value.kind == known.kind:
+        if previous is not None and value.kind == previous.kind:
             return False
         self._values[key] = value
-        if known is not None and platform_of(known) != platform_of(value):
-            self._changing_platform[key] = {"platform": platform_of(known)}
+        if previous is not None and platform_of(previous) != platform_of(value):
+            self._changing_platform[key] = {"platform": platform_of(previous)}
         return True
 
     def of_values(self) -> dict[str, dict[str, Any]]:
         """Return an entity for each value and a deletion marker for each evicted value, by key."""
-        former = {each.key: {"platform": platform_of(each)} for each in self._evicted}
+        former = {value.key: {"platform": platform_of(value)} for value in self._evicted}
         entities = {
-            key: entity_of(each, self._site, self._device)
-            for key, each in sorted(self._values.items())
+            key: entity_of(value, self._site, self._device)
+            for key, value in sorted(self._values.items())
         }
         return former | self._with_unique_ids(entities) | self._changing_platform
 
@@ -153,7 +153,7 @@ class DeviceEntities:
 
     def _with_unique_ids(self, entities: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
         start = f"flockmq_{self._site}_{self._device}"
-        return {key: {**each, "unique_id": f"{start}_{key}"} for key, each in entities.items()}
+        return {key: {**entity, "unique_id": f"{start}_{key}"} for key, entity in entities.items()}
 
 
 def _of_rules(site: str, rules: Iterable[str]) -> dict[str, dict[str, Any]]:

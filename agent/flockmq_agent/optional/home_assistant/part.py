@@ -86,7 +86,7 @@ class HomeAssistantPart(Part):
         self._prefix = config.home_assistant.prefix
         self._model = config.model.name if config.model is not None else None
         self._rules = [rule.name for rule in config.rule]
-        self._hourly = [each.name for each in config.hourly]
+        self._hourly = [hourly.name for hourly in config.hourly]
         self._sensors = [sensor.name for sensor in config.sensors if sensor.name]
         self._cameras = [
             sensor.name or UNNAMED
@@ -155,7 +155,8 @@ class HomeAssistantPart(Part):
         status = topic_names.status_topic(site=self._here.site, device=self._here.device)
         available = {"availability_topic": status, "availability_template": _AVAILABILITY}
         return {
-            key: each | available if "unique_id" in each else each for key, each in entities.items()
+            key: entity | available if "unique_id" in entity else entity
+            for key, entity in entities.items()
         }
 
     def _while_reporting(
@@ -163,16 +164,16 @@ class HomeAssistantPart(Part):
     ) -> dict[str, dict[str, Any]]:
         """Like `_while_up`, but also mark the values of a reading as unavailable while the reading is silent."""
         entities = self._while_up(values)
-        for key, each in values.items():
-            if self._has_sensors and key.startswith(_READING) and "unique_id" in each:
+        for key, entity in values.items():
+            if self._has_sensors and key.startswith(_READING) and "unique_id" in entity:
                 # The name has only characters that are safe in templates.
-                name = each["state_topic"].rpartition("/")[2]
+                name = entity["state_topic"].rpartition("/")[2]
                 is_heard = f"{{{{ 'offline' if '{name}' in value_json else 'online' }}}}"
                 needed = [
                     {"topic": entities[key]["availability_topic"], "value_template": _AVAILABILITY},
                     {"topic": silent_topic, "value_template": is_heard},
                 ]
-                entities[key] = each | {"availability": needed, "availability_mode": "all"}
+                entities[key] = entity | {"availability": needed, "availability_mode": "all"}
         return entities
 
     def _sensor_entities(self) -> dict[str, dict[str, Any]]:
@@ -230,9 +231,9 @@ class HomeAssistantPart(Part):
 
     def _described_before(self, config_topic: str) -> dict[str, dict[str, Any]]:
         """Return the entities of the retained discovery payload from before this start, by key."""
-        known = self._here.node.retained_value(config_topic)
+        retained = self._here.node.retained_value(config_topic)
         try:
-            payload = msgspec.json.decode(known or b"{}", type=_DiscoveryPayload)
+            payload = msgspec.json.decode(retained or b"{}", type=_DiscoveryPayload)
         except msgspec.MsgspecError:  # another program published the payload
             return {}
         return payload.components
@@ -268,11 +269,11 @@ def _former_entities(
 ) -> dict[str, dict[str, Any]]:
     """Return deletion markers for the entities of items that device.toml no longer has."""
     former = [
-        (key, {"platform": each["platform"]})
-        for key, each in before.items()
+        (key, {"platform": entity["platform"]})
+        for key, entity in before.items()
         if key.startswith((_SENSOR, _RULE, _HOURLY, _PICTURE))
         and key not in present
-        and "platform" in each
+        and "platform" in entity
     ]
     return dict(former[-FORMER_MAX:])
 

@@ -131,17 +131,17 @@ class HourlyLedger:
 
     def replace(self, name: str, reading: str, numbers: tuple[int, ...]) -> tuple[int, ...] | None:
         """Store a sensor's newest numbers as the baseline. Return the previous baseline, or None."""
-        known = self._state.before.setdefault(name, {})
-        before = known.pop(reading, None)
-        if len(known) >= READINGS_PER_DEVICE_MAX:
-            del known[next(iter(known))]  # evict the least recently updated reading
-        known[reading] = numbers
+        baselines = self._state.before.setdefault(name, {})
+        before = baselines.pop(reading, None)
+        if len(baselines) >= READINGS_PER_DEVICE_MAX:
+            del baselines[next(iter(baselines))]  # evict the least recently updated reading
+        baselines[reading] = numbers
         return before
 
     def forget(self, hours: Collection[int]) -> None:
         """Drop the results of these hours, except the newest result."""
         results = self._state.results
-        results[:-1] = [each for each in results[:-1] if each.hour not in hours]
+        results[:-1] = [result for result in results[:-1] if result.hour not in hours]
 
     async def save(self) -> None:
         """Write the ledger to disk. On failure, `problem` has the reason."""
@@ -155,7 +155,7 @@ class HourlyLedger:
         """Close the open hour, and record its result."""
         state = self._state
         messages = self._with_noise(state.hour, state.counts)
-        seen = {name: each for name, each in messages.items() if name not in state.blind}
+        seen = {name: message for name, message in messages.items() if name not in state.blind}
         state.results.append(HourlyResult(state.hour, seen))
         del state.results[:-RESULTS_MAX]
         state.over = _with_hour(state.over, state.hour)

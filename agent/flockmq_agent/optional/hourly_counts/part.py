@@ -64,8 +64,8 @@ class HourlyCountsPart(Part):
         self._here = here = context.here
         self._world = context.world
         hourly = context.config.hourly
-        self._hourly = {each.name: each for each in hourly}
-        self._paths = {each.name: parse_path(each.count, context.here.device) for each in hourly}
+        self._hourly = {table.name: table for table in hourly}
+        self._paths = {table.name: parse_path(table.count, context.here.device) for table in hourly}
         self._ledger = HourlyLedger(Path(context.config.state) / FILE, self._with_noise)
         self._silent: list[str] = []
         """Names of the counts whose sensors are all silent."""
@@ -141,19 +141,19 @@ class HourlyCountsPart(Part):
 
     def _read(self, reading: str, payload: bytes) -> None:
         """Add the new sightings in a reading to the counts that use it. `reading` is the id in its topic."""
-        wanted = [
+        paths = [
             (name, path)
             for name, path in self._paths.items()
             if path.kind == "sensor" and (path.name == "+" or id_for(path.name) == reading)
         ]
         try:
-            fields = read_fields(payload) if wanted else None
+            fields = read_fields(payload) if paths else None
         except PayloadInvalid:
             return  # the world counts invalid payloads
         if fields is None:
             return
         self._follow_clock()
-        for name, path in wanted:
+        for name, path in paths:
             value = value_at(fields, path.field)
             if value is None:
                 if path.name != "+" and self._problems[name]:
@@ -179,10 +179,10 @@ class HourlyCountsPart(Part):
         return {
             name: Hourly(
                 from_ms=hour * HOUR_MS,
-                count=max(0, counts.get(name, 0) + int(noise(1, each.scale)[0])),
-                noise=round(each.noise, 1),
+                count=max(0, counts.get(name, 0) + int(noise(1, table.scale)[0])),
+                noise=round(table.noise, 1),
             )
-            for name, each in self._hourly.items()
+            for name, table in self._hourly.items()
         }
 
     def _publish(self) -> None:

@@ -99,8 +99,8 @@ class GrpcServer:
             "ModelInfer": self._infer,
         }
         handlers = {name: self._handler(name, answer) for name, answer in calls.items()}
-        known = grpc.method_handlers_generic_handler(SERVICE, handlers)
-        self._server.add_generic_rpc_handlers((known, _Unsupported()))
+        service_handler = grpc.method_handlers_generic_handler(SERVICE, handlers)
+        self._server.add_generic_rpc_handlers((service_handler, _Unsupported()))
         await self._port_opener.open()
         self._task = start_task(self._port_opener.retry(), "gRPC")
 

@@ -315,8 +315,10 @@ def _check_size(name: str, size: int) -> None:
 def _wants_bytes(parsed: _Request, name: str) -> bool:
     """Return whether the client wants an output as binary data."""
     usual = (parsed.parameters or {}).get("binary_data_output")
-    wanted = [each.parameters or {} for each in parsed.outputs or () if each.name == name]
-    return bool(wanted[0].get("binary_data", usual) if wanted else usual)
+    output_parameters = [
+        output.parameters or {} for output in parsed.outputs or () if output.name == name
+    ]
+    return bool(output_parameters[0].get("binary_data", usual) if output_parameters else usual)
 
 
 def _answer(parsed: _Request, inferred: InferenceResponse) -> tuple[bytes, dict[str, str]]:

@@ -149,15 +149,17 @@ class OpenInference:
             raise InferenceRefusedError(InferenceErrorCode.INVALID, manifest.why_not_shared)
         if manifest.tensors is not None:
             return await self._infer_named(manifest, inputs, outputs, _timeout_s(timeout_us))
-        given = _only_input(manifest, inputs)
+        input_tensor = _only_input(manifest, inputs)
         names = _tensor_names(manifest)
-        unknown = next((wanted for wanted in outputs if wanted not in names.values()), None)
+        unknown = next(
+            (requested for requested in outputs if requested not in names.values()), None
+        )
         if unknown is not None:
             text = f"{name} has no output {unknown!r:.60}; its output is {_either(names.values())}"
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
-        output = outputs[0] if outputs else names[given.name]
+        output = outputs[0] if outputs else names[input_tensor.name]
         form = WireTensorInfo.of(manifest.inputs[0])
-        packed = PackedTensor(form, values=given.values(manifest.inputs[0].info))
+        packed = PackedTensor(form, values=input_tensor.values(manifest.inputs[0].info))
         now_s = time.monotonic()
         job = InferenceJob(
             packed, now_s + _timeout_s(timeout_us), now_s, model=name, own=False, caller=PROGRAMS
@@ -183,22 +185,24 @@ class OpenInference:
     ) -> InferenceResponse:
         """Run a model that is not plain, which is only possible locally. Raises InferenceRefusedError."""
         assert manifest.tensors is not None
-        name, known = manifest.name, [each.name for each in manifest.tensors.outputs]
-        unknown = next((wanted for wanted in outputs if wanted not in known), None)
+        name, output_names = manifest.name, [tensor.name for tensor in manifest.tensors.outputs]
+        unknown = next((output for output in outputs if output not in output_names), None)
         if unknown is not None:
-            text = f"{name} has no output {unknown!r:.60}; its outputs are {', '.join(known)}"
+            text = (
+                f"{name} has no output {unknown!r:.60}; its outputs are {', '.join(output_names)}"
+            )
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         served = self._local_model(name)
         if served is None:
             text = f"{name} runs only where [share] names it, and is not running on this device now; {NOT_SHARED}"
             raise InferenceRefusedError(InferenceErrorCode.BUSY, text)
-        given = {each.name: each.array() for each in inputs}
+        input_arrays = {tensor.name: tensor.array() for tensor in inputs}
         try:
-            result, step = await served.run_named(given, time.monotonic() + timeout_s)
+            result, step = await served.run_named(input_arrays, time.monotonic() + timeout_s)
         except JobRefusedError as refusal:
             raise InferenceRefusedError(_REASONS[refusal.failure], refusal.reason) from None
-        wanted = {each: result.outputs[each] for each in outputs or known}
-        return InferenceResponse(name, step.version, wanted, _parameters((step,), "full"))
+        output_arrays = {output: result.outputs[output] for output in outputs or output_names}
+        return InferenceResponse(name, step.version, output_arrays, _parameters((step,), "full"))
 
     def _local_model(self, name: str) -> ServedModel | None:
         """Return a model that this device runs and shares, even if it cannot be offloaded to it; otherwise None."""
@@ -230,25 +234,27 @@ def _only_input(manifest: Manifest, inputs: Sequence[RequestTensor]) -> RequestT
     Raises:
         InferenceRefusedError: There is not exactly one input, or its name or shape is wrong.
     """
-    wanted, names = manifest.inputs[0], _tensor_names(manifest)
+    model_input, names = manifest.inputs[0], _tensor_names(manifest)
     name = _either(names)
     if len(inputs) != 1:
         text = f"{manifest.name} takes one input, {name}, not {len(inputs)}"
         raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
-    given = inputs[0]
-    if given.name not in names:
-        text = f"{manifest.name} has no input {given.name!r:.60}; its input is {name}"
+    tensor = inputs[0]
+    if tensor.name not in names:
+        text = f"{manifest.name} has no input {tensor.name!r:.60}; its input is {name}"
         raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
-    if given.shape != wanted.shape:
-        text = f"input {given.name} has the shape {list(wanted.shape)}, not {list(given.shape)}"
+    if tensor.shape != model_input.shape:
+        text = (
+            f"input {tensor.name} has the shape {list(model_input.shape)}, not {list(tensor.shape)}"
+        )
         raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
-    return given
+    return tensor
 
 
 def _tensor_names(manifest: Manifest) -> dict[str, str]:
     """Return the accepted input names, each mapped to the corresponding output name."""
     usual = {_name(manifest.inputs[0], "input"): _name(manifest.outputs[0], "output")}
-    return usual | {taken: given for taken, given in manifest.tensor_names if taken not in usual}
+    return usual | {taken: output for taken, output in manifest.tensor_names if taken not in usual}
 
 
 def _either(names: Iterable[str]) -> str:

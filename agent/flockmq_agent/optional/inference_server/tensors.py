@@ -62,7 +62,9 @@ def datatype_of(dtype: npt.DTypeLike) -> str:
         return TEXT
     if kind.kind == "b":
         return "BOOL"
-    return next(name for name, each in DATATYPES.items() if each == kind and name != "BOOL")
+    return next(
+        name for name, candidate in DATATYPES.items() if candidate == kind and name != "BOOL"
+    )
 
 
 def as_bytes(values: npt.NDArray[Any]) -> bytes:
@@ -109,8 +111,8 @@ class RequestTensor(NamedTuple):
             return np.array(self._texts(), object).reshape(self.shape)
         kind = DATATYPES.get(self.datatype)
         if kind is None:
-            known = ", ".join([*DATATYPES, TEXT])
-            text = f"input {self.name} has the type {self.datatype!r:.40}, which is not supported; use one of {known}"
+            types = ", ".join([*DATATYPES, TEXT])
+            text = f"input {self.name} has the type {self.datatype!r:.40}, which is not supported; use one of {types}"
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         data: Any = self.data
         from_data = self._from_bytes if isinstance(data, bytes) else self._from_numbers
@@ -131,8 +133,8 @@ class RequestTensor(NamedTuple):
             if isinstance(self.data, msgspec.Raw):
                 texts = _texts_of_json(self.data, len(self.shape))
             else:
-                given: Any = self.data
-                parts = _split_strings(given) if isinstance(given, bytes) else given
+                content: Any = self.data
+                parts = _split_strings(content) if isinstance(content, bytes) else content
                 texts = [bytes(part).decode() for part in parts]
         except ValueError as error:  # includes msgspec's errors and UnicodeDecodeError
             text = f"input {self.name} is not an array of texts in UTF-8: {error}"

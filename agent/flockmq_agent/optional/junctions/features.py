@@ -76,7 +76,7 @@ def fill_row(
         ValueError: A reading does not have four approaches, or its phase is not 0 to 3; the row is unchanged.
     """
     turned = _scaled(own)[_TURNS]
-    known = [
+    upstream_readings = [
         (approach, _scaled(reading))
         for approach, name in enumerate(approaches_upstream)
         if name is not None and (reading := neighbours.get(name)) is not None
@@ -84,7 +84,7 @@ def fill_row(
     blocks = row.reshape(APPROACHES, BLOCK_CHANNELS)
     blocks[:, :OWN_CHANNELS] = turned
     blocks[:, OWN_CHANNELS:] = 0.0
-    for approach, upstream in known:
+    for approach, upstream in upstream_readings:
         blocks[approach, OWN_CHANNELS] = 1.0
         blocks[approach, OWN_CHANNELS + 1 :] = upstream[_TURNS[approach]]
 

@@ -215,7 +215,7 @@ class TraceSensor:
     def _observe(self, tick: int) -> Observation | None:
         try:
             line = _second(self._lines[tick % len(self._lines)])
-            sightings = tuple(self._sighting(*each) for each in line.stopped)
+            sightings = tuple(self._sighting(*vehicle) for vehicle in line.stopped)
         except (msgspec.MsgspecError, IndexError):
             self.unreadable += 1
             return None

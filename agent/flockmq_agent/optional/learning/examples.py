@@ -76,7 +76,7 @@ class ExampleFolder:
 
     def load(self) -> list[StoredLesson]:
         """Return all lessons, the oldest first."""
-        found = []
+        lessons = []
         for path in sorted(self._folder.glob("*.npz")):
             self._number = max(self._number, int(path.stem) if path.stem.isdecimal() else 0)
             try:
@@ -92,10 +92,10 @@ class ExampleFolder:
                     path.rename(path.with_suffix(".damaged"))
                 continue
             if about.format == FORMAT:
-                found.append(StoredLesson(*_of(about), path, size_bytes, about.for_refits))
+                lessons.append(StoredLesson(*_of(about), path, size_bytes, about.for_refits))
             else:
                 logger.warning("%s was written by a later release, and is not used", path)
-        return found
+        return lessons
 
     def add(self, label: str, by: str, at_ms: int, examples: Sequence[Any]) -> StoredLesson:
         """Store a lesson.
@@ -112,7 +112,7 @@ class ExampleFolder:
 
     def narrow(self, lesson: StoredLesson, positions: Collection[int]) -> StoredLesson | None:
         """Keep only some examples of a lesson. If none remains, delete it and return None."""
-        examples = [each for at, each in enumerate(self.read(lesson)) if at in positions]
+        examples = [example for at, example in enumerate(self.read(lesson)) if at in positions]
         if not examples:
             self.remove([lesson])
             return None
@@ -123,11 +123,11 @@ class ExampleFolder:
 
     def _write(self, path: Path, about: _About, examples: Sequence[Any]) -> StoredLesson:
         arrays: dict[str, Any] = {_ABOUT: np.array(msgspec.json.encode(about).decode())}
-        for number, given in enumerate(examples):
-            if isinstance(given, dict):
-                arrays |= {f"{number}/{name}": _storable(each) for name, each in given.items()}
+        for number, example in enumerate(examples):
+            if isinstance(example, dict):
+                arrays |= {f"{number}/{name}": _storable(array) for name, array in example.items()}
             else:
-                arrays[str(number)] = given
+                arrays[str(number)] = example
         data = io.BytesIO()
         np.savez_compressed(data, **arrays)
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -110,12 +110,12 @@ class LabelSpace:
                 f"the model gives {np.size(features)} features, but {self.features} are expected"
             )
         with np.errstate(over="ignore", invalid="ignore"):
-            given = np.ravel(features).astype(np.float32)
-            found: Vector = self._matrix @ (given - self._offset)
-            length = float(np.linalg.norm(found.astype(np.float64)))
+            flat = np.ravel(features).astype(np.float32)
+            projected: Vector = self._matrix @ (flat - self._offset)
+            length = float(np.linalg.norm(projected.astype(np.float64)))
         if not np.isfinite(length):
             raise ValueError("a feature is NaN, infinite or too large")
-        return found / np.float32(max(1.0, length))
+        return projected / np.float32(max(1.0, length))
 
     def encode(self) -> bytes:
         """Encode the label file that is distributed with the model."""
@@ -171,12 +171,16 @@ class LabelSpace:
         Args:
             examples: The features of each label's examples, one row per example.
         """
-        rows = [np.asarray(each, np.float64) for each in examples.values()]
+        rows = [np.asarray(features, np.float64) for features in examples.values()]
         every = np.concatenate(rows)
         offset = every.mean(axis=0)
-        units = _feature_scales(every, np.concatenate([each - each.mean(axis=0) for each in rows]))
+        units = _feature_scales(
+            every, np.concatenate([label_rows - label_rows.mean(axis=0) for label_rows in rows])
+        )
         wide = _principal_directions((every - offset) / units) / units
-        within = np.concatenate([(each - each.mean(axis=0)) @ wide.T for each in rows])
+        within = np.concatenate(
+            [(label_rows - label_rows.mean(axis=0)) @ wide.T for label_rows in rows]
+        )
         covariance = within.T @ within / len(within)
         equal = np.trace(covariance) / len(covariance) or 1.0
         covariance = (1 - SHRINKAGE) * covariance + SHRINKAGE * equal * np.eye(len(covariance))
@@ -186,7 +190,7 @@ class LabelSpace:
         matrix /= np.quantile(lengths, INSIDE) or 1.0
         space = cls(offset.astype(np.float32), matrix.astype(np.float32))
         space.means = {
-            name: np.mean([space.vector(each) for each in features], axis=0, dtype=np.float32)
+            name: np.mean([space.vector(example) for example in features], axis=0, dtype=np.float32)
             for name, features in examples.items()
         }
         return space
@@ -213,11 +217,11 @@ def _principal_directions(centred: npt.NDArray[np.float64]) -> npt.NDArray[np.fl
     features = centred.shape[1]
     if features <= VALUES_MAX:
         return np.eye(features)
-    found = np.random.default_rng(1).normal(size=(features, VALUES_MAX))
+    directions = np.random.default_rng(1).normal(size=(features, VALUES_MAX))
     damping = 1e-3 * np.sum(centred**2) / features or 1.0
     for _ in range(ROUNDS):  # subspace iteration converges on the principal directions
-        found, _ = np.linalg.qr(centred.T @ (centred @ found) + damping * found)
-    return found.T
+        directions, _ = np.linalg.qr(centred.T @ (centred @ directions) + damping * directions)
+    return directions.T
 
 
 def _bytes(values: Vector) -> bytes:

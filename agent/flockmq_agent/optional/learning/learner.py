@@ -150,9 +150,9 @@ class Learner:
             return ""
         return self._classify(decision, self._input)
 
-    def _classify(self, decision: Decision[Any], given: Any) -> str:
+    def _classify(self, decision: Decision[Any], model_input: Any) -> str:
         is_student = decision.provenance is not None and decision.provenance.kind == "student"
-        if is_student and not any(each.classes for each in decision.model.outputs):
+        if is_student and not any(tensor.classes for tensor in decision.model.outputs):
             return ""  # it has other features than its teacher, unless both score the same classes
         assert self._space is not None, "its files are known"
         try:
@@ -161,7 +161,7 @@ class Learner:
             self._problem = str(error)
             return ""
         self._problem = ""
-        self._recent.add(decision.captured_ns, given, vector)
+        self._recent.add(decision.captured_ns, model_input, vector)
         nearest = self._votes.nearest(vector, now=True)
         self._current_label = nearest.label if nearest is not None else ""
         return self._current_label
@@ -197,23 +197,30 @@ class Learner:
                     f"the model had no reading in the last {seconds:g} s"
                     + (f": {self._problem}" if self._problem else "; `flockmq status` may say why")
                 )
-            lessons = {each.path for each in self._stored}
-            readings, corrected = [each for each in recent if each.lesson not in lessons], None
+            lessons = {earlier.path for earlier in self._stored}
+            readings, corrected = (
+                [reading for reading in recent if reading.lesson not in lessons],
+                None,
+            )
             if not readings:
-                corrected = next(each for each in self._stored if each.path == recent[-1].lesson)
+                corrected = next(
+                    earlier for earlier in self._stored if earlier.path == recent[-1].lesson
+                )
                 if label_key(corrected.label) == label_key(label):
                     return TeachingResult(label, 0)
-                readings = [each for each in recent if each.lesson == corrected.path]
+                readings = [reading for reading in recent if reading.lesson == corrected.path]
             seen = examples_among(readings)
-            given = [each.given for each in seen]
-            store = asyncio.to_thread(self._store, label, by, given)
+            model_inputs = [reading.given for reading in seen]
+            store = asyncio.to_thread(self._store, label, by, model_inputs)
             stored, evicted = await run_to_completion(store)
-            for each in readings:
-                each.lesson = stored.path
-            known = self._own.about(label)
-            kept = [each for each in known.lessons if each.stored not in evicted] if known else []
-            lesson = OwnLesson(stored, [each.vector for each in seen])
-            self._own.change(label, [*kept, lesson])
+            for reading in readings:
+                reading.lesson = stored.path
+            own_label = self._own.about(label)
+            remaining = (
+                [own for own in own_label.lessons if own.stored not in evicted] if own_label else []
+            )
+            lesson = OwnLesson(stored, [reading.vector for reading in seen])
+            self._own.change(label, [*remaining, lesson])
             try:
                 if corrected is not None:
                     await self._withdraw(readings, corrected)
@@ -228,23 +235,25 @@ class Learner:
             NotTaught: The device was not taught this label, or the disk cannot be written.
         """
         async with self._changing:
-            found = [each for each in self._stored if label_key(each.label) == label_key(label)]
-            if not found:
-                known = {label_key(each.label): each.label for each in self._stored}
+            lessons = [
+                lesson for lesson in self._stored if label_key(lesson.label) == label_key(label)
+            ]
+            if not lessons:
+                labels = {label_key(lesson.label): lesson.label for lesson in self._stored}
                 raise NotTaught(
                     f"nobody has taught this device {normalise_label(label)!r}; it was taught: "
-                    + (", ".join(sorted(known.values())) or "nothing")
+                    + (", ".join(sorted(labels.values())) or "nothing")
                 )
             try:
-                await run_to_completion(asyncio.to_thread(self._examples.remove, found))
+                await run_to_completion(asyncio.to_thread(self._examples.remove, lessons))
             except OSError as error:
                 raise NotTaught(f"{error.filename} cannot be deleted: {error.strerror}") from None
             self._stored = [
-                each for each in self._stored if label_key(each.label) != label_key(label)
+                lesson for lesson in self._stored if label_key(lesson.label) != label_key(label)
             ]
             self._own.change(label, [])
             await self._teach_own()
-        return TeachingResult(found[-1].label, sum(each.examples for each in found))
+        return TeachingResult(lessons[-1].label, sum(lesson.examples for lesson in lessons))
 
     def wake(self) -> None:
         """Wake the background task, because a lesson from another device has arrived."""
@@ -262,18 +271,18 @@ class Learner:
         teachers = self._votes.labels()
         for name, spellings in sorted(teachers.items()):
             own = self._own.about(name)
-            lessons = [each.stored for each in own.lessons] if own is not None else []
+            lessons = [lesson.stored for lesson in own.lessons] if own is not None else []
             labels.append(
                 {
                     "label": name,
                     "devices": sorted(spellings.keys() - {OWN, MAKER}),
                     "maker": MAKER in spellings,
-                    "examples": sum(each.examples for each in lessons),
+                    "examples": sum(lesson.examples for lesson in lessons),
                     "tested": len(own.tested) if own is not None else 0,
                     "recognised": own.recognised if own is not None else 0,
                     "lessons": [
-                        {"by": each.by, "at_ms": each.at_ms, "examples": each.examples}
-                        for each in lessons
+                        {"by": lesson.by, "at_ms": lesson.at_ms, "examples": lesson.examples}
+                        for lesson in lessons
                     ],
                 }
             )
@@ -292,7 +301,7 @@ class Learner:
         """Return the labels whose examples are incompatible with the running version."""
         if self._manifest is None:
             return []
-        taught = {each.label for each in self._stored}
+        taught = {lesson.label for lesson in self._stored}
         return sorted(label for label in taught if self._own.about(label) is None)
 
     # The background task.
@@ -326,11 +335,13 @@ class Learner:
         self._problem = f"version {manifest.version} is still processing the examples"
         seen: dict[StoredLesson, OwnLesson] = {}
         while True:
-            for stored in [each for each in self._stored if each not in seen]:
+            for stored in [lesson for lesson in self._stored if lesson not in seen]:
                 seen[stored] = OwnLesson(stored, await self._evaluate(stored, space))
             async with self._changing:  # a lesson may have been taught meanwhile
-                if all(each in seen for each in self._stored):
-                    own = OwnLessons([seen[each] for each in self._stored if seen[each].vectors])
+                if all(lesson in seen for lesson in self._stored):
+                    own = OwnLessons(
+                        [seen[lesson] for lesson in self._stored if seen[lesson].vectors]
+                    )
                     await self._use(manifest, space, own)
                     return
 
@@ -338,7 +349,7 @@ class Learner:
         """Switch recognition to a version's label space."""
         await self._compare(manifest, space, own)
         self._space, self._manifest, self._own = space, manifest, own
-        self._files = frozenset(each.content.sha256 for each in manifest.variants)
+        self._files = frozenset(variant.content.sha256 for variant in manifest.variants)
         self._space_id = space.id(manifest.variants[0].content.sha256)
         self._recent.clear()
         self._accepted.clear()
@@ -374,7 +385,7 @@ class Learner:
         model = self._client.in_use
         if model is None:
             raise ValueError("it does not run yet")
-        outputs = {each.name: each for each in model.outputs} or {"": model.output}
+        outputs = {tensor.name: tensor for tensor in model.outputs} or {"": model.output}
         features = math.prod(outputs[self._output(outputs)].shape)
         if features > FEATURES_MAX:
             raise ValueError(
@@ -385,11 +396,11 @@ class Learner:
     async def _evaluate(self, stored: StoredLesson, space: LabelSpace) -> list[Vector]:
         """Return the vectors of a lesson's examples, skipping examples on which the running version fails."""
         vectors, problem = [], ""
-        for given in await asyncio.to_thread(self._examples.read, stored):
-            by_name = isinstance(given, dict)
+        for model_input in await asyncio.to_thread(self._examples.read, stored):
+            by_name = isinstance(model_input, dict)
             infer: Any = self._client.infer_named if by_name else self._client.infer_filled
             try:
-                _, result = await infer(partial(restore_input, given), is_reading=False)
+                _, result = await infer(partial(restore_input, model_input), is_reading=False)
                 vectors.append(space.vector(self._features(result)))
             except (InferenceError, ValueError) as error:
                 problem = str(error)
@@ -400,22 +411,22 @@ class Learner:
     # Own lessons.
 
     def _store(
-        self, label: str, by: str, given: Sequence[Any]
+        self, label: str, by: str, model_inputs: Sequence[Any]
     ) -> tuple[StoredLesson, list[StoredLesson]]:
         """Store a lesson, and return it with the label's oldest lessons that were evicted for it. Blocks.
 
         Raises:
             NotTaught: A storage limit is reached, or the disk cannot be written.
         """
-        mine = [each for each in self._stored if label_key(each.label) == label_key(label)]
-        if not mine and len({label_key(each.label) for each in self._stored}) >= LABELS_MAX:
+        mine = [lesson for lesson in self._stored if label_key(lesson.label) == label_key(label)]
+        if not mine and len({label_key(lesson.label) for lesson in self._stored}) >= LABELS_MAX:
             raise NotTaught(f"this device was taught {LABELS_MAX} labels; let it forget one first")
         try:
-            stored = self._examples.add(label, by, self._here.now_ms(), given)
+            stored = self._examples.add(label, by, self._here.now_ms(), model_inputs)
             every = [*self._stored, stored]
             evicted: list[StoredLesson] = []
-            while sum(each.size_bytes for each in every) > BYTES_MAX or (
-                stored.examples + sum(each.examples for each in mine) > EXAMPLES_MAX
+            while sum(lesson.size_bytes for lesson in every) > BYTES_MAX or (
+                stored.examples + sum(lesson.examples for lesson in mine) > EXAMPLES_MAX
             ):
                 if not mine:
                     self._examples.remove([stored])
@@ -435,11 +446,11 @@ class Learner:
 
     async def _withdraw(self, readings: Sequence[RecentInput], stored: StoredLesson) -> None:
         """Remove readings from a lesson of the running version. Raises NotTaught if the disk cannot be written."""
-        known = self._own.about(stored.label)
-        assert known is not None, "a new version empties the recent inputs"
-        vectors = next(each.vectors for each in known.lessons if each.stored == stored)
-        moved = {id(each.vector) for each in readings}
-        positions = [at for at, each in enumerate(vectors) if id(each) not in moved]
+        own_label = self._own.about(stored.label)
+        assert own_label is not None, "a new version empties the recent inputs"
+        vectors = next(lesson.vectors for lesson in own_label.lessons if lesson.stored == stored)
+        moved = {id(reading.vector) for reading in readings}
+        positions = [at for at, vector in enumerate(vectors) if id(vector) not in moved]
         try:
             rest = await run_to_completion(
                 asyncio.to_thread(self._examples.narrow, stored, positions)
@@ -451,11 +462,11 @@ class Learner:
         logger.warning(
             "there was no new reading, so the last ones no longer count as %r", stored.label
         )
-        remaining = (rest if each == stored else each for each in self._stored)
-        self._stored = [each for each in remaining if each is not None]
+        remaining = (rest if lesson == stored else lesson for lesson in self._stored)
+        self._stored = [lesson for lesson in remaining if lesson is not None]
         narrowed = None if rest is None else OwnLesson(rest, [vectors[at] for at in positions])
-        lessons = (narrowed if each.stored == stored else each for each in known.lessons)
-        self._own.change(stored.label, [each for each in lessons if each is not None])
+        lessons = (narrowed if lesson.stored == stored else lesson for lesson in own_label.lessons)
+        self._own.change(stored.label, [lesson for lesson in lessons if lesson is not None])
 
     async def _teach_own(self) -> None:
         """Update this device's votes from its own lessons, and publish the shared means if they have changed."""
@@ -482,26 +493,26 @@ class Learner:
         """Update the votes from the lessons of other devices that match the running version."""
         if self._space is None:
             return
-        found = {
+        lessons = {
             device: lesson
             for (device, model), lesson in self._world.snapshot().lessons.items()
             if model == self._name and device != self._here.device
         }
         self._ignored = {
             device: problem
-            for device, lesson in found.items()
+            for device, lesson in lessons.items()
             if (problem := self._incompatibility(lesson))
         }
-        for device in self._accepted.keys() - found.keys() | self._ignored.keys():
+        for device in self._accepted.keys() - lessons.keys() | self._ignored.keys():
             if self._accepted.pop(device, None) is not None:
                 self._votes.teach(device, {})
-        for device, lesson in found.items():
+        for device, lesson in lessons.items():
             if device in self._ignored or self._accepted.get(device) is lesson:
                 continue
             self._accepted[device] = lesson
             means = {
-                label: np.frombuffer(each.mean, "<f2").astype(np.float32)
-                for name, each in lesson.labels.items()
+                label: np.frombuffer(label_mean.mean, "<f2").astype(np.float32)
+                for name, label_mean in lesson.labels.items()
                 if not name_problem(label := normalise_label(name))
             }
             self._votes.teach(device, means)
@@ -512,7 +523,9 @@ class Learner:
         assert self._space is not None
         if lesson.space != self._space_id:
             return "it belongs to another version of the model"
-        if any(len(each.mean) != 2 * self._space.values for each in lesson.labels.values()):
+        if any(
+            len(label_mean.mean) != 2 * self._space.values for label_mean in lesson.labels.values()
+        ):
             return "its means have the wrong length"
         return ""
 
@@ -523,7 +536,7 @@ class Learner:
         if len(result.outputs) < 2:
             return result.output
         name = self._output(result.outputs)
-        (tensor,) = (each for each in result.model.outputs if each.name == name)
+        (tensor,) = (output for output in result.model.outputs if output.name == name)
         return np.ravel(result.outputs[name])[: math.prod(tensor.shape)]
 
     def _output(self, outputs: Mapping[str, Any]) -> str:

@@ -37,7 +37,7 @@ class OwnLesson(NamedTuple):
     @property
     def learnt(self) -> list[Vector]:
         """The training vectors, which contribute to the label's mean."""
-        return [each for number, each in enumerate(self.vectors, 1) if number % TESTED]
+        return [vector for number, vector in enumerate(self.vectors, 1) if number % TESTED]
 
     @property
     def tested(self) -> Sequence[Vector]:
@@ -56,10 +56,10 @@ class OwnLabel:
         self.lessons = lessons
         self.name = lessons[-1].stored.label
         """The label as spelt in the newest lesson."""
-        learnt = [vector for each in lessons for vector in each.learnt]
+        learnt = [vector for lesson in lessons for vector in lesson.learnt]
         self.learnt = len(learnt)
         self.mean: Vector = np.mean(learnt, axis=0)
-        self.tested = [vector for each in lessons for vector in each.tested]
+        self.tested = [vector for lesson in lessons for vector in lesson.tested]
         self.recognised = 0
         """Number of test vectors that are recognised; `OwnLessons.test` updates it."""
 
@@ -73,9 +73,9 @@ class OwnLessons:
 
     def __init__(self, lessons: Iterable[OwnLesson] = ()) -> None:
         by_key: dict[str, list[OwnLesson]] = {}
-        for each in lessons:
-            by_key.setdefault(label_key(each.stored.label), []).append(each)
-        self._labels = {key: OwnLabel(found) for key, found in by_key.items()}
+        for lesson in lessons:
+            by_key.setdefault(label_key(lesson.stored.label), []).append(lesson)
+        self._labels = {key: OwnLabel(label_lessons) for key, label_lessons in by_key.items()}
 
     def change(self, label: str, lessons: Sequence[OwnLesson]) -> None:
         """Replace the lessons for a label. An empty sequence removes the label."""
@@ -89,14 +89,16 @@ class OwnLessons:
 
     def means(self) -> dict[str, Vector]:
         """Return the mean of each label."""
-        return {each.name: each.mean for each in self._labels.values()}
+        return {label.name: label.mean for label in self._labels.values()}
 
     def shared(self) -> dict[str, LabelMean]:
         """Return the means that may be shared: those of labels with at least SHARED_FROM training examples."""
         return {
-            each.name: LabelMean(min(each.learnt, EXAMPLES_MAX), each.mean.astype("<f2").tobytes())
-            for each in self._labels.values()
-            if each.learnt >= SHARED_FROM
+            label.name: LabelMean(
+                min(label.learnt, EXAMPLES_MAX), label.mean.astype("<f2").tobytes()
+            )
+            for label in self._labels.values()
+            if label.learnt >= SHARED_FROM
         }
 
     def test(self, votes: LabelVotes) -> Iterator[None]:
@@ -116,15 +118,15 @@ class OwnLessons:
         votes.teach(OWN, self.means())
         # Sort the labels, since the results of two versions are compared pairwise.
         return [
-            each
+            is_recognised
             for key, label in sorted(self._labels.items())
-            for each in _recognised(votes, key, label)
+            for is_recognised in _recognised(votes, key, label)
         ]
 
 
 def _recognised(votes: LabelVotes, key: str, label: OwnLabel) -> list[bool]:
-    found = map(votes.nearest, label.tested)
-    return [nearest is not None and label_key(nearest.label) == key for nearest in found]
+    predictions = map(votes.nearest, label.tested)
+    return [nearest is not None and label_key(nearest.label) == key for nearest in predictions]
 
 
 def fewer_recognised(now: Sequence[bool], before: Sequence[bool]) -> str:

@@ -67,8 +67,8 @@ class LearningPart(Part):
 
     def current(self, topic_filter: str) -> CurrentValues:
         if topic_filter == LABELS_TOPIC:
-            known = self.learner.report() if self.learner else {"problem": NO_LEARNING}
-            yield LABELS_TOPIC, orjson.dumps(known), 1
+            report = self.learner.report() if self.learner else {"problem": NO_LEARNING}
+            yield LABELS_TOPIC, orjson.dumps(report), 1
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.topic != TEACH_TOPIC:

@@ -44,10 +44,12 @@ class RecentInputs:
         self._inputs: deque[RecentInput] = deque()
         self._size_bytes = 0
 
-    def add(self, at_ns: int, given: Any, vector: Vector) -> None:
+    def add(self, at_ns: int, model_input: Any, vector: Vector) -> None:
         """Add an input, and evict the oldest inputs that exceed the age or size limit."""
-        arrays = given.values() if isinstance(given, dict) else (given,)
-        entry = RecentInput(at_ns, given, vector, sum(np.asarray(each).nbytes for each in arrays))
+        arrays = model_input.values() if isinstance(model_input, dict) else (model_input,)
+        entry = RecentInput(
+            at_ns, model_input, vector, sum(np.asarray(array).nbytes for array in arrays)
+        )
         self._inputs.append(entry)
         self._size_bytes += entry.size_bytes
         oldest_ns = at_ns - round(SECONDS_MAX * 1e9)

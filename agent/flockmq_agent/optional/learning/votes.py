@@ -72,7 +72,7 @@ class LabelVotes:
         # Recompute all of the teacher's labels, since their weights depend on how many labels it teaches.
         self._changed |= before.keys() | now.keys()
         others = self._taught.keys() - {MAKER, OWN}
-        share_max = 1 / median(len(self._taught[each]) for each in others) if others else 1.0
+        share_max = 1 / median(len(self._taught[other]) for other in others) if others else 1.0
         if share_max != self._share_max:
             self._share_max = share_max
             self._changed |= self._means.keys()
@@ -84,7 +84,11 @@ class LabelVotes:
 
     def labels(self) -> dict[str, dict[str, str]]:
         """Return all labels, each with its teachers and how they spell it."""
-        return {self._spelling(key): dict(found) for key, found in self._spellings.items() if found}
+        return {
+            self._spelling(key): dict(spellings)
+            for key, spellings in self._spellings.items()
+            if spellings
+        }
 
     def refresh(self) -> bool:
         """Recompute the mean of one changed label. Return whether to call again."""
@@ -114,14 +118,14 @@ class LabelVotes:
         return NearestLabel(self._names[best], float(np.linalg.norm(self._rows[best] - vector)))
 
     def _aggregate(self, key: str) -> None:
-        found = [(who, taught[key]) for who, taught in self._taught.items() if key in taught]
+        device_means = [(who, taught[key]) for who, taught in self._taught.items() if key in taught]
         self._is_current = False
-        if not found:
+        if not device_means:
             self._means.pop(key, None)
             self._spellings.pop(key, None)
             return
-        votes = [self._votes(who) for who, _ in found]
-        self._means[key] = weighted_median([mean for _, mean in found], votes)
+        votes = [self._votes(who) for who, _ in device_means]
+        self._means[key] = weighted_median([mean for _, mean in device_means], votes)
 
     def _votes(self, teacher: str) -> float:
         """Return a teacher's weight for each of its labels."""

@@ -113,9 +113,9 @@ class OffloadingClient:
         tensors = info.without_joined().inputs
 
         def fill_row(into: InputArray) -> M:
-            given = NamedInputs(tensors)
-            filled = fill(given)
-            (array,) = arrays_of(given, tensors)
+            named_inputs = NamedInputs(tensors)
+            filled = fill(named_inputs)
+            (array,) = arrays_of(named_inputs, tensors)
             if array.shape != into.shape:
                 raise InputRefused(
                     "other devices take one row at a time; give one, or remove [ask]"

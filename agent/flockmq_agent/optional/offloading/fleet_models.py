@@ -146,13 +146,13 @@ def models_of_others(here: LocalDevice, calls: RpcEndpoint, world: World) -> Sha
 def packed_input(name: str, tensor: Tensor, values: npt.ArrayLike) -> PackedTensor:
     """Return real numbers, or quantised integers, as the input of the model `name`. Raises NoAnswer."""
     try:
-        given = np.asarray(values)
-        if given.dtype.kind not in "biuf":  # such as a row from a CSV file or a database
-            given = given.astype(np.float64)
+        model_input = np.asarray(values)
+        if model_input.dtype.kind not in "biuf":  # such as a row from a CSV file or a database
+            model_input = model_input.astype(np.float64)
     except (TypeError, ValueError, OverflowError) as error:
         raise NoAnswer(f"the input for {name} is not an array of numbers: {error}") from None
     try:
-        array = array_for(given, tensor.info, f"the input for {name}")
+        array = array_for(model_input, tensor.info, f"the input for {name}")
     except InputRefused as refused:
         raise NoAnswer(refused.reason) from None
     # The caller may reuse its array while the job waits.

@@ -59,7 +59,7 @@ class PrivacyBudget:
         copy = path.with_suffix(".copy.json")
         consequence = "today's privacy budget counts as spent unless its other file is intact"
         self._files: list[StoredValue[_Spent | None]] = [
-            StoredValue(each, _Spent, None, consequence) for each in (copy, path)
+            StoredValue(file_path, _Spent, None, consequence) for file_path in (copy, path)
         ]
         """There are two files, so that losing one does not reset the budget."""
         self._per_day = per_day
@@ -68,9 +68,9 @@ class PrivacyBudget:
         """Why the amount spent today is unknown, so that the budget is treated as exhausted; empty if it is known."""
         self.problem = ""
         """Why the last write of the budget failed, which blocked the request; empty if it succeeded."""
-        found = [each.stored for each in self._files if each.stored is not None]
-        stored = max(found, default=_Spent())
-        if not found and any(each.was_damaged for each in self._files):
+        records = [file.stored for file in self._files if file.stored is not None]
+        stored = max(records, default=_Spent())
+        if not records and any(file.was_damaged for file in self._files):
             stored = _Spent(now_ms() // DAY_MS, per_day)
             self.unknown = (
                 f"{path} could not be read, so today's privacy budget counts as spent; if this device has sent "

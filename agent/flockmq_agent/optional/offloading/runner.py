@@ -184,26 +184,26 @@ class JobRunner:
         """The models and stages that this device runs for other devices."""
         return [served for served in self._served if served.shared]
 
-    def served(self, wanted: str, *, own: bool = True) -> ServedModel | None:
+    def served(self, id_or_name: str, *, own: bool = True) -> ServedModel | None:
         """Return the local model or stage with an id or name, or None.
 
         Args:
-            wanted: The id or the name.
+            id_or_name: The id or the name.
             own: Whether the request is this device's own. Other callers get only what the device shares.
         """
-        for each in self._served:
-            if wanted in {each.id, each.name}:
-                return each if own or not each.why_not else None
+        for model in self._served:
+            if id_or_name in {model.id, model.name}:
+                return model if own or not model.why_not else None
         return None
 
     def ranked(
-        self, wanted: str, size_bytes: int, without: Sequence[str] = ()
+        self, id_or_name: str, size_bytes: int, without: Sequence[str] = ()
     ) -> list[RemoteWorker]:
         """Return the remote workers that offer an id or a name, lowest expected latency first."""
         now_s = time.monotonic()
         self._refresh(now_s)
         return self._selector.ranked(
-            wanted, size_bytes, now_s, round_trips_ms=self._round_trips_ms, without=without
+            id_or_name, size_bytes, now_s, round_trips_ms=self._round_trips_ms, without=without
         )
 
     def lasting_misses(self) -> list[Miss]:

@@ -166,7 +166,9 @@ class OffloadManager:
     def offered(self) -> frozenset[tuple[str, str, bool]]:
         """Return the parts of this device's offers whose change other devices must learn at once."""
         offers = (served.offer() for served in self._served)
-        return frozenset((each.id, each.version, each.jpeg) for each in offers if each is not None)
+        return frozenset(
+            (offer.id, offer.version, offer.jpeg) for offer in offers if offer is not None
+        )
 
     @property
     def served_others(self) -> int:
@@ -235,11 +237,11 @@ class OffloadManager:
     def report(self) -> OffloadingStatus:
         """Return the offloading status: served models, requested models, remote workers and privacy budget."""
         own_ms = self._client.own_ms if self._client is not None else 0.0
-        wanted = [OffloadTarget(name, name, dtype=self._dtype(name)) for name in self.models.asked]
+        targets = [OffloadTarget(name, name, dtype=self._dtype(name)) for name in self.models.asked]
         if self._ask is not None:
             active = self._active(self._main)
             manifest = active.manifest if active is not None else None
-            wanted += offload_targets(self._ask, manifest, own_ms)
+            targets += offload_targets(self._ask, manifest, own_ms)
         return OffloadingStatus(
             serves={
                 served.name: ServedModelStatus(
@@ -253,7 +255,7 @@ class OffloadManager:
                 for served in self._served
             },
             helped=self.runner.helped,
-            asks={each.name: self._describe(each) for each in wanted},
+            asks={target.name: self._describe(target) for target in targets},
             helpers=self.helpers.report(time.monotonic()),
             privacy_left=self._privacy.budget.left if self._privacy is not None else None,
         )
@@ -276,17 +278,17 @@ class OffloadManager:
         manifest = self.models.manifest(name)
         return manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
 
-    def _describe(self, wanted: OffloadTarget) -> OffloadedModelStatus:
+    def _describe(self, target: OffloadTarget) -> OffloadedModelStatus:
         """Return the remote workers for a target, and the reason if it is not offloaded."""
-        why_not = self._privacy.why_not(wanted.dtype) if self._privacy is not None else ""
+        why_not = self._privacy.why_not(target.dtype) if self._privacy is not None else ""
         return (
             OffloadedModelStatus(devices={}, why_not=why_not)
             if why_not
-            else describe(wanted, self._ranked, self.runner.lasting_misses())
+            else describe(target, self._ranked, self.runner.lasting_misses())
         )
 
-    def _ranked(self, wanted: str) -> list[RemoteWorker]:
-        return self.runner.ranked(wanted, 0)
+    def _ranked(self, id_or_name: str) -> list[RemoteWorker]:
+        return self.runner.ranked(id_or_name, 0)
 
     def _serve_others(self, share: ShareConfig) -> None:
         for name in share.models or (self._main_name,):
@@ -297,12 +299,12 @@ class OffloadManager:
 
     def _serve_itself(self, ask: AskConfig) -> None:
         """Load the stages and the gate that `[ask]` needs on this device."""
-        wanted = [(self._main_name, stage) for stage in ask.stages]
+        needed = [(self._main_name, stage) for stage in ask.stages]
         if ask.gate is not None:
-            wanted.append((ask.gate, ""))
-        known = {(served.model, served.stage) for served in self._served}
-        for model, stage in wanted:
-            if (model, stage) not in known:
+            needed.append((ask.gate, ""))
+        already_served = {(served.model, served.stage) for served in self._served}
+        for model, stage in needed:
+            if (model, stage) not in already_served:
                 self._serve(model, stage, 1, None, 0, shared=False)
 
     def _serve(

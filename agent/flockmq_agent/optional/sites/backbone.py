@@ -349,7 +349,7 @@ class BackboneConnection:
                     packet_id = self._packet_id()
                     if needed:
                         self._required_packet_id = packet_id
-                    pairs = [(each, 0) for each in filters]
+                    pairs = [(topic_filter, 0) for topic_filter in filters]
                     data.append(packets.encode_subscribe(packet_id, pairs))
                 case Unsubscribe(filters):
                     data.append(packets.encode_unsubscribe(self._packet_id(), filters))
@@ -388,14 +388,14 @@ class BackboneConnection:
             if not self._credentials.is_signed(topic, payload):
                 self._unsigned += 1
                 return
-            known = self._node.retained_value(topic) or b""
+            retained = self._node.retained_value(topic) or b""
             importing, fetching = self._versions.get(topic, (b"", None))
-            is_newer = _rank(topic, importing) > max(_rank(topic, known), _rank(topic, payload))
+            is_newer = _rank(topic, importing) > max(_rank(topic, retained), _rank(topic, payload))
             # The signature is checked again because the operator may have been revoked since.
             if is_newer and self._credentials.is_signed(topic, importing):
-                known = importing
-            if _rank(topic, known) >= _rank(topic, payload):
-                if are_concurrent(topic, known, payload):
+                retained = importing
+            if _rank(topic, retained) >= _rank(topic, payload):
+                if are_concurrent(topic, retained, payload):
                     self._publish(superseded_topic_of(topic), payload)
                 return
             if classify(topic).name != "model":

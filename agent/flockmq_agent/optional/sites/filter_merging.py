@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 def merge_overlapping(filters: Iterable[str]) -> set[str]:
     """Return non-overlapping filters that match at least all the topics that `filters` match."""
     merged: set[tuple[str, ...]] = set()
-    for each in filters:
-        joined = tuple(each.split("/"))
-        while other := next((known for known in merged if levels_overlap(known, joined)), None):
+    for topic_filter in filters:
+        joined = tuple(topic_filter.split("/"))
+        while other := next((levels for levels in merged if levels_overlap(levels, joined)), None):
             merged.remove(other)
             joined = _merge(other, joined)
         merged.add(joined)

@@ -88,15 +88,15 @@ class SiteSummary(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def merged_with(self, other: SiteSummary) -> SiteSummary:
         """Return this summary merged with the summary of the other partition of a split site."""
-        found = len(set(self.missing) - set(other.missing))
-        devices = {**self.devices, "up": self.devices.get("up", 0) + found}
-        devices["lost"] = devices.get("lost", 0) - found
+        up_in_other = len(set(self.missing) - set(other.missing))
+        devices = {**self.devices, "up": self.devices.get("up", 0) + up_in_other}
+        devices["lost"] = devices.get("lost", 0) - up_in_other
         models = {name: dict(versions) for name, versions in self.models.items()}
         for name, versions in other.models.items():
             if name in models or len(models) < NAMES_MAX:
                 for version, number in versions.items():
-                    known = models.setdefault(name, {})
-                    known[version] = known.get(version, 0) + number
+                    version_counts = models.setdefault(name, {})
+                    version_counts[version] = version_counts.get(version, 0) + number
         counters = dict(self.counters)
         for name, counter in other.counters.items():
             if name in counters or len(counters) < NAMES_MAX:
@@ -123,12 +123,12 @@ _summary: Final = msgspec.json.Decoder(SiteSummary).decode
 def decode_interest(payload: bytes) -> SubscriptionInterest | None:
     """Decode a subscription interest; return None if the payload is invalid."""
     try:
-        wanted = _wanted(payload)
-        for topic_filter in wanted.filters:
+        interest = _wanted(payload)
+        for topic_filter in interest.filters:
             check_topic_filter(topic_filter)
     except (ValueError, RecursionError):  # errors of msgspec and `TopicError` are ValueErrors
         return None
-    return wanted
+    return interest
 
 
 def decode_summary(payload: bytes) -> SiteSummary | None:
@@ -151,11 +151,11 @@ def mark_clock(payload: bytes, clock: int) -> bytes:
 
 def read_clock(payload: bytes) -> tuple[bytes, int]:
     """Undo `mark_clock`: return the original payload and its clock, which is 0 if there is none."""
-    found = _CLOCK.match(payload)
-    if found is None:
+    match = _CLOCK.match(payload)
+    if match is None:
         return payload, 0
-    rest = payload[found.end() :]
-    return b"{" + rest if rest else b"", int(found[1])
+    rest = payload[match.end() :]
+    return b"{" + rest if rest else b"", int(match[1])
 
 
 def summary_topic(site: str) -> str:

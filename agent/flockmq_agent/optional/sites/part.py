@@ -65,8 +65,8 @@ class SitesPart(Part):
         node, site = self._here.node, self._here.site
         for topic_filter in node.clients.filters_below("flock", "v1"):
             self._on_subscribed(topic_filter)
-        wanted = wanted_topic(site=site, device=node.device)
-        if self._used or self._backbone is not None or node.retained_value(wanted):
+        interest_topic = wanted_topic(site=site, device=node.device)
+        if self._used or self._backbone is not None or node.retained_value(interest_topic):
             self._remote_sites().refresh()  # also withdraws interests from before the restart
 
     def runs(self) -> PartTasks:

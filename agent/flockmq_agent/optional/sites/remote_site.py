@@ -103,7 +103,7 @@ class RemoteSiteView:
 
     def unsubscribe(self, deliver: Callable[[list[Delivered]], None]) -> None:
         """Remove a callback, if it is registered."""
-        self._deliver = [each for each in self._deliver if each != deliver]
+        self._deliver = [callback for callback in self._deliver if callback != deliver]
 
     def newest_event(self, _origin: str, _topic: str) -> tuple[bytes, int] | None:
         """Return None, since no event of a remote site arrives ahead of the others."""

@@ -162,21 +162,22 @@ class RemoteSites:
         if self._summaries_until_s > asyncio.get_running_loop().time():
             own.append(ALL_SUMMARIES)
         asked = (*own, *sorted(self._node.clients.filters_below("flock", "v1")))
-        wanted = [
-            each
-            for each in dict.fromkeys(asked)
-            if len(each) <= FILTER_CHARACTERS_MAX and remote_site_of(each, self._site) is not None
+        remote_filters = [
+            topic_filter
+            for topic_filter in dict.fromkeys(asked)
+            if len(topic_filter) <= FILTER_CHARACTERS_MAX
+            and remote_site_of(topic_filter, self._site) is not None
         ]
-        filters = tuple(wanted[:FILTERS_MAX])
+        filters = tuple(remote_filters[:FILTERS_MAX])
         published_clock = self._node.retained_clock(self._topic)
         repeats = self._is_gateway and is_announcement_due(published_clock, self._node.clock())
         if filters == self._filters and not repeats:
             return
-        if len(wanted) > FILTERS_MAX:
+        if len(remote_filters) > FILTERS_MAX:
             logger.warning(
                 "%s: its clients use %d filters for other sites; only %d are served, so use wildcards",
                 self._node.device,
-                len(wanted),
+                len(remote_filters),
                 FILTERS_MAX,
             )
         payload = b""

@@ -44,17 +44,21 @@ class _SitesCollector(Collector):
         yield gauges(
             "site_there", "1 if the site was heard of in the last minutes", "site", present
         )
-        devices = {(name, state): n for name, each in sites for state, n in each.devices.items()}
+        devices = {
+            (name, state): n for name, summary in sites for state, n in summary.devices.items()
+        }
         yield gauges("site_devices", "Devices of each site, by state", "site state", devices)
-        obstacles = {name: each.obstacles for name, each in sites}
+        obstacles = {name: summary.obstacles for name, summary in sites}
         yield gauges("site_obstacles", "Obstacles that each site knows", "site", obstacles)
-        problems = {name: len(each.problems) for name, each in sites}
+        problems = {name: len(summary.problems) for name, summary in sites}
         yield gauges("site_problems", "Problems that need attention at each site", "site", problems)
-        counts = {(name, count): n for name, each in sites for count, n in each.counts.items()}
+        counts = {
+            (name, count): n for name, summary in sites for count, n in summary.counts.items()
+        }
         yield gauges("site_count", "Totals of each site, by name", "site name", counts)
         running: Counter[tuple[str, str, str]] = Counter()
-        for name, each in sites:
-            for model, versions in each.models.items():
+        for name, summary in sites:
+            for model, versions in summary.models.items():
                 for version, n in versions.items():
                     running[name, model, version] = n
         yield gauges(

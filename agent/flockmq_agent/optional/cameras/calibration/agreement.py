@@ -41,9 +41,9 @@ def agrees(matcher: Matcher, guess: Guess, rows: Array) -> bool:
     random = np.random.default_rng(0)
     all_times = np.unique(rows[:, 0])
     times = random.permutation(all_times)[:FRAMES_MAX]
-    frames = [edges_and_errors(rows[rows[:, 0] == each], matcher.aspect) for each in times]
+    frames = [edges_and_errors(rows[rows[:, 0] == at_s], matcher.aspect) for at_s in times]
     matches, possible = _count(matcher, guess, frames, times)
-    matched_s, shared_s = (len(np.unique(times[each > 0] // 1)) for each in (matches, possible))
+    matched_s, shared_s = (len(np.unique(times[counts > 0] // 1)) for counts in (matches, possible))
     if matched_s < max(MATCHED_S_MIN, MATCHED_SHARE_MIN * shared_s):
         return False
     chance = _mean_share(*_count(matcher, guess, frames, random.permutation(times)))

@@ -71,7 +71,7 @@ class Guess(NamedTuple):
         ahead = self.radius_m * np.array([-right[1], right[0]])
         near_and_far = np.stack([places - ahead, places + ahead])
         points = np.concatenate(
-            [self.camera.project(near_and_far, each) for each in (0.0, self.height_m)]
+            [self.camera.project(near_and_far, z_m) for z_m in (0.0, self.height_m)]
         )
         u, v = points[..., 0], points[..., 1]
         return np.stack([u.mean(axis=0), v.max(axis=0), v.min(axis=0)], axis=-1)
@@ -120,10 +120,10 @@ class Matcher:
     def match(self, guess: Guess, times: Array) -> tuple[Array, Array, Array]:
         """Return for each box the squared distance to its best object, and that object's place and velocity."""
         places, velocities = self.objects(times - guess.delay_s)
-        box, _ = known = np.nonzero(np.isfinite(places[..., 0]))
-        misfits = (guess.boxes(places[known]) - self.boxes[box]) / self.errors[box]
+        box, _ = placed = np.nonzero(np.isfinite(places[..., 0]))
+        misfits = (guess.boxes(places[placed]) - self.boxes[box]) / self.errors[box]
         squares = np.full(places.shape[:2], np.inf)
-        squares[known] = np.einsum("ij,ij->i", misfits, misfits)
+        squares[placed] = np.einsum("ij,ij->i", misfits, misfits)
         best = np.arange(len(times)), squares.argmin(axis=1)
         return squares[best], places[best], velocities[best]
 
@@ -147,10 +147,13 @@ class Matcher:
             places, velocities, boxes = places[used], velocities[used], self.boxes[used]
             misfits, *nudged = (
                 (
-                    (each.boxes(places - (each.delay_s - guess.delay_s) * velocities) - boxes)
+                    (variant.boxes(places - (variant.delay_s - guess.delay_s) * velocities) - boxes)
                     * weights
                 ).ravel()
-                for each in (guess, *(start.changed(change + step) for step in unit[free] * NUDGE))
+                for variant in (
+                    guess,
+                    *(start.changed(change + step) for step in unit[free] * NUDGE),
+                )
             )
             slopes = (np.array(nudged) - misfits) / NUDGE
             information = slopes @ slopes.T + prior

@@ -51,9 +51,9 @@ class CalibrationPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._context = context
         self._cameras = {
-            name or UNNAMED: each
-            for name, each in context.sensors.items()
-            if isinstance(each, SeesBoxes)
+            name or UNNAMED: sensor
+            for name, sensor in context.sensors.items()
+            if isinstance(sensor, SeesBoxes)
         }
         self._watches: dict[str, CameraWatch] = {}
         context.calls.serve(SERVICE, self._answer)
@@ -62,11 +62,11 @@ class CalibrationPart(Part):
         return {"calibration": self._run}
 
     def reads(self, topic: str) -> bool:
-        return "/tracks/" in topic and any(each.is_calibrating for each in self._watches.values())
+        return "/tracks/" in topic and any(watch.is_calibrating for watch in self._watches.values())
 
     def problems(self) -> Iterator[ProblemFinding]:
-        for each in self._watches.values():
-            yield from each.problems()
+        for watch in self._watches.values():
+            yield from watch.problems()
 
     async def _run(self) -> None:
         while True:
@@ -89,7 +89,9 @@ class CalibrationPart(Part):
         if name in self._cameras:
             progress = self._watch(name).ask(time.monotonic_ns(), start=asked.start)
         else:
-            cameras = ", ".join(f"{self._context.config.device}/{each}" for each in self._cameras)
+            cameras = ", ".join(
+                f"{self._context.config.device}/{camera_name}" for camera_name in self._cameras
+            )
             progress = CalibrationProgress(
                 name, f"name one of these cameras: {cameras}", is_over=True
             )

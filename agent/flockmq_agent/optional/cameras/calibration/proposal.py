@@ -57,8 +57,8 @@ def lack_of(traffic: Traffic) -> str:
         return "no other observer reports anybody; walk where one does, or drive a robot that has body in [floor]"
     if not (kind := traffic.shared_kind()):
         own, theirs = (
-            ", ".join(sorted(each)[:3])
-            for each in (set(traffic.boxes), {key[0] for key in traffic.tracks})
+            ", ".join(sorted(kinds)[:3])
+            for kinds in (set(traffic.boxes), {key[0] for key in traffic.tracks})
         )
         return (
             f"the camera sees {own}, but the other observers see {theirs}; if these are the same kind, set rename in "
@@ -77,10 +77,10 @@ def propose(traffic: Traffic, options: Options, aspect: float) -> Proposal | str
     rows = np.array(traffic.boxes[kind])
     matcher = Matcher(rows, traffic.objects(kind), aspect, BOXES_MAX)
     height_m = heights_of(options).get(kind)
-    found = search(matcher, kind, height_m, options.lens)
-    if found is None:
+    fit = search(matcher, kind, height_m, options.lens)
+    if fit is None:
         return UNRELATED
-    guess, covariance = found
+    guess, covariance = fit
     squares, places, velocities = matcher.match(guess, matcher.times)
     matched = squares < GATE**2
     if (
@@ -115,7 +115,7 @@ def _is_upside_down(camera: Camera) -> bool:
 
 def _is_steady(places: Array, velocities: Array) -> bool:
     """Return whether objects move like one rigid body, so that a delay looks like a turn."""
-    arms, changes = ((each - each.mean(axis=0)) @ (1, 1j) for each in (places, velocities))
+    arms, changes = ((vectors - vectors.mean(axis=0)) @ (1, 1j) for vectors in (places, velocities))
     rest = changes - arms * np.vdot(arms, changes) / np.vdot(arms, arms)
     return bool(rest.var() < UNSTEADY_MIN * (velocities**2).sum(axis=1).mean())
 

@@ -55,23 +55,23 @@ def search(
         )
     starts = []
     for height in (height_m,) if height_m else HEIGHTS_M:
-        starts += [_by_sizes(matcher, each, height) for each in lenses]
+        starts += [_by_sizes(matcher, candidate, height) for candidate in lenses]
     down = axes_of(0, math.pi / 2, 0)
     starts += [
         Guess(Camera(lenses[len(lenses) // 3], np.array([0, 0, z]), down), 0, height_m or 1.0)
         for z in CEILINGS_M
     ]
     voted = [
-        each
+        peak
         for start in starts
         for delay_s in DELAYS_S
-        for each in _votes(matcher, sized(matcher, start, kind)._replace(delay_s=delay_s))
+        for peak in _votes(matcher, sized(matcher, start, kind)._replace(delay_s=delay_s))
     ]
     if not voted:
         return None
-    voted.sort(key=lambda each: -each[0])
+    voted.sort(key=lambda peak: -peak[0])
     rough = [
-        matcher.refine(each, freedom, (12, 9, 7, 6, 5, 5, 4))[0] for _, each in voted[:CANDIDATES]
+        matcher.refine(guess, freedom, (12, 9, 7, 6, 5, 5, 4))[0] for _, guess in voted[:CANDIDATES]
     ]
     best = sized(matcher, max(rough, key=matcher.score), kind)
     return matcher.refine(best, freedom, (6, 6, 5, 5, 5, *[4] * 8))
@@ -82,7 +82,7 @@ def sized(matcher: Matcher, guess: Guess, kind: str) -> Guess:
     if kind == "person":
         return guess
     middles, half = _middles(matcher), np.outer(matcher.widths, (0.5, 0))
-    left, right = (_at_half_height(guess, middles + each) for each in (-half, half))
+    left, right = (_at_half_height(guess, middles + offset) for offset in (-half, half))
     return guess._replace(radius_m=float(np.median(np.hypot(*(right - left).T))) / 2)
 
 
@@ -99,7 +99,7 @@ def _by_sizes(matcher: Matcher, lens: Intrinsics, height_m: float) -> Guess:
     """Return the camera above the origin whose tilt and height explain the boxes' sizes best."""
     tilts = np.radians(np.arange(0, 71.0))[:, None]
     rays = (rays_of(lens, matcher.boxes[:, [0, edge]]) for edge in (1, 2))
-    foot, head = (np.tan(tilts + np.arctan2(each[:, 1], each[:, 2])) for each in rays)
+    foot, head = (np.tan(tilts + np.arctan2(ray[:, 1], ray[:, 2])) for ray in rays)
     shares = np.log(np.maximum(1 - head / np.maximum(foot, 1e-3), 1e-3))  # of the camera's height
     usual = np.median(shares, axis=1, keepdims=True)
     best = np.where(foot > 0.01, np.minimum(abs(shares - usual), 0.15), 0.15).mean(axis=1).argmin()
@@ -120,13 +120,15 @@ def _votes(matcher: Matcher, start: Guess) -> Iterator[tuple[float, Guess]]:
     middle = np.median(own.real) + 1j * np.median(own.imag)
     cell_m = float(np.clip(0.1 * np.median(abs(own - middle)), CELL_M, 3 * CELL_M))
     moments = matcher.times[:VOTERS], matcher.wrong_times[:VOTERS]
-    theirs = np.stack([matcher.objects(each - start.delay_s)[0] @ (1, 1j) for each in moments])
-    is_chance, box, _ = known = np.nonzero(np.isfinite(theirs))
-    targets, arms, peaks = theirs[known] / cell_m, (own[box] - middle) / cell_m, []
+    theirs = np.stack([matcher.objects(at_s - start.delay_s)[0] @ (1, 1j) for at_s in moments])
+    is_chance, box, _ = placed = np.nonzero(np.isfinite(theirs))
+    targets, arms, peaks = theirs[placed] / cell_m, (own[box] - middle) / cell_m, []
     weights = np.where(is_chance, -0.9, 1.0)
     for heading in np.radians(np.arange(0, 360, 8)):
         shifts = targets - arms * np.exp(1j * heading)
-        rows, columns = (np.floor(each).astype(int) % CELLS for each in (shifts.real, shifts.imag))
+        rows, columns = (
+            np.floor(coordinates).astype(int) % CELLS for coordinates in (shifts.real, shifts.imag)
+        )
         grid = np.bincount(rows * CELLS + columns, weights, CELLS**2).reshape(CELLS, CELLS)
         for axis in (0, 1):
             grid += np.roll(grid, -1, axis)
@@ -134,8 +136,8 @@ def _votes(matcher: Matcher, start: Guess) -> Iterator[tuple[float, Guess]]:
             peaks.append((votes, heading, divmod(grid.argmax(), CELLS), shifts))
     for _ in range(2):
         if peaks:
-            votes, heading, (row, column), shifts = max(peaks, key=lambda each: each[0])
-            peaks = [each for each in peaks if math.cos(each[1] - heading) < 0.85]
+            votes, heading, (row, column), shifts = max(peaks, key=lambda peak: peak[0])
+            peaks = [peak for peak in peaks if math.cos(peak[1] - heading) < 0.85]
             shifts = shifts[
                 ((shifts.real - row) % CELLS <= 2) & ((shifts.imag - column) % CELLS <= 2)
             ]

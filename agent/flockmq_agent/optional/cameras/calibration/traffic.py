@@ -89,7 +89,7 @@ class Traffic:
                 by_object[object_id].append(np.array(rows))
         table, counts = np.full((len(steps), OBJECTS_MAX, 4), np.nan), np.zeros(len(steps), int)
         for tracks in sorted(
-            by_object.values(), key=lambda each: -np.ptp(each[0][:, 1:3], axis=0).max()
+            by_object.values(), key=lambda track: -np.ptp(track[0][:, 1:3], axis=0).max()
         ):
             places, shares = _fused(tracks, steps)
             (at,) = np.nonzero((shares >= (0.5 if observer else 1)) & (counts < OBJECTS_MAX))
@@ -113,7 +113,7 @@ def _fused(tracks: list[Array], steps: Array) -> tuple[Array, Array]:
     sums = np.zeros((6, len(steps)))
     for track in tracks:
         times, *columns = track.T
-        x, y, xx, xy, yy, share = (np.interp(steps, times, each) for each in columns)
+        x, y, xx, xy, yy, share = (np.interp(steps, times, column) for column in columns)
         is_known = (
             np.diff(times, prepend=-np.inf, append=np.inf)[np.searchsorted(times, steps)]
             <= GAP_S_MAX

@@ -95,8 +95,8 @@ class TurnCheck:
         )
         for observer, _ in (+in_view).most_common(WITNESSES_MAX):
             matcher = Matcher(boxes, traffic.objects(kind, observer), self._aspect, BOXES_MAX)
-            if found := _turn(matcher, sized(matcher, guess, kind)):
-                yield observer, *found
+            if turn := _turn(matcher, sized(matcher, guess, kind)):
+                yield observer, *turn
 
 
 def _turn(matcher: Matcher, guess: Guess) -> tuple[Array, float] | None:
@@ -105,12 +105,12 @@ def _turn(matcher: Matcher, guess: Guess) -> tuple[Array, float] | None:
     start = guess._replace(
         camera=camera._replace(axes=turned(camera.axes, _usual_offset(matcher, guess)))
     )
-    found, _ = matcher.refine(start, Freedom(), (6, 5, 4, 4))
-    squares, places, _ = matcher.match(found, matcher.times)
-    matched, by_chance = squares < GATE**2, matcher.match(found, matcher.wrong_times)[0] < GATE**2
+    refined, _ = matcher.refine(start, Freedom(), (6, 5, 4, 4))
+    squares, places, _ = matcher.match(refined, matcher.times)
+    matched, by_chance = squares < GATE**2, matcher.match(refined, matcher.wrong_times)[0] < GATE**2
     if len(np.unique(matcher.cells[matched])) < PLACES_MIN or matched.sum() < 1.3 * by_chance.sum():
         return None
-    rotation = found.camera.axes @ np.linalg.inv(camera.axes)
+    rotation = refined.camera.axes @ np.linalg.inv(camera.axes)
     distance_m = math.hypot(
         np.median(np.hypot(*(places[matched] - camera.position[:2]).T)), camera.position[2]
     )

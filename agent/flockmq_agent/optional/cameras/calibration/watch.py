@@ -108,10 +108,10 @@ class CameraWatch:
             text = lack_of(Traffic(now_ns))
         elif now_ns - traffic.start_ns >= (self._rounds + 1) * ROUND_S * 1e9:
             self._rounds += 1
-            found = await asyncio.to_thread(propose, traffic, frame.options, frame.aspect)
+            outcome = await asyncio.to_thread(propose, traffic, frame.options, frame.aspect)
             if traffic is not self._traffic:  # somebody has started again
                 return
-            text, proposal = str(found), None if isinstance(found, str) else found
+            text, proposal = str(outcome), None if isinstance(outcome, str) else outcome
         elif not self._rounds:
             text = (
                 lack_of(traffic)
@@ -157,7 +157,7 @@ class CameraWatch:
             return None
         traffic = self._traffic = self._traffic or Traffic(now_ns)
         traffic.add_frame(frame.captured_ns, boxes)
-        for each in self._world.floor(self._floor.frame).observers:
-            if (each.device, each.sensor or UNNAMED) != (self._device, self._name):
-                traffic.add_report(each)
+        for observer in self._world.floor(self._floor.frame).observers:
+            if (observer.device, observer.sensor or UNNAMED) != (self._device, self._name):
+                traffic.add_report(observer)
         return traffic

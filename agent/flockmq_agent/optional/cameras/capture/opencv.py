@@ -178,11 +178,11 @@ class OpenCvSource:
         self._capture.set(cv2.CAP_PROP_FOURCC, SINGLE_THREADED)
         self._capture.set(sides[0], width)
         self._capture.set(sides[1], height)
-        given = [round(self._number(side)) for side in sides]
-        if given != [width, height]:
+        actual_size = [round(self._number(side)) for side in sides]
+        if actual_size != [width, height]:
             self.close()
             raise SourceLost(
-                f"it does not support the resolution {[width, height]}; write {given}, or one that `v4l2-ctl "
+                f"it does not support the resolution {[width, height]}; write {actual_size}, or one that `v4l2-ctl "
                 "--list-formats-ext` lists"
             )
 

@@ -93,10 +93,10 @@ class PiCameraSource:
         main = {"format": RGB, "size": size, "preserve_ar": False}
         raw = {"size": half[::-1]}
         camera.configure(camera.create_preview_configuration(main=main, raw=raw))
-        given = camera.camera_configuration()["main"]["format"]
-        if given != RGB:
+        pixel_format = camera.camera_configuration()["main"]["format"]
+        if pixel_format != RGB:
             raise RuntimeError(
-                f"its pictures are {given}, as from a USB camera; write its number as source"
+                f"its pictures are {pixel_format}, as from a USB camera; write its number as source"
             )
         if "ScalerCrop" in camera.camera_controls:
             _, whole, _ = camera.camera_controls["ScalerCrop"]

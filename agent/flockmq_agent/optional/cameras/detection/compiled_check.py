@@ -54,18 +54,20 @@ async def check_compiled(
 
     async def run(client: InferenceClient, pictures: Sequence[Array]) -> Array:
         return np.array(
-            [_comparable((await client.infer(each)).output, format_) for each in pictures]
+            [_comparable((await client.infer(picture)).output, format_) for picture in pictures]
         )
 
     if picture_layout(info.input) is None or cpu.model is None:
         return ""  # the camera refuses this model, or has stopped
     is_quantised, random = bool(cpu.model.input.scale), np.random.default_rng(1)
     pictures = [_picture(info.input, grid, random) for grid in GRIDS]
-    expected, found = await run(cpu, pictures), await run(compiled, pictures)
-    nudged = await run(compiled, [_with_grain(each, 1, random) for each in pictures])
+    expected, actual = await run(cpu, pictures), await run(compiled, pictures)
+    nudged = await run(compiled, [_with_grain(picture, 1, random) for picture in pictures])
     share = ROUNDING_SHARE if is_quantised else QUANTISING_SHARE
-    allowed = NOISE_FACTOR * _size(nudged - found) + share * _size(expected - expected.mean(axis=0))
-    if _size(found - expected) <= allowed:
+    allowed = NOISE_FACTOR * _size(nudged - actual) + share * _size(
+        expected - expected.mean(axis=0)
+    )
+    if _size(actual - expected) <= allowed:
         return ""
     return (
         "edge_tpu_model gives other results than model, by more than rounding explains; compile the file that model "

@@ -79,11 +79,11 @@ def detections_of(
             seen.append(Detection(kind, row[SCORE], tuple(row[BOX])))
     boxes = [detection.box for detection in seen]
     same = overlaps(boxes, boxes) >= SAME_MIN
-    kept: list[int] = []
+    distinct: list[int] = []
     for number in range(len(seen)):
-        if not same[number, kept].any():
-            kept.append(number)
-    return [seen[number] for number in kept]
+        if not same[number, distinct].any():
+            distinct.append(number)
+    return [seen[number] for number in distinct]
 
 
 def read_labels(path: Path) -> dict[int, str]:
@@ -100,13 +100,15 @@ def match_names(
         names: The typed names, in upper or lower case.
         labels: Class number to label.
     """
-    known = {label.casefold(): label for label in labels.values()}
-    known |= {label: label for label in labels.values()}
+    spellings = {label.casefold(): label for label in labels.values()}
+    spellings |= {label: label for label in labels.values()}
     matched, unknown = {}, []
     for name in names:
         typed = clean_name(name)
         short = (shortened(typed, KIND_CHARACTERS_MAX), typed[:KIND_CHARACTERS_MAX])
-        candidates = (known.get(each) or known.get(each.casefold()) for each in short)
+        candidates = (
+            spellings.get(spelling) or spellings.get(spelling.casefold()) for spelling in short
+        )
         label = next(filter(None, candidates), None)
         if label is None and _NAMELESS.fullmatch(typed) and int(typed[6:]) not in labels:
             label = typed

@@ -121,7 +121,7 @@ class Masks:
         if not self._polygons:
             return picture
         if self._mask.shape[:2] != picture.shape[:2]:
-            hidden = [pixels_inside(each, *picture.shape[:2]) for each in self._polygons]
+            hidden = [pixels_inside(polygon, *picture.shape[:2]) for polygon in self._polygons]
             shown = (~np.logical_or.reduce(hidden)).astype(np.uint8)
             self._mask = np.repeat(shown[..., None], 3, axis=2)
         return picture * self._mask

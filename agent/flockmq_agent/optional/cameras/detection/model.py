@@ -72,7 +72,7 @@ class DetectionModel:
     Args:
         format_: The model's format.
         labels: The names of its classes; None if unknown.
-        wanted: The user's options that refer to these classes.
+        selection: The user's options that refer to these classes.
         pixels: How pixels are normalised, if the format leaves it open.
 
     Raises:
@@ -80,7 +80,7 @@ class DetectionModel:
     """
 
     def __init__(
-        self, format_: Format, labels: Labels | None, wanted: ClassSelection, pixels: Pixels
+        self, format_: Format, labels: Labels | None, selection: ClassSelection, pixels: Pixels
     ) -> None:
         self.format = format_
         self._traits = FORMATS.get(format_)
@@ -89,7 +89,7 @@ class DetectionModel:
         if self._traits is not None:
             self.pixels = Pixels(self._traits.mean, self._traits.deviation)
         self._names = {} if labels is None else labels.fit(None)
-        self.kinds, self.heights_m = wanted.among(self._names)
+        self.kinds, self.heights_m = selection.among(self._names)
         self._warned: set[str] = set()
         """The warnings about the model's results that have already been logged."""
 
@@ -109,7 +109,7 @@ class DetectionModel:
             self._traits = FORMATS[self.format]
         if self._traits is not None and JOINED in outputs:
             joined = {JOINED: np.broadcast_to(np.float32(0), outputs[JOINED])}
-            outputs = {name: each.shape for name, each in self._traits.split(joined).items()}
+            outputs = {name: tensor.shape for name, tensor in self._traits.split(joined).items()}
         size, classes = _fit_shapes(self.format, takes, outputs)
         if classes is None and min(self._names, default=0) == 1:  # a partial list may begin at 1
             logger.warning(
@@ -288,9 +288,9 @@ def _shown(outputs: Shapes) -> str:
 
 def describe_unknown_class(name: str, labels: Mapping[int, str]) -> str:
     """Explain that a name in an option is none of the labels."""
-    known = list(labels.values())
-    near = difflib.get_close_matches(name.casefold(), known, n=1)
-    advice = f'did you mean "{near[0]}"?' if near else f"known are: {', '.join(known[:20])}"
+    label_names = list(labels.values())
+    near = difflib.get_close_matches(name.casefold(), label_names, n=1)
+    advice = f'did you mean "{near[0]}"?' if near else f"known are: {', '.join(label_names[:20])}"
     if not labels:
         advice = "set labels to the file with the model's names"
     return f'no class is called "{name}"; {advice}'

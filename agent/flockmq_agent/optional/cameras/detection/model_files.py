@@ -89,7 +89,8 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
     if not suits(Format(options.format), kind):
         raise SensorError(
             f"the model {options.model} is {'an ONNX' if kind is Kind.ONNX else 'a TFLite'} file; set format in "
-            f"[sensor] to what it was exported from, one of {', '.join(each for each in Format if suits(each, kind))}"
+            f"[sensor] to what it was exported from, one of "
+            f"{', '.join(candidate for candidate in Format if suits(candidate, kind))}"
         )
     if kind is Kind.ONNX:
         data = _as_onnx(options, data)
@@ -218,13 +219,13 @@ def _fixed_shape(
         if not all(sides):
             raise ImageSizeError("does not specify the size of its pictures", is_missing=True)
         size = sides[1], sides[0]
-    given = size[1], size[0]
-    if any(fixed not in {0, side} for fixed, side in zip(sides, given, strict=True)):
-        height, width = (fixed or side for fixed, side in zip(sides, given, strict=True))
+    size_sides = size[1], size[0]
+    if any(fixed not in {0, side} for fixed, side in zip(sides, size_sides, strict=True)):
+        height, width = (fixed or side for fixed, side in zip(sides, size_sides, strict=True))
         raise ImageSizeError(f"takes pictures of {[width, height]}, not {list(size)}")
     if in_cells:
-        given = _whole_cells(given[0]), _whole_cells(given[1])
-    grown = (fixed or side for fixed, side in zip(sides, given, strict=True))
+        size_sides = _whole_cells(size_sides[0]), _whole_cells(size_sides[1])
+    grown = (fixed or side for fixed, side in zip(sides, size_sides, strict=True))
     return (takes[0] or 1, takes[1] or 3, *grown)
 
 

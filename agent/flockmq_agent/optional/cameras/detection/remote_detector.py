@@ -226,10 +226,10 @@ class SharedDetector(Detector):
     def _describe(
         self, format_: Format, labels: Labels | None, *, is_published: bool = True
     ) -> DetectionModel:
-        options, wanted = self._options, ClassSelection()
+        options, selection = self._options, ClassSelection()
         if is_published or labels is not None:  # otherwise the model may bring the names
-            wanted = ClassSelection(options.kinds, options.heights_m)
-        return DetectionModel(format_, labels, wanted, Pixels(options.mean, options.deviation))
+            selection = ClassSelection(options.kinds, options.heights_m)
+        return DetectionModel(format_, labels, selection, Pixels(options.mean, options.deviation))
 
 
 def _labels_for(packed: Sequence[str], of_camera: Labels | None) -> Labels | None:
@@ -245,7 +245,7 @@ def _labels_for(packed: Sequence[str], of_camera: Labels | None) -> Labels | Non
 
 def _renumbered(packed: Sequence[str], of_camera: Labels) -> str:
     """Return a class that has another number in the camera's `labels` than in a package; empty if there is none."""
-    names = [each.casefold() for each in packed]
+    names = [label.casefold() for label in packed]
     for at, name in of_camera.fit(None).items():
         if name.casefold() in names and name.casefold() not in names[at : at + 1]:
             return name
@@ -264,8 +264,8 @@ def _converter(version: ModelInterface, default: Pixels) -> Callable[[InputArray
 def _info(manifest: Manifest, answered: ModelInterface) -> ModelInfo:
     """Return a `ModelInfo` for the version that has answered, as if it were loaded."""
     tensor, output = (
-        TensorInfo(each.shape, each.dtype, each.scale, each.zero_point, JOINED)
-        for each in (answered.input, answered.output)
+        TensorInfo(spec.shape, spec.dtype, spec.scale, spec.zero_point, JOINED)
+        for spec in (answered.input, answered.output)
     )
     content = manifest.variants[0].content
     return ModelInfo(content.sha256, content.size_bytes, tensor, output)

@@ -183,7 +183,7 @@ class BoxLocator:
 
     def _span_m(self, corners: Sequence[Vector]) -> float:
         """Return the mean diagonal of the ground behind a box."""
-        a, b, c, d = (self._at_height(each, LYING_M) for each in corners)
+        a, b, c, d = (self._at_height(corner, LYING_M) for corner in corners)
         if not (a and b and c and d):
             return math.inf
         return (math.dist(a[:2], c[:2]) + math.dist(b[:2], d[:2])) / 2
@@ -245,9 +245,9 @@ class BoxLocator:
 
     def _places(self, ray: Vector, *bodies: _Body | None) -> list[FloorPlace]:
         return [
-            FloorPlace(self._x + each.x, self._y + each.y, each.covariance)
-            for each in bodies
-            if each and self._is_in_range(each, ray)
+            FloorPlace(self._x + body.x, self._y + body.y, body.covariance)
+            for body in bodies
+            if body and self._is_in_range(body, ray)
         ]
 
     def _is_in_range(self, body: _Body, ray: Vector) -> bool:

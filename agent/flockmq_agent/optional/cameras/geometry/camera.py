@@ -52,7 +52,7 @@ class Camera(NamedTuple):
             for _ in range(NEWTON_STEPS):
                 terms = [b * (scale * scale * off_axis) ** n for n, b in enumerate(bend, 1)]
                 excess = scale * ahead - 1 - sum(terms)
-                slope = scale * ahead - sum(2 * n * each for n, each in enumerate(terms, 1))
+                slope = scale * ahead - sum(2 * n * term for n, term in enumerate(terms, 1))
                 scale = scale * (1 - np.clip(excess / np.maximum(slope, 0.1), -0.5, 0.5))
             scale = np.where(abs(excess) < 0.01, scale, 1e3)
         points: Array = rays[..., :2] * scale[..., None] * self.lens.focal + self.lens.centre

@@ -21,7 +21,7 @@ HEIGHT_ERROR_MAX: Final = 0.15
 def described(pairs: Pairs, lens: Intrinsics | None, aspect: float | None) -> dict[str, Any]:
     """Return the `grid` on the floor, and the `fit` in sentences, of pairs that have no flaw."""
     points, camera = np.array(pairs, np.float64), fit_camera(pairs, lens, aspect).camera
-    misfits = ", ".join(f"{each:.2f}" for each in misfits_m(points, camera))
+    misfits = ", ".join(f"{misfit_m:.2f}" for misfit_m in misfits_m(points, camera))
     sentences = [f"The floor points are off by {misfits} m, in the order in which they are listed."]
     if camera.height_error <= HEIGHT_ERROR_MAX:
         x, y, height = camera.position

@@ -60,11 +60,11 @@ def fit_camera(pairs: Pairs, lens: Intrinsics | None, aspect: float | None = Non
     fits = [(real_camera(points, None), 2 * SQUEEZED_COST if aspect else 0.0)]
     if aspect:
         fits.append((real_camera(points, None, aspect), 0.0))
-        others = (each for each in SENSOR_ASPECTS if abs(each / aspect - 1) > 0.1)
-        fits += [(real_camera(points, None, each), SQUEEZED_COST) for each in others]
-    best, _ = min(fits, key=lambda each: each[0].cost + each[1])
+        others = (other for other in SENSOR_ASPECTS if abs(other / aspect - 1) > 0.1)
+        fits += [(real_camera(points, None, other), SQUEEZED_COST) for other in others]
+    best, _ = min(fits, key=lambda fit: fit[0].cost + fit[1])
     if aspect and may_be_squeezed(aspect) and len(pairs) >= EXACT_PAIRS:
-        closest, _ = min(fits, key=lambda each: _cost(points, each[0].camera))
+        closest, _ = min(fits, key=lambda fit: _cost(points, fit[0].camera))
         if EXACT_GAIN * _cost(points, closest.camera) < _cost(points, best.camera):
             best = closest
     unreal = _through_homography(points, best.camera)
@@ -105,10 +105,10 @@ def real_camera(points: Array, lens: Intrinsics | None, aspect: float | None = N
         focal, width = math.exp(log_focal), (aspect or 1.6) * math.exp(log_stretch)
         return Intrinsics((focal / width, focal), (0.5 + x, 0.5 + y), (min(bend, 0.05),))
 
-    guesses = [np.array([each, 0, 0, 0, 0.0]) for each in (-0.5, 0, 0.5, 1.2)]
-    guesses += [np.array([each, -0.35, 0, 0, 0]) for each in (-1.0, -0.5, 0)]
-    starts = [(_first_guess(points, lens_of(each)), each) for each in guesses]
-    start, guess = min(starts, key=lambda each: _cost(points, each[0]) + each[1][0] ** 2)
+    guesses = [np.array([log_focal, 0, 0, 0, 0.0]) for log_focal in (-0.5, 0, 0.5, 1.2)]
+    guesses += [np.array([log_focal, -0.35, 0, 0, 0]) for log_focal in (-1.0, -0.5, 0)]
+    starts = [(_first_guess(points, lens_of(guess)), guess) for guess in guesses]
+    start, guess = min(starts, key=lambda pair: _cost(points, pair[0]) + pair[1][0] ** 2)
     weights = _weights(points, start)
 
     def camera_of(values: Array) -> Camera:

@@ -66,7 +66,7 @@ def masked_ground(camera: Camera, reach_m: float, mask: Sequence[Point]) -> Poly
     hull = [
         (a, b)
         for a, b in permutations(set(mask), 2)
-        if all(cross_product(a, b, each) >= -1e-12 for each in mask)
+        if all(cross_product(a, b, corner) >= -1e-12 for corner in mask)
     ]
     lines = np.array([np.cross((*a, 1), (*b, 1)) / math.dist(a, b) for a, b in hull])
 
@@ -87,7 +87,7 @@ def ground_in_tiles(camera: Camera, reach_m: float, tiles: Flags) -> tuple[Polyg
     distances = np.linalg.norm(away, axis=-1, keepdims=True)
     places = camera.position[:2] + away / np.maximum(distances / (1.2 * reach_m), 1)
     is_near = sliding_window_view(distances[..., 0] < reach_m, (2, 2)).any(axis=(2, 3))
-    spans = [np.flatnonzero(each) for each in (tiles & is_near).T]
+    spans = [np.flatnonzero(column_tiles) for column_tiles in (tiles & is_near).T]
     polygons = []
     for has_tiles, run in groupby(range(columns), key=lambda column: len(spans[column]) > 0):
         if has_tiles:
@@ -95,7 +95,7 @@ def ground_in_tiles(camera: Camera, reach_m: float, tiles: Flags) -> tuple[Polyg
             upper = [(span[0], at) for span, at in sides]
             lower = [(span[-1] + 1, at) for span, at in reversed(sides)]
             polygons.append(
-                tuple(tuple(places[each].tolist()) for each in dict.fromkeys(upper + lower))
+                tuple(tuple(places[corner].tolist()) for corner in dict.fromkeys(upper + lower))
             )
     return tuple(polygons)
 
@@ -140,4 +140,4 @@ def _outline(
         if len(corners) <= points_max and areas.min() > negligible:
             break
         corners = np.delete(corners, areas.argmin())
-    return tuple((each.real, each.imag) for each in corners.tolist())
+    return tuple((corner.real, corner.imag) for corner in corners.tolist())

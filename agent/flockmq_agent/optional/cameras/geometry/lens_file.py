@@ -50,15 +50,17 @@ def _fields(text: str) -> dict[str, Any]:
     """Return a file's values by their names, in lower case and without underscores."""
     if text.lstrip().startswith("<"):
         text = re.sub(r"<(rows|cols|dt)>[^<]*</\1>|</?data>", "", text)
-        found = {
+        entries = {
             name: value.split() for name, value in re.findall(r"<(\w+)[^<>]*>([^<]*)</\1>", text)
         }
     else:
         # OpenCV's first line is no YAML. The base loader ignores its tags, and gives only texts.
-        found = next(yaml.load_all(re.sub(r"^%YAML.*", "", text).expandtabs(), yaml.BaseLoader), {})
-    if not isinstance(found, dict):
+        entries = next(
+            yaml.load_all(re.sub(r"^%YAML.*", "", text).expandtabs(), yaml.BaseLoader), {}
+        )
+    if not isinstance(entries, dict):
         raise TypeError("it has no named values")
-    return {name.lower().replace("_", ""): value for name, value in found.items()}
+    return {name.lower().replace("_", ""): value for name, value in entries.items()}
 
 
 def _numbers(fields: dict[str, Any], counts: tuple[int, ...], *names: str) -> Array:
@@ -110,7 +112,9 @@ def _lens_of(fields: dict[str, Any]) -> Intrinsics:
     corner = np.hypot(*(np.maximum(centre, size - centre) / focal))
     bend = _bend(np.r_[terms, np.zeros(8)], corner, is_fisheye=is_fisheye)
     lens = {"focal": focal / size, "centre": (centre + 0.5) / size, "bend": bend}
-    return msgspec.convert({key: each.round(6).tolist() for key, each in lens.items()}, Intrinsics)
+    return msgspec.convert(
+        {key: numbers.round(6).tolist() for key, numbers in lens.items()}, Intrinsics
+    )
 
 
 def _bend(k: Array, corner: float, *, is_fisheye: bool) -> Array:

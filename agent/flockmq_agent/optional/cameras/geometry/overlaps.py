@@ -43,14 +43,14 @@ def suppress(boxes: FloatArray, kinds: FloatArray, scores: FloatArray) -> npt.ND
     """
     left = np.argsort(-scores, kind="stable")
     areas = (boxes[:, 2] - boxes[:, 0]) * (boxes[:, 3] - boxes[:, 1])
-    kept: list[int] = []
-    while left.size and len(kept) < KEPT_MAX:
+    survivors: list[int] = []
+    while left.size and len(survivors) < KEPT_MAX:
         best, left = int(left[0]), left[1:]
-        kept.append(best)
+        survivors.append(best)
         # Inlined, because `overlaps` takes four times as long for one box.
         near, box = boxes[left], boxes[best]
         sides = np.minimum(near[:, 2:], box[2:]) - np.maximum(near[:, :2], box[:2])
         shared = np.maximum(sides[:, 0], 0) * np.maximum(sides[:, 1], 0)
         same = shared >= SUPPRESSED_MIN * (areas[left] + areas[best] - shared)
         left = left[~(same & (kinds[left] == kinds[best]))]
-    return np.array(kept, np.intp)
+    return np.array(survivors, np.intp)

@@ -66,7 +66,7 @@ def _form_flaw(pairs: Pairs) -> str:
     if not 4 <= len(pairs) <= PAIRS_MAX:
         return f"has {len(pairs)} point pairs; give 4 to {PAIRS_MAX}, each as [x, y in the image, x, y in metres]"
     for pair in pairs:
-        if not all(abs(each) < 1e12 for each in pair):
+        if not all(abs(number) < 1e12 for number in pair):
             return f"has the pair {list(pair)}; give finite numbers"
         if not (0 <= pair[0] <= 1 and 0 <= pair[1] <= 1):
             return (
@@ -86,8 +86,8 @@ def _fits_homography(pairs: Pairs) -> bool:
     image, places = points[:, :2] - 0.5, points[:, 2:] - points[:, 2:].mean(axis=0)
     places = np.c_[places / places.std(), np.ones(len(pairs))]
     rows = [
-        np.kron(row, each)
-        for (u, v), each in zip(image, places, strict=True)
+        np.kron(row, place)
+        for (u, v), place in zip(image, places, strict=True)
         for row in ((1, 0, -u), (0, 1, -v))
     ]
     matrix = np.linalg.svd(np.array(rows))[2][-1].reshape(3, 3)
@@ -141,7 +141,7 @@ def _typo(pairs: Pairs, lens: Intrinsics | None, leniency: float) -> str:
         others = np.delete(points, index, axis=0)
         if _has_quadrilateral(others[:, 2:].tolist()):
             fits[index] = real_camera(others, lens)
-    index = min(fits, key=lambda each: fits[each].cost)
+    index = min(fits, key=lambda left_out: fits[left_out].cost)
     camera, rest = fits[index]
     misfit_m = misfits_m(points, camera)[index]
     if (

@@ -78,9 +78,9 @@ class ImagesPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         self.sensors = images_of(context.sensors)
-        kept = context.config.history or HistoryConfig()
+        history = context.config.history or HistoryConfig()
         folder = Path(context.config.state) / FOLDER
-        self._album = ImageStore(folder, kept.pictures_mb * 1_000_000, kept.days)
+        self._album = ImageStore(folder, history.pictures_mb * 1_000_000, history.days)
         self._here = context.here
         self._wall_ms = context.here.now_ms
         self._thread = ThreadPoolExecutor(1, "pictures")

@@ -72,11 +72,11 @@ class ImageStore:
 
     def kept(self) -> list[StoredImage]:
         """List all stored images, the newest first."""
-        found = []
+        images = []
         for path in self._files():
             at_ms, sensor, kind, _ = path.stem.split("_")
-            found.append(StoredImage(path.name, int(at_ms), sensor, kind))
-        return found[::-1]
+            images.append(StoredImage(path.name, int(at_ms), sensor, kind))
+        return images[::-1]
 
     def forget_aged(self, now_ms: int) -> None:
         """Delete up to `AGED_MAX` images that are too old."""
@@ -88,10 +88,10 @@ class ImageStore:
     def _files(self) -> list[Path]:
         """Return the files, the oldest first."""
         try:
-            found = [path for path in self._folder.iterdir() if re.fullmatch(NAME, path.name)]
+            paths = [path for path in self._folder.iterdir() if re.fullmatch(NAME, path.name)]
         except FileNotFoundError:
             return []
-        return sorted(found)
+        return sorted(paths)
 
     def _evict_for(self, more_bytes: int) -> None:
         files = [(path, _disk_usage(path.stat().st_size)) for path in self._files()]

@@ -107,35 +107,36 @@ class ObjectPictures:
             kinds = match_names(self._config.kinds, self._camera.model.names)[0].values()
             tracks = [track for track in tracks if track.kind in kinds]
         now_ns, before = frame.captured_ns, self._in_sight
-        self._in_sight = {each.id: before[each.id] for each in tracks if each.id in before}
+        self._in_sight = {track.id: before[track.id] for track in tracks if track.id in before}
         has_left = len(self._in_sight) < len(before)
         is_new_version = self._model.follower.active is not self._version
         if is_new_version:
             self._version, self._told_ns = self._model.follower.active, now_ns
         repeats = now_ns - self._told_ns >= REPEAT_NS
-        known = [each for each in tracks if each.id in self._in_sight]
-        again = known if is_new_version else self._outdated(known, now_ns)
-        if known and not again and (has_left or repeats):
-            again = [max(known, key=lambda each: each.seen_ns)]
+        pictured = [track for track in tracks if track.id in self._in_sight]
+        again = pictured if is_new_version else self._outdated(pictured, now_ns)
+        if pictured and not again and (has_left or repeats):
+            again = [max(pictured, key=lambda track: track.seen_ns)]
         for track in again:
             self._best.renew(frame, track, options.masks)
         self._best.see(frame, tracks, options.masks)
-        new = {each.id: _Shot(each, now_ns) for each in self._best.take()[0]}
+        new = {track.id: _Shot(track, now_ns) for track in self._best.take()[0]}
         self._in_sight |= new
-        due = dict.fromkeys([*(each.id for each in again), *new])
+        due = dict.fromkeys([*(track.id for track in again), *new])
         if due or has_left or repeats:
             self._told_ns = now_ns
         for object_id in due:
             self._submit(self._in_sight[object_id].image)
-        in_sight = frozenset(prefixed(self._name, each) for each in self._in_sight)
+        in_sight = frozenset(prefixed(self._name, track_id) for track_id in self._in_sight)
         self._model.note_objects(in_sight, repeats=repeats)
 
     def _outdated(self, tracks: Sequence[Track], now_ns: int) -> list[Track]:
         """Return the objects that are visible now, and whose pictures are too old."""
         return [
-            each
-            for each in tracks
-            if each.seen_ns == now_ns and now_ns - self._in_sight[each.id].captured_ns >= REPEAT_NS
+            track
+            for track in tracks
+            if track.seen_ns == now_ns
+            and now_ns - self._in_sight[track.id].captured_ns >= REPEAT_NS
         ]
 
     def _submit(self, image: BestImage) -> None:
@@ -149,12 +150,12 @@ class ObjectPictures:
         self._give(at_size(size), time.monotonic_ns(), Original(at_size, image.picture.nbytes))
 
 
-def _camera_named(wanted: str, sensors: Mapping[str, object]) -> tuple[str, CameraSensor]:
+def _camera_named(camera_name: str, sensors: Mapping[str, object]) -> tuple[str, CameraSensor]:
     """Return a camera with its name in `sensors`. Raises SensorError."""
-    cameras = {name: each for name, each in sensors.items() if isinstance(each, CameraSensor)}
+    cameras = {name: sensor for name, sensor in sensors.items() if isinstance(sensor, CameraSensor)}
     for name, camera in cameras.items():
-        if wanted == (name or UNNAMED):
+        if camera_name == (name or UNNAMED):
             return name, camera
     names = " or ".join(f'"{name or UNNAMED}"' for name in cameras)
     remedy = f"write objects = {names}" if names else "add one with a detector as [sensor]"
-    raise SensorError(f'this device has no camera "{wanted}"; {remedy}')
+    raise SensorError(f'this device has no camera "{camera_name}"; {remedy}')

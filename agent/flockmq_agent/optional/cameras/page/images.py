@@ -160,15 +160,15 @@ class ImageRoutes(Part):
             {"device": device, "sensor": sensor, "age": (now_ns - heard.heard_ns) // 1_000_000}
             for (device, sensor), heard in self._received.items()
         ]
-        kept: list[dict[str, Any]] = []
+        stored_images: list[dict[str, Any]] = []
         if own is not None:
             shown = [name for name in own.sensors if self._may_see(request, own, name)]
             cameras += [
                 {"device": self._device, "sensor": name, "age": 0, "own": True} for name in shown
             ]
-            kept = [each._asdict() for each in await own.kept() if each.sensor in shown]
+            stored_images = [image._asdict() for image in await own.kept() if image.sensor in shown]
         cameras.sort(key=lambda camera: (camera["device"], camera["sensor"]))
-        return web.json_response({"cameras": cameras, "kept": kept})
+        return web.json_response({"cameras": cameras, "kept": stored_images})
 
     def _allowed(self, request: web.Request, sensor: str) -> ImagesPart:
         """Return this device's images if the client may see those of `sensor`.

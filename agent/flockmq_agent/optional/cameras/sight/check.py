@@ -96,7 +96,7 @@ class SightCheck:
         self._settling: tuple[View, int] | None = None
         self._sample = np.zeros(0, np.int16)
         """Some pixels of the last picture that was examined. Without them, the next one is."""
-        self._zones = [tiles_of(each) for each in options.zones.values()]
+        self._zones = [tiles_of(zone) for zone in options.zones.values()]
         self.hidden: Flags = np.zeros(TILES, bool)
         """The tiles that something hides."""
         self._is_partly_hidden = False
@@ -150,12 +150,12 @@ class SightCheck:
         if self.fault is None:
             blind = floor.ground_behind(self.hidden)
             first = first._replace(floor=scan._replace(blind=scan.blind + blind))
-            is_zone_hidden = any((self.hidden & each).any() for each in self._zones)
+            is_zone_hidden = any((self.hidden & zone).any() for zone in self._zones)
             self._is_partly_hidden = bool(blind) or is_zone_hidden
             return [first._replace(reading=None)] if is_zone_hidden else [first, *others]
         scan = scan._replace(is_whole=False)
         if self.fault is TURNED:
-            kinds = (each.kind for each in scan.detections or () if not each.is_weak)
+            kinds = (detection.kind for detection in scan.detections or () if not detection.is_weak)
             scan = scan._replace(unplaced=(*scan.unplaced, *kinds))
         return [first._replace(reading=None, sightings=first.sightings or None, floor=scan)]
 
@@ -185,17 +185,17 @@ class SightCheck:
         if self._views is None or not self._options.floor:
             return None
         background = background_of(thumbnail, boxes)
-        known = self._views.get(self._calibration)
+        known_view = self._views.get(self._calibration)
         if not is_crowded(thumbnail, background):
             view = view_of(thumbnail, background)
-            if known is None:
+            if known_view is None:
                 self._learn(self._views, view, background, now_ns)
             else:
-                known.compare(view, background, (now_ns - self._checked_ns) / 1e9)
-        if known is None:
+                known_view.compare(view, background, (now_ns - self._checked_ns) / 1e9)
+        if known_view is None:
             return None
-        self.hidden = known.hidden()
-        return known.fault
+        self.hidden = known_view.hidden()
+        return known_view.fault
 
     def _learn(
         self, views: dict[str, KnownView], view: View, background: Grid, now_ns: int

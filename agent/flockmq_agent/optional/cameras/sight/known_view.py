@@ -109,19 +109,19 @@ class KnownView:
         return np.asarray(self._changed & sliding_window_view(around, LOAD).any(axis=(2, 3)))
 
 
-def _completed(known: View, view: View) -> View:
+def _completed(known_view: View, view: View) -> View:
     """Return a known view with the parts that were behind people or masks so far."""
     return View(
-        np.where(known.edges.any(axis=0), known.edges, view.edges),
-        np.where(np.isnan(known.colours), view.colours, known.colours),
+        np.where(known_view.edges.any(axis=0), known_view.edges, view.edges),
+        np.where(np.isnan(known_view.colours), view.colours, known_view.colours),
     )
 
 
-def _differs(view: View, known: View) -> Flags:
+def _differs(view: View, known_view: View) -> Flags:
     """Return the tiles that have other edges, or are bare and have another colour."""
-    strength = shrunk_to((view.edges**2 + known.edges**2).sum(axis=0), TILES)
-    agreement = 2 * shrunk_to((view.edges * known.edges).sum(axis=0), TILES)
-    change = view.colours - known.colours
+    strength = shrunk_to((view.edges**2 + known_view.edges**2).sum(axis=0), TILES)
+    agreement = 2 * shrunk_to((view.edges * known_view.edges).sum(axis=0), TILES)
+    change = view.colours - known_view.colours
     is_bare = strength < EDGES_MIN
     is_recognised = ~is_bare & (agreement >= MATCH_MIN * strength) & np.isfinite(change[0])
     # Recognised tiles show the same surface as before, so their change is that of the light.

@@ -27,11 +27,11 @@ CLEAR: Final = 0.2
 """The least correlation that proves a shift. Unrelated views have about half as much."""
 
 
-def shift_of(edges: Grid, known: Grid) -> Fault | None:
+def shift_of(edges: Grid, known_edges: Grid) -> Fault | None:
     """Return the fault of a view whose edges match the known ones best in another place than their own."""
-    spectrum, known_spectrum = _phases(edges), _phases(known)
+    spectrum, known_spectrum = _phases(edges), _phases(known_edges)
     shifted = np.fft.irfft2((spectrum * known_spectrum.conj()).sum(axis=0))
-    now, before = (np.fft.irfft2(each).reshape(2, -1) for each in (spectrum, known_spectrum))
+    now, before = (np.fft.irfft2(phases).reshape(2, -1) for phases in (spectrum, known_spectrum))
     best = max(shifted.max(), np.einsum("ikn,in->k", before.take(_twists(), axis=1), now).max())
     near = shifted[np.ix_((-1, 0, 1), (-1, 0, 1))].max()
     if best <= near < VIBRATION * shifted[0, 0]:

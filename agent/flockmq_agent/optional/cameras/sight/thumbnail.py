@@ -70,9 +70,9 @@ def tiles_of(polygon: Points) -> npt.NDArray[np.bool_]:
 
 def without_captions(grid: Grid) -> Grid:
     """Return a grid with 0 in the rows of a caption, which stays sharp and in place whatever the camera sees."""
-    kept, rows = grid.copy(), round(CAPTION * len(grid))
-    kept[:rows] = kept[-rows:] = 0
-    return kept
+    masked, rows = grid.copy(), round(CAPTION * len(grid))
+    masked[:rows] = masked[-rows:] = 0
+    return masked
 
 
 def shrunk_to(grid: Grid, shape: tuple[int, int]) -> Grid:
@@ -125,7 +125,9 @@ class Thumbnail:
         """Return the logarithm of each tile's mean colour, shape (3, *TILES), to which a change of light adds."""
         rows, columns = _spread(CELLS, self._picture)
         channels = self._picture[rows][:, columns].astype(np.float32).transpose(2, 0, 1)
-        colours: Grid = np.log(np.array([shrunk_to(each, TILES) for each in channels]) + BLACK)
+        colours: Grid = np.log(
+            np.array([shrunk_to(channel, TILES) for channel in channels]) + BLACK
+        )
         return colours
 
 

@@ -58,7 +58,7 @@ class ViewFile:
     async def write(self) -> None:
         """Write the views, if there are any."""
         stored: _Stored = {
-            key: (_encoded(each.first), _encoded(each.usual)) for key, each in self.views.items()
+            key: (_encoded(view.first), _encoded(view.usual)) for key, view in self.views.items()
         }
         if stored:
             await self._file.save(stored)
@@ -69,7 +69,7 @@ def _encoded(view: View) -> _StoredView:
 
 
 def _decoded(stored: _StoredView) -> View:
-    edges, colours = (np.frombuffer(each, "<f2").astype(np.float32) for each in stored)
+    edges, colours = (np.frombuffer(encoded, "<f2").astype(np.float32) for encoded in stored)
     if colours.size == math.prod(TILES):  # release 0.6.0
         colours = np.full((3, *TILES), np.nan, np.float32)
     return View(edges.reshape(2, *CELLS), colours.reshape(3, *TILES))

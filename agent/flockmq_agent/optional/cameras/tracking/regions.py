@@ -117,7 +117,7 @@ class Regions:
             state.foot, state.kind = foot, track.kind
         for name in self._states.keys() - states.keys():
             gone = self._states[name]
-            crossed += [Crossing(*each, gone.kind) for each in gone.leaving.items()]
+            crossed += [Crossing(*crossing, gone.kind) for crossing in gone.leaving.items()]
         self._states = states
         return crossed
 

@@ -139,7 +139,7 @@ class Tracker:
         """Process the detections of a frame, the best first, and return the confirmed tracks, including lost ones."""
         for track in self.tracks:
             track.motion.predict(now_ns)
-        strong = [each for each in detections if each.score >= self._score_min]
+        strong = [detection for detection in detections if detection.score >= self._score_min]
         matched = _match(strong, self.tracks, self._near)
         for number, detection in enumerate(strong):
             if number in matched:
@@ -148,7 +148,7 @@ class Tracker:
             else:
                 self._add_track(detection, now_ns)
 
-        weak = [each for each in detections if each.score < self._score_min]
+        weak = [detection for detection in detections if detection.score < self._score_min]
         waiting = [t for t in self.tracks if t.confirmed and not t.missed and t.seen_ns != now_ns]
         for number, track in _match(weak, waiting, _as_predicted).items():
             track.follow(weak[number], now_ns)
@@ -205,7 +205,9 @@ def _as_predicted(
     detections: Sequence[Detection], tracks: Sequence[Track]
 ) -> npt.NDArray[np.bool_]:
     """Return which weak detections (rows) can continue which tracks (columns)."""
-    shared = overlaps([each.box for each in detections], [track.motion.box for track in tracks])
+    shared = overlaps(
+        [detection.box for detection in detections], [track.motion.box for track in tracks]
+    )
     return shared >= WEAK_OVERLAP_MIN
 
 

@@ -38,15 +38,15 @@ def check_guards(config: Config) -> Iterator[Finding]:
     if moves and needs and config.model is not None:
         yield from _check_sectors(config.model.options["inputs"])
     if moves:
-        curves = [curve_of(each).need for each in config.command if each.curve]
+        curves = [curve_of(command).need for command in config.command if command.curve]
         yield from _check_body(
             floor, [*needs, *curves], is_robot=bool(config.command or floor.observers)
         )
         for command in config.command:
             inputs = [curve_of(command).need] if command.curve else needs
-            around = [each for each in inputs if not isinstance(each.where, str)]
+            around = [need for need in inputs if not isinstance(need.where, str)]
             if around or command.watched:
-                read = {kind for each in around or inputs for kind in each.kinds or [""]}
+                read = {kind for need in around or inputs for kind in need.kinds or [""]}
                 yield from check_own_sensors(config, command, read or {""})
     yield from _check_hall(floor, Path(config.state))
 
@@ -97,8 +97,8 @@ def _check_sectors(inputs: Mapping[str, object]) -> Iterator[Finding]:
     for name, sources in inputs.items():
         listed = sources if isinstance(sources, list) else [sources]
         if any(
-            isinstance(each, dict) and "nearest" in each and "view_deg" not in each
-            for each in listed
+            isinstance(source, dict) and "nearest" in source and "view_deg" not in source
+            for source in listed
         ):
             yield Finding(
                 "warn",
@@ -125,14 +125,14 @@ def _check_body(floor: FloorConfig, needs: Sequence[Need], *, is_robot: bool) ->
 
 
 def _check_hall(floor: FloorConfig, state: Path) -> Iterator[Finding]:
-    solids = {f"entry {n} of solid in [floor]": each for n, each in enumerate(floor.solid, 1)}
+    solids = {f"entry {n} of solid in [floor]": solid for n, solid in enumerate(floor.solid, 1)}
     if floor.walls and (stray := next(outside_problems(floor.walls, solids), "")):
         what, _, advice = stray.partition("; ")
         yield Finding("warn", what, advice)
     ranged = [
         name
-        for name, each in floor.observers.items()
-        if each.range_m is not None and not each.blind
+        for name, observer in floor.observers.items()
+        if observer.range_m is not None and not observer.blind
     ]
     if ranged and floor.walls is None and not floor.solid and not _has_hall(state, floor.frame):
         yield Finding(

@@ -63,9 +63,9 @@ def check_own_sensors(
         return
     sector, gaps = Sector(watched.range_m, watched.view_deg), set()
     # A sensor without a table may state its kinds and its view in each scan.
-    has_unknown = any((each.name or UNNAMED) not in floor.observers for each in config.sensors)
+    has_unknown = any((sensor.name or UNNAMED) not in floor.observers for sensor in config.sensors)
     for kind in () if has_unknown else sorted(kinds):
-        own = [each for each in floor.observers.values() if _detects(each, kind)]
+        own = [observer for observer in floor.observers.values() if _detects(observer, kind)]
         if not own and (floor.observers or (body and kind == body)):
             what = f'"{kind}"' if kind else "all kinds"
             yield Finding(
@@ -74,7 +74,7 @@ def check_own_sensors(
                 f"let a sensor detect {what}, and say so with kinds in [floor.observers]; or change kinds in watched"
                 + (f", but {poses_alone}" if body and kind == body else ""),
             )
-        elif own and all(each.range_m for each in own):
+        elif own and all(observer.range_m for observer in own):
             gaps.add(_advice(own, sector, floor.body.radius_m if floor.body else 0.0))
     for gap, remedy in sorted(filter(None, gaps)):
         yield Finding(
@@ -88,7 +88,7 @@ def check_own_sensors(
 def _detects(observer: ObserverConfig, kind: str) -> bool:
     renames = {kind_name(old): kind_name(new) for old, new in observer.rename.items()}
     return not observer.kinds or kind in (
-        renames.get(each, each) for each in map(kind_name, observer.kinds)
+        renames.get(name, name) for name in map(kind_name, observer.kinds)
     )
 
 
@@ -102,8 +102,9 @@ def _advice(own: Sequence[ObserverConfig], sector: Sector, body_m: float) -> tup
         f"{abs(left_m):.1f} m to the {'right' if left_m < 0 else 'left'}"
     )
     shorter_m = {
-        math.floor(((each.range_m or 0) - math.hypot(*(each.mount or (0, 0))[:2])) * 9.9) / 10
-        for each in own
+        math.floor(((observer.range_m or 0) - math.hypot(*(observer.mount or (0, 0))[:2])) * 9.9)
+        / 10
+        for observer in own
     }  # the polygon of a view is up to 1 % short of its range
     ranges_m = [
         sector.range_m,
@@ -129,11 +130,14 @@ def _gap(own: Sequence[ObserverConfig], sector: Sector, body_m: float) -> Point 
     """Return a near point of a sector that some sensors leave unwatched on an empty floor, relative to the robot."""
     visible = Occluders(NO_HALL).visible
     for pose in POSES:
-        outlines = (visible(mounted(pose, each.mount), each.range_m, each.view_deg) for each in own)
+        outlines = (
+            visible(mounted(pose, observer.mount), observer.range_m, observer.view_deg)
+            for observer in own
+        )
         ground = sector.ground(pose, NO_HALL, body_m)
-        if cells := survey(ground, Views(tuple(Coverage(each) for each in outlines if each)), None)[
-            1
-        ]:
+        if cells := survey(
+            ground, Views(tuple(Coverage(outline) for outline in outlines if outline)), None
+        )[1]:
             nearest = ways_from(NO_HALL, *pose[:2], sector.range_m).nearest(cells)
             return to_pose(pose, *ground.window.point_in(nearest))
     return None

@@ -45,9 +45,9 @@ async def print_stops(target: Target, device: str, at: str | None, *, as_json: b
         records = await _ask(target, StopsQuery(device))
     else:
         start_ms = minute_ms(at, datetime.now())  # noqa: DTZ005 - local time, as the user means it
-        found = await _ask(target, StopsQuery(device, start_ms + 60_000, COUNT_MAX))
-        before = {each.topic: each for each in found if each.at_ms < start_ms}
-        records = [each for each in found if each.at_ms >= start_ms or each is before[each.topic]]
+        stops = await _ask(target, StopsQuery(device, start_ms + 60_000, COUNT_MAX))
+        before = {stop.topic: stop for stop in stops if stop.at_ms < start_ms}
+        records = [stop for stop in stops if stop.at_ms >= start_ms or stop is before[stop.topic]]
     if as_json:
         print_json({"device": device, "records": records})
         return
@@ -127,10 +127,13 @@ def _lines(record: StopRecord) -> Iterator[str]:
 def _scene_lines(scene: Scene) -> Iterator[str]:
     if scene.pose:
         yield f"  pose {tuple(scene.pose)} in {scene.frame}"
-    for each in scene.objects:
-        away = "" if each.distance_m is None else f", {each.distance_m:g} m away"
-        by = f"{'lost' if each.is_lost else 'seen'} by {', '.join(each.observers)}"
-        yield f"  {each.kind} {each.name} at {each.position}{away}, {by if each.observers else 'remembered'}"
+    for scene_object in scene.objects:
+        away = "" if scene_object.distance_m is None else f", {scene_object.distance_m:g} m away"
+        by = f"{'lost' if scene_object.is_lost else 'seen'} by {', '.join(scene_object.observers)}"
+        yield (
+            f"  {scene_object.kind} {scene_object.name} at {scene_object.position}{away}, "
+            f"{by if scene_object.observers else 'remembered'}"
+        )
     if scene.more_objects:
         yield f"  and {count_of(scene.more_objects, 'more object')}"
     for observer in scene.observers:

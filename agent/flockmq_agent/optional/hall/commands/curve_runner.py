@@ -30,10 +30,10 @@ class CurveRunner:
         world, curve, now_ns = self._world, self._curve, time.monotonic_ns()
         world.expire_until(now_ns)
         basis = FloorBasis(world.floors(), world.device, world.own_pose, now_ns, [curve.need])
-        if (known := curve.read(basis)) is None:
+        if (input_value := curve.read(basis)) is None:
             why = basis.moments[curve.need].explain(curve.field)
             self._command.on_failure(f"the curve has no input: {why}")
         else:
-            origin = Origin(now_ns, now_ns, basis, inputs={curve.input_name: [float(known)]})
-            self._command.on_value(interpolate(curve.points, known), origin)
+            origin = Origin(now_ns, now_ns, basis, inputs={curve.input_name: [float(input_value)]})
+            self._command.on_value(interpolate(curve.points, input_value), origin)
         self.trigger.decided(basis)

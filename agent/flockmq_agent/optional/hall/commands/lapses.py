@@ -57,16 +57,16 @@ class Lapses:
 
     def chatter(self, now_ns: int) -> Chatter | None:
         """Describe the lapses if they are frequent."""
-        recent = [each for each in self._lapses if now_ns - each.began_ns <= MINUTE_NS]
+        recent = [lapse for lapse in self._lapses if now_ns - lapse.began_ns <= MINUTE_NS]
         if len(recent) < FREQUENT or now_ns - recent[-1].began_ns > CALM_NS:
             return None
-        without_ns = sum((each.ended_ns or now_ns) - each.began_ns for each in recent)
+        without_ns = sum((lapse.ended_ns or now_ns) - lapse.began_ns for lapse in recent)
         latest = recent[-FREQUENT:]  # an earlier cause may have been mended
-        why = mode(each.deadline.why for each in reversed(latest))
+        why = mode(lapse.deadline.why for lapse in reversed(latest))
         overdue_ns = [
-            each.ended_ns - each.deadline.at_ns
-            for each in latest
-            if each.deadline.why == why and each.ended_ns is not None
+            lapse.ended_ns - lapse.deadline.at_ns
+            for lapse in latest
+            if lapse.deadline.why == why and lapse.ended_ns is not None
         ]
         share = without_ns / max(now_ns - recent[0].began_ns, 1)
         return Chatter(len(recent), share, why, median_high(overdue_ns or [math.inf]) / 1e6)

@@ -68,15 +68,19 @@ class CommandsPart(Part):
         config = context.config
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
-        tables = [each.for_device(context.here.device) for each in config.command]
-        self._commands = [Command(each, config.floor, context.world, self._node) for each in tables]
-        for each in tables:
-            self._node.leased_topics.own(each.topic, is_exclusive=each.safe is not None)
-            if warning := curve_warning(each):
-                logger.warning("[[command]] %s: %s", each.topic, warning)
+        tables = [table.for_device(context.here.device) for table in config.command]
+        self._commands = [
+            Command(table, config.floor, context.world, self._node) for table in tables
+        ]
+        for table in tables:
+            self._node.leased_topics.own(table.topic, is_exclusive=table.safe is not None)
+            if warning := curve_warning(table):
+                logger.warning("[[command]] %s: %s", table.topic, warning)
         self._wills: list[HeldWill] = []
         self._curves = [
-            CurveRunner(each, context.world) for each in self._commands if each.config.curve
+            CurveRunner(command, context.world)
+            for command in self._commands
+            if command.config.curve
         ]
         self._pausers: list[Pauser] = []
         self._problems: list[CommandProblems] = []
@@ -90,7 +94,7 @@ class CommandsPart(Part):
             command.on_switch = self._switched.set
             command.on_publish.append(partial(_note_problems, problems))
             command.on_publish.append(partial(self._tell_history, command, pauser))
-        self._of_model = [each for each in self._commands if not each.config.curve]
+        self._of_model = [command for command in self._commands if not command.config.curve]
         self._places: dict[str, tuple[Sequence[TensorInfo], OutputPlace]] = {}
         """By `output`: the outputs of the model that gave the last result, and where the number is in them."""
         if self._of_model:
@@ -118,15 +122,17 @@ class CommandsPart(Part):
     def runs(self) -> PartTasks:
         return {
             "commands": self._announce_switches,
-            **{f"curve {number}": each.trigger.run for number, each in enumerate(self._curves, 1)},
-            **{f"pause {each.topic}": each.run for each in self._pausers},
+            **{
+                f"curve {number}": curve.trigger.run for number, curve in enumerate(self._curves, 1)
+            },
+            **{f"pause {pauser.topic}": pauser.run for pauser in self._pausers},
         }
 
     async def stop(self) -> None:
         self._stop_commands()
         for will in self._wills:
             self._node.clients.wills.discard(will)
-        await asyncio.gather(*(each.stop() for each in self._pausers))
+        await asyncio.gather(*(pauser.stop() for pauser in self._pausers))
 
     def report(self, report: dict[str, Any]) -> None:
         report["commands"] = [command.status for command in self._commands]

@@ -80,7 +80,7 @@ class CommandProblems:
         if origin is None or origin.basis is None or (own := origin.basis.own) is None:
             return
         views_deg = [
-            each.where.view_deg for each in origin.basis.moments if isinstance(each.where, Sector)
+            need.where.view_deg for need in origin.basis.moments if isinstance(need.where, Sector)
         ]
         view_deg = min(max(views_deg, default=360), watched.sector.view_deg if watched else 360)
         ahead, left = (
@@ -134,16 +134,16 @@ class CommandProblems:
             for need, moment in moments
             if isinstance(need.where, Sector)
         )
-        near = min(filter(None, nearest), key=lambda each: each.distance_m, default=None)
+        near = min(filter(None, nearest), key=lambda nearby: nearby.distance_m, default=None)
         if near is None:
             return (
                 f"{self._command.settings.source} gives this value",
                 "see its inputs in `flockmq stops`",
             )
-        found, (x, y) = near.source, near.place
-        why = f"a {found.object.kind} is {near.distance_m:.1f} m away, at ({x:z.1f}, {y:z.1f})"
-        observers = ", ".join(sorted({each.observer for each in found.members}))[:100]
-        if found.is_lost:
+        source, (x, y) = near.source, near.place
+        why = f"a {source.object.kind} is {near.distance_m:.1f} m away, at ({x:z.1f}, {y:z.1f})"
+        observers = ", ".join(sorted({member.observer for member in source.members}))[:100]
+        if source.is_lost:
             return (
                 f"{why}, where {observers} saw it last",
                 f"check the place, and run `flockmq release {self._device}`",

@@ -51,22 +51,24 @@ class Requires:
     def _of_entry(self, name: str, basis: FloorBasis, now_ns: int) -> Deadline:
         device, _, sensor = name.partition("/")
         observers = [
-            each
+            observer
             for floor in basis.floors.values()
-            for each in floor.observers
-            if each.device == device and sensor in {"", each.sensor}
+            for observer in floor.observers
+            if observer.device == device and sensor in {"", observer.sensor}
         ]
         if observers:
             self._scanning.add(name)
-        observers = [each for each in observers if self._frame in {None, each.report.frame}]
-        usable = [each for each in observers if not _flaw_of(each, basis)]
+        observers = [
+            observer for observer in observers if self._frame in {None, observer.report.frame}
+        ]
+        usable = [observer for observer in observers if not _flaw_of(observer, basis)]
         if observers and not usable:
             return Deadline.missing(_flaw_of(observers[0], basis))
-        ends = (min(each.scanned_ns + self._age_ns, each.expires_ns) for each in usable)
+        ends = (min(observer.scanned_ns + self._age_ns, observer.expires_ns) for observer in usable)
         at_ns: float = max(ends, default=-math.inf)
         evidence = (
             f"the scan of {name}",
-            max((each.scanned_ns for each in usable), default=-math.inf),
+            max((observer.scanned_ns for observer in usable), default=-math.inf),
         )
         if name not in self._scanning and (reading := self._world.reading(device, id_for(sensor))):
             if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
@@ -109,5 +111,5 @@ def _flaw_of(observer: Observing, basis: FloorBasis) -> str:
     takes_all = not basis.moments or not all(need.kinds for need in basis.moments)
     if takes_all or any(map(observer.detects, basis.kinds)):
         return ""
-    wanted, listed = " or ".join(sorted(basis.kinds)), ", ".join(observer.kinds)
-    return f"{observer.name} detects no {wanted}, only {listed:.100}; use rename in its [floor.observers]"
+    needed, listed = " or ".join(sorted(basis.kinds)), ", ".join(observer.kinds)
+    return f"{observer.name} detects no {needed}, only {listed:.100}; use rename in its [floor.observers]"

@@ -108,19 +108,19 @@ def of_pose(settings: Settings, basis: FloorBasis) -> Deadline:
 def of_ground(settings: Settings, basis: FloorBasis, named: NamedSources, now_ns: int) -> OfGround:
     """Return the deadlines of `watched`, which replaces the sectors of the inputs, and of all other inputs."""
     watched = settings.watched
-    found = OfGround(()) if watched is None else _of_watched(settings, watched, basis, now_ns)
-    needs = [each for each in basis.moments if watched is None or isinstance(each.where, str)]
+    of_ground = OfGround(()) if watched is None else _of_watched(settings, watched, basis, now_ns)
+    needs = [need for need in basis.moments if watched is None or isinstance(need.where, str)]
     scans = {need: oldest_scan(need, basis.moments[need]) for need in needs}
     # Without a safe direction, a command does not claim to rest on all of its inputs.
     may_be_unwatched = named.has_observer or (not settings.safe and any(scans.values()))
-    deadlines = list(found.deadlines)
+    deadlines = list(of_ground.deadlines)
     for need, scan in scans.items():
         deadlines += _of_input(settings, need, basis.moments[need])
         if scan is not None:
             deadlines.append(_of_scan(settings, *scan))
         elif need.coverage != "told" and not may_be_unwatched:
             deadlines.append(Deadline.missing(_unscanned(need, basis.moments[need])))
-    return found._replace(deadlines=deadlines)
+    return of_ground._replace(deadlines=deadlines)
 
 
 def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[Deadline]:
@@ -132,7 +132,7 @@ def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[D
     for ground in grounds:
         yield from map(Deadline.missing, _blindness(need, moment, ground))
     yield from _of_objects(settings, moment, where, need.kinds)
-    yield from (each.deadline for each in _lost_places(moment, where, need.kinds))
+    yield from (gap.deadline for gap in _lost_places(moment, where, need.kinds))
 
 
 def _blindness(need: Need, moment: FloorMoment, ground: Ground) -> Iterator[str]:
@@ -143,17 +143,17 @@ def _blindness(need: Need, moment: FloorMoment, ground: Ground) -> Iterator[str]
         is_whole = need.coverage == "some" or moment.zone(zone).is_watched(kind_of_zone)
         if not is_whole or zone in floor.layouts.unwatchable:
             yield moment.why_unwatched(zone, kind_of_zone)
-    for each in floor.observers_near(ground.circle):
-        if each.report.unplaced and any(may_hide(each, ground, kind) for kind in kinds):
-            yield f"{each.name} detects something that it cannot place"
+    for observer in floor.observers_near(ground.circle):
+        if observer.report.unplaced and any(may_hide(observer, ground, kind) for kind in kinds):
+            yield f"{observer.name} detects something that it cannot place"
     if is_told or not floor.dark:
         return
     # Ground that a fixed observer has covered is still needed after its failure.
     for kind in kinds:
         gaps = ground._replace(cells=floor.survey(ground, kind).gaps)
-        for each in floor.dark:
-            if (kind is None or each.detects(kind)) and may_see(each, gaps):
-                yield f"{each.name} has failed, and no other observer scans its area"
+        for observer in floor.dark:
+            if (kind is None or observer.detects(kind)) and may_see(observer, gaps):
+                yield f"{observer.name} has failed, and no other observer scans its area"
 
 
 def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns: int) -> OfGround:
@@ -188,7 +188,7 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     needed_m = watched.reach[0][0] if watched.reach else math.inf
     if gaps and gaps[0].way_m > needed_m:
         return OfGround(deadlines, gaps[0].why, interpolate(watched.reach, gaps[0].way_m))
-    return OfGround([each.deadline for each in gaps if each.way_m <= needed_m] + deadlines)
+    return OfGround([gap.deadline for gap in gaps if gap.way_m <= needed_m] + deadlines)
 
 
 def _watched_kinds(watched: Watched, needs: Collection[Need]) -> tuple[list[str], frozenset[str]]:
@@ -196,8 +196,8 @@ def _watched_kinds(watched: Watched, needs: Collection[Need]) -> tuple[list[str]
 
     Among the first, the empty text stands for all kinds. The second are empty for all kinds.
     """
-    around = [each for each in needs if isinstance(each.where, Sector)]
-    read = frozenset([kind for each in around or needs for kind in each.kinds or [""]] or [""])
+    around = [need for need in needs if isinstance(need.where, Sector)]
+    read = frozenset([kind for need in around or needs for kind in need.kinds or [""]] or [""])
     scanned = watched.kinds or read
     recent = scanned | read if around else scanned
     return sorted(scanned), frozenset() if "" in recent else recent
@@ -208,9 +208,13 @@ def _of_objects(
 ) -> Iterator[Deadline]:
     """Yield the deadline of each tracked object. A landmark or an obstacle event holds until its sender changes it."""
     untracked = moment.floor.untracked
-    for each in moment.objects_on(where, kinds):
-        if each.members and not each.is_lost and not any(m in untracked for m in each.members):
-            yield _of_scan(settings, *max((m.at_ns, m.observer) for m in each.members))
+    for cautious in moment.objects_on(where, kinds):
+        if (
+            cautious.members
+            and not cautious.is_lost
+            and not any(m in untracked for m in cautious.members)
+        ):
+            yield _of_scan(settings, *max((m.at_ns, m.observer) for m in cautious.members))
 
 
 def _lost_places(
@@ -251,11 +255,11 @@ def _explain(moment: FloorMoment, ground: Ground, kinds: Collection[str]) -> str
     """Return a clause about an observer that explains why some ground is unwatched; empty if there is none."""
     if not moment.floor.hall.is_confirmed:
         return "; the hall awaits confirmation, since the operator who saved it is revoked"
-    for each in moment.floor.observers_near(ground.circle):
-        if each.report.unplaced is not None:
-            return f"; {each.name} detects something that it cannot place"
-        if each.report.ambiguity is not None:
-            return f"; {each.name} sends the ambiguous key {each.report.ambiguity.key}"
-        if each.kinds and set(kinds).isdisjoint(each.kinds) and may_see(each, ground):
-            return f"; {each.name} detects only {', '.join(each.kinds):.80}"
+    for observer in moment.floor.observers_near(ground.circle):
+        if observer.report.unplaced is not None:
+            return f"; {observer.name} detects something that it cannot place"
+        if observer.report.ambiguity is not None:
+            return f"; {observer.name} sends the ambiguous key {observer.report.ambiguity.key}"
+        if observer.kinds and set(kinds).isdisjoint(observer.kinds) and may_see(observer, ground):
+            return f"; {observer.name} detects only {', '.join(observer.kinds):.80}"
     return ""

@@ -135,32 +135,34 @@ def decide(
     deadline = _earliest(now_ns, pose, *named.deadlines, own, evidence, informed, start)
     if memory.is_starting:
         needed = pose, *named.deadlines, own, *ground.deadlines, start
-        lacks = any(each.has_passed(now_ns) and not each.is_remembered for each in needed)
+        lacks = any(
+            deadline.has_passed(now_ns) and not deadline.is_remembered for deadline in needed
+        )
         memory = memory._replace(is_starting=lacks)
     memory = _note_proof(
         settings, memory, result, now_ns, is_proven=not deadline.has_passed(now_ns)
     )
 
     # Rule 1.
-    known = _known_value(settings, memory, result, now_ns)
+    known_value = _known_value(settings, memory, result, now_ns)
 
     # Rule 3.
-    if known is not None:
+    if known_value is not None:
         memory = _note_fallback(
-            settings, memory, result, known, has_pose=not pose.has_passed(now_ns)
+            settings, memory, result, known_value, has_pose=not pose.has_passed(now_ns)
         )
     why = slowed_by = ""
-    if known is None or not memory.is_proven:
+    if known_value is None or not memory.is_proven:
         target, why = memory.fallback, deadline.why
     elif now_ns < memory.steady_ns:
         target, why = (
             memory.fallback,
             "its inputs have repeatedly been late or missing, and are not steady yet",
         )
-    elif ground.gap and settings.risk(ground.limit) < settings.risk(known):
-        target, slowed_by = _within_reach(settings, ground.limit, known), ground.gap
+    elif ground.gap and settings.risk(ground.limit) < settings.risk(known_value):
+        target, slowed_by = _within_reach(settings, ground.limit, known_value), ground.gap
     else:
-        target = known
+        target = known_value
 
     value = _risen(settings, memory, target, now_ns)
     return CommandDecision(
@@ -177,7 +179,9 @@ def decide(
 
 def _earliest(now_ns: int, *deadlines: Deadline) -> Deadline:
     """Return the first deadline that has passed, or else the next one to pass."""
-    return next((each for each in deadlines if each.has_passed(now_ns)), None) or min(deadlines)
+    return next((deadline for deadline in deadlines if deadline.has_passed(now_ns)), None) or min(
+        deadlines
+    )
 
 
 def _of_result(settings: Settings, result: Result, now_ns: int) -> Deadline:

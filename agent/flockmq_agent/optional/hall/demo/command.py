@@ -80,7 +80,7 @@ class _Demo:
     @property
     def violations(self) -> list[Violation]:
         """The violations with and without sharing."""
-        return [each for referee in self.referees for each in referee.violations]
+        return [violation for referee in self.referees for violation in referee.violations]
 
     @property
     def opening_s(self) -> float:
@@ -120,7 +120,7 @@ class _Demo:
             fleet = HallFleet(directory, self.port, shares=shares, revive=not self.options.headless)
             hall = Hall(self.options.seed)
             self.referees.append(
-                Referee(hall, lambda each: write_line(f"{each.at_s:5.1f} s  {each}"))
+                Referee(hall, lambda violation: write_line(f"{violation.at_s:5.1f} s  {violation}"))
             )
             hardware = Hardware(hall, fleet.ports, self.referees[-1])
             try:
@@ -176,10 +176,10 @@ class _Demo:
             "seed": self.options.seed,
             "seconds": self.opening_s,
             "steps": [step._asdict() for step in self.steps],
-            "violations": [each._asdict() for each in self.violations],
-            "judged": sum(each.judged for each in self.referees),
+            "violations": [violation._asdict() for violation in self.violations],
+            "judged": sum(referee.judged for referee in self.referees),
             "limited": {
-                name: sum(each.limited[name] for each in self.referees) for name in INVARIANTS
+                name: sum(referee.limited[name] for referee in self.referees) for name in INVARIANTS
             },
             **self.measured,
         }
@@ -197,7 +197,7 @@ class _Demo:
             lines.append(
                 f"With sharing, the robots drove {ratio:.2f} times as far. Alone, each crawls at blind corners."
             )
-        judged = sum(each.judged for each in self.referees)
+        judged = sum(referee.judged for referee in self.referees)
         lines.append(
             f"Violations of the invariants: {len(self.violations)} in {judged} judged commands."
         )

@@ -35,10 +35,10 @@ class HallFleet(OperatedFleet):
         names = DEVICES if shares else ROBOTS
         self.ports = {name: port + DEVICES.index(name) for name in names}
         """The plain port of each device."""
-        self.amqtt_ports = {name: amqtt_port(each) for name, each in self.ports.items()}
+        self.amqtt_ports = {name: amqtt_port(mqtt_port) for name, mqtt_port in self.ports.items()}
         shutil.copytree(FILES, directory, dirs_exist_ok=True, copy_function=shutil.copyfile)
         directory.chmod(0o700)  # `copytree` has given it the mode of the shipped folder
-        tls_ports = {name: each + TLS_PORT_OFFSET for name, each in self.ports.items()}
+        tls_ports = {name: mqtt_port + TLS_PORT_OFFSET for name, mqtt_port in self.ports.items()}
         super().__init__(directory, SITE, tls_ports, revive=revive)
         for name in names:
             text = device_toml(name, port)

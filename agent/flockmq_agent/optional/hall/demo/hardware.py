@@ -89,7 +89,7 @@ class Hardware:
             now_s, view = time.monotonic(), self._hall.view(device)
             self._timeline.scans[device].append(Scan(now_s, view, self._hall.detected[device]))
             if robot:
-                x, y, heading = (round(each, 3) for each in robot.pose)
+                x, y, heading = (round(coordinate, 3) for coordinate in robot.pose)
                 pose = {"x_m": x, "y_m": y, "heading_rad": heading}
                 await client.publish(pose_topic, orjson.dumps(pose))
             await client.publish(scan_topic, scan)

@@ -47,7 +47,7 @@ class Policy(NamedTuple):
             x * ahead_m + y * left_m + vy * leftwards_mps + present + bias
             for x, y, _, vy, present, bias in self.clearances
         )
-        return min(TOP_MPS, CREEP_MPS + sum(max(0, each) for each in clearances))
+        return min(TOP_MPS, CREEP_MPS + sum(max(0, clearance) for clearance in clearances))
 
 
 VERSIONS: Final = {

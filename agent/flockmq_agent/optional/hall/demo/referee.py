@@ -56,7 +56,7 @@ _PLACES: Final = [
     for place in (
         (x / 2, y / 2) for x in range(round(2 * WALLS.east)) for y in range(round(2 * WALLS.north))
     )
-    if WALLS.has(place, -PERSON_M) and not any(each.has(place, PERSON_M) for each in SHELVES)
+    if WALLS.has(place, -PERSON_M) and not any(shelf.has(place, PERSON_M) for shelf in SHELVES)
 ]
 """Where a person can stand, every half metre."""
 
@@ -146,12 +146,14 @@ class Referee:
         """Return whether the ground ahead was covered at any of a robot's own scans."""
         others = _views(self._scans(robot, since_s, without=robot))
         x, y, _ = own[-1].view.pose
-        reach_m = WATCHED_M + max(math.dist((x, y), each.view.pose[:2]) for each in own)
-        near = [each for each in _PLACES if math.dist((x, y), each) < reach_m]
+        reach_m = WATCHED_M + max(math.dist((x, y), scan.view.pose[:2]) for scan in own)
+        near = [place for place in _PLACES if math.dist((x, y), place) < reach_m]
         for number, scan in enumerate(own):
-            views = [each.view for each in own[number::-1]] + others
-            ahead = (each for each in near if _is_ahead(scan.view.pose, each, WATCHED_M, PERSON_M))
-            if all(_sees_some(views, each, PERSON_M) for each in ahead):
+            views = [earlier.view for earlier in own[number::-1]] + others
+            ahead = (
+                place for place in near if _is_ahead(scan.view.pose, place, WATCHED_M, PERSON_M)
+            )
+            if all(_sees_some(views, place, PERSON_M) for place in ahead):
                 return True
         return False
 
@@ -159,7 +161,7 @@ class Referee:
         self, robot: str, own: Sequence[Scan], since_s: float
     ) -> Iterator[tuple[str, float]]:
         """Yield the invariant and the allowed speed for each person of whom a robot must know."""
-        timeline, now_s, poses = self.timeline, own[-1].at_s, [each.view.pose for each in own]
+        timeline, now_s, poses = self.timeline, own[-1].at_s, [scan.view.pose for scan in own]
         for observer, heard_s in timeline.heard_s[robot].items():
             is_lost = heard_s[-1] < since_s
             last_s = heard_s[-1] if is_lost else now_s
@@ -167,13 +169,13 @@ class Referee:
             if not _is_unbroken(heard_s, first_s, last_s):
                 continue
             scans = [
-                each
-                for each in timeline.scans_since(observer, first_s - GAP_S)
-                if each.at_s <= last_s
+                scan
+                for scan in timeline.scans_since(observer, first_s - GAP_S)
+                if scan.at_s <= last_s
             ]
             for person in range(len(self._hall.people)):
                 seen = {
-                    each.at_s: each.detected[person] for each in scans if person in each.detected
+                    scan.at_s: scan.detected[person] for scan in scans if person in scan.detected
                 }
                 if not _is_unbroken(seen, first_s, last_s):
                     continue
@@ -197,9 +199,9 @@ class Referee:
         others = self._scans(robot, since_s, without=observer)
         return (
             self.timeline.scans[robot][0].at_s < since_s
-            and all(math.dist(each.view.pose[:2], place) < INPUT_M - 2 * ERROR_M for each in own)
+            and all(math.dist(scan.view.pose[:2], place) < INPUT_M - 2 * ERROR_M for scan in own)
             and not _sees_some(_views(others), place, 2 * ERROR_M)
-            and not any(person in each.detected for each in others)
+            and not any(person in scan.detected for scan in others)
         )
 
     def _allowed_mps(self, poses: Sequence[Pose], way: Sequence[Point]) -> float:
@@ -209,7 +211,7 @@ class Referee:
             return TOP_MPS
         # The model's range counts the way on foot. Between the ends of both ways it is hardly longer.
         ends = product({poses[0][:2], poses[-1][:2]}, {way[0], way[-1]})
-        if any(way_m(*each, INPUT_M - ERROR_M) == math.inf for each in ends):
+        if any(way_m(*pair, INPUT_M - ERROR_M) == math.inf for pair in ends):
             return TOP_MPS
         aheads, lefts = zip(*(to_pose(pose, *place) for pose, place in pairs), strict=True)
         # A new or lost track has no velocity. People walk at most as fast as robots drive.
@@ -248,6 +250,6 @@ def _sees_some(views: Sequence[View], place: Point, radius_m: float) -> bool:
 
 def _is_unbroken(times_s: Iterable[float], first_s: float, last_s: float) -> bool:
     """Return whether events began by `first_s`, and went on until `last_s` without a pause."""
-    within = [each for each in times_s if first_s - GAP_S <= each <= last_s]
+    within = [at_s for at_s in times_s if first_s - GAP_S <= at_s <= last_s]
     gaps = (later - earlier for earlier, later in pairwise([*within, last_s]))
     return bool(within) and within[0] <= first_s and max(gaps) <= GAP_S

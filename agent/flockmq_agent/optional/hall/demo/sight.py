@@ -45,7 +45,9 @@ class View(NamedTuple):
 def way_m(start: Point, end: Point, range_m: float) -> float:
     """Return the length of the shortest way around the shelves; infinity if it is longer than a range."""
     corners = (corner for shelf in SHELVES for corner in shelf.corners if WALLS.has(corner, 0))
-    ahead = {each for each in corners if math.dist(start, each) + math.dist(each, end) <= range_m}
+    ahead = {
+        corner for corner in corners if math.dist(start, corner) + math.dist(corner, end) <= range_m
+    }
     ways_m = {start: 0.0}
     while ways_m:  # Dijkstra's algorithm
         here = min(ways_m, key=ways_m.__getitem__)

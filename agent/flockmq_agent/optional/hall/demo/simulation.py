@@ -185,7 +185,7 @@ class Hall:
         for number, position in enumerate(self.people):
             if view.sees(position) and noise.random() >= kind.miss_share:
                 self.detected[device][number] = position
-                x, y = (round(noise.gauss(each, kind.error_m), 2) for each in position)
+                x, y = (round(noise.gauss(coordinate, kind.error_m), 2) for coordinate in position)
                 objects.append({"kind": "person", "x": x, "y": y, "error_m": kind.error_m})
         return {"objects": objects}
 

@@ -65,8 +65,8 @@ async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> 
         await fleet.set_hall(device)
         await fleet.publish("1", device)
     # A robot stands until its first result with full evidence. No model of the hall commands 0.
-    if not await until(lambda: all(each.command_mps for each in hall.robots.values()), START_S):
-        late = ", ".join(name for name, each in hall.robots.items() if not each.command_mps)
+    if not await until(lambda: all(robot.command_mps for robot in hall.robots.values()), START_S):
+        late = ", ".join(name for name, robot in hall.robots.items() if not robot.command_mps)
         raise DeviceCommandError(
             f"the model did not command {late} within {START_S:g} s; the machine may be too busy"
         )
@@ -225,7 +225,7 @@ class Story:
         return False
 
     def _at_full_speed(self) -> set[str]:
-        return {name for name, each in self._hall.robots.items() if each.command_mps >= TOP_MPS}
+        return {name for name, robot in self._hall.robots.items() if robot.command_mps >= TOP_MPS}
 
     def _has_recovered(self) -> Callable[[], bool]:
         """Return the condition that each robot has heard both cameras from now on, and has then had full speed."""
@@ -233,7 +233,10 @@ class Story:
 
         def has_recovered() -> bool:
             for name in self._at_full_speed():
-                if all(each in heard[name] and heard[name][each][-1] > began_s for each in CAMERAS):
+                if all(
+                    camera in heard[name] and heard[name][camera][-1] > began_s
+                    for camera in CAMERAS
+                ):
                     waiting.discard(name)
             return not waiting
 
@@ -282,7 +285,7 @@ class Story:
         statuses = self._narrator.statuses
 
         def all_are_well() -> bool:
-            states = {name: (each.version, each.state) for name, each in statuses.items()}
+            states = {name: (status.version, status.state) for name, status in statuses.items()}
             return states == dict.fromkeys(ROBOTS, ("2", "active"))
 
         await self._fleet.operate(ROBOTS[0], "model", "rollback", MODEL, "--to", "2")
@@ -308,9 +311,9 @@ class Story:
                         )
                         self._fleet.processes.crash(request.subject)
                     case FaultInjection.CUT:
-                        told = len(self._steps)
+                        step_count = len(self._steps)
                         await self._split()
-                        del self._steps[told:]  # a request is no step of the story
+                        del self._steps[step_count:]  # a request is no step of the story
                     case FaultInjection.ROLL_BACK:
                         self._say("An operator rolls the model back.", MODEL_STATUSES)
                         await self._fleet.operate(ROBOTS[0], "model", "rollback", MODEL)

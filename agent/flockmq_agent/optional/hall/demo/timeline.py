@@ -60,13 +60,13 @@ class Timeline:
         """Return a time from before which nothing was still waiting at `at_s`, in these devices or else in any."""
         sent = (
             next(
-                (sent_s for back_s, sent_s in reversed(self._echoes[each]) if back_s <= at_s),
+                (sent_s for back_s, sent_s in reversed(self._echoes[device]) if back_s <= at_s),
                 -math.inf,
             )
-            for each in devices or self._echoes
+            for device in devices or self._echoes
         )
         return min([at_s, *sent])
 
     def scans_since(self, device: str, since_s: float) -> list[Scan]:
         """Return a device's scans from a time on, the oldest first."""
-        return [each for each in self.scans[device] if each.at_s >= since_s]
+        return [scan for scan in self.scans[device] if scan.at_s >= since_s]

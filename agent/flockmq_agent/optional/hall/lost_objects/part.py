@@ -63,19 +63,20 @@ class LostObjectsPart(Part):
 
     def problems(self) -> Iterator[ProblemFinding]:
         lost = {
-            (each.track.object, detected_place(each.track)): each for each in self._lost.failed()
+            (lost_object.track.object, detected_place(lost_object.track)): lost_object
+            for lost_object in self._lost.failed()
         }
         checked = self._floor.checked(time.monotonic_ns())
-        for (_, (x, y)), each in lost.items():
+        for (_, (x, y)), lost_object in lost.items():
             place = f"({x:z.1f}, {y:z.1f})"
             release = f"check the place and run `flockmq release {self._device}`"
-            if self._is_robot and not (checked and checked.has(each)):
+            if self._is_robot and not (checked and checked.has(lost_object)):
                 release = f"check all such places and run `flockmq release {self._device} --all`"
             yield ProblemFinding(
-                "lost_object", f"a {each.track.kind} is assumed to be still at {place}",
-                f"{each.observer} saw it there last, and no longer sees that place",
-                f"restore {each.observer}; or {release}",
-                about=f"{each.track.object} at {place}", after_s=LASTS_S,
+                "lost_object", f"a {lost_object.track.kind} is assumed to be still at {place}",
+                f"{lost_object.observer} saw it there last, and no longer sees that place",
+                f"restore {lost_object.observer}; or {release}",
+                about=f"{lost_object.track.object} at {place}", after_s=LASTS_S,
             )  # fmt: skip
 
     def _on_release(self, release: ReleasedEvent) -> None:
@@ -91,10 +92,10 @@ class LostObjectsPart(Part):
             before = set(map(_identity, self._lost.failed() + standing))
             await asyncio.sleep(SAVE_S)
             if time.monotonic() >= due_s:
-                found = [each for each in self._lost.nearby() if each.has_stood]
-                if not _are_alike(standing, found):
-                    standing, due_s = found, time.monotonic() + STANDING_S
-            failed = [each for each in self._lost.failed() if _identity(each) in before]
+                now_standing = [lost for lost in self._lost.nearby() if lost.has_stood]
+                if not _are_alike(standing, now_standing):
+                    standing, due_s = now_standing, time.monotonic() + STANDING_S
+            failed = [lost for lost in self._lost.failed() if _identity(lost) in before]
             await self._file.save(failed + standing)
 
 

@@ -134,11 +134,11 @@ class ReleasePart(Part):
         logger.info("%s: released by %s", device, call.by)
         self._emit(ReleasedEvent(call.by, call.is_everywhere))
         places = (
-            (each.track.kind, *detected_place(each.track)) for each in self._floor.lasting_lost()
+            (lost.track.kind, *detected_place(lost.track)) for lost in self._floor.lasting_lost()
         )
-        kept = sorted({f"a {kind} at ({x:z.1f}, {y:z.1f})" for kind, x, y in places})
-        answer = ReleaseAnswer(device, kept=tuple(kept[:KEPT_MAX]), kept_count=len(kept))
-        if kept:
+        remaining = sorted({f"a {kind} at ({x:z.1f}, {y:z.1f})" for kind, x, y in places})
+        answer = ReleaseAnswer(device, kept=tuple(remaining[:KEPT_MAX]), kept_count=len(remaining))
+        if remaining:
             logger.info("%s", answer.kept_text)
         return answer
 

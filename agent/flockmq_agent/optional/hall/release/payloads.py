@@ -30,14 +30,14 @@ def asks_for_release(payload: bytes) -> bool:
         values = list(_values_of(msgspec.json.decode(text)))
     except (ValueError, RecursionError):
         values = [text]
-    said = [each for value in values if (each := value.strip("\0 \t\r\n"))]
-    return bool(said) and not any(map(_NO.fullmatch, said))
+    words = [word for value in values if (word := value.strip("\0 \t\r\n"))]
+    return bool(words) and not any(map(_NO.fullmatch, words))
 
 
 def _values_of(value: object) -> Iterator[str]:
     """Yield the texts, numbers and booleans in a JSON value."""
     if isinstance(value, dict | list):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _values_of(each)
+        for member in value.values() if isinstance(value, dict) else value:
+            yield from _values_of(member)
     elif value is not None:
         yield str(value)

@@ -24,10 +24,10 @@ async def fetch_stops(calls: RpcEndpoint, request: bytes) -> StopsAnswer:
     """
     query = msgspec.json.decode(request, type=StopsQuery)
     try:
-        found = await calls.call(
+        payload = await calls.call(
             query.device, SERVICE, msgspec.json.encode(query), timeout=CALL_S, binary=True, repeatable=True
         )  # fmt: skip
-        return StopsAnswer(query, msgspec.json.decode(found, type=list[StopRecord]))
+        return StopsAnswer(query, msgspec.json.decode(payload, type=list[StopRecord]))
     except (CallError, Refused, ValueError, RecursionError) as error:
         problem = f"does not report its stops ({error}); check it in `flockmq status`"
         if isinstance(error, CallFailed) and error.kind == "no-service":

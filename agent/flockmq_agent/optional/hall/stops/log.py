@@ -145,10 +145,12 @@ class StopLog:
     async def answer(self, request: Request) -> bytes:
         """Answer a `StopsQuery` with a list of records."""
         query = msgspec.json.decode(request.payload, type=StopsQuery)
-        held = [StoredStop(each.at_ms, msgspec.json.encode(each)) for each in self._held.values()]
-        found = await self._recorder.read_stops(query.before_ms, query.count)
-        found += [each for each in held if each.at_ms < query.before_ms]
-        contents = deque((each.content for each in found), query.count)
+        held_stops = [
+            StoredStop(record.at_ms, msgspec.json.encode(record)) for record in self._held.values()
+        ]
+        stops = await self._recorder.read_stops(query.before_ms, query.count)
+        stops += [stop for stop in held_stops if stop.at_ms < query.before_ms]
+        contents = deque((stop.content for stop in stops), query.count)
         size = sum(map(len, contents))
         while size > STOPS_BYTES_MAX:
             size -= len(contents.popleft())
@@ -176,8 +178,8 @@ class StopLog:
 
     def _counted(self, record: StopRecord) -> StopRecord:
         """Return a record that takes the place of the one that is held."""
-        held = self._held.pop(record.topic, None)
-        return record if held is None else replace(record, skipped=held.skipped + 1)
+        held_record = self._held.pop(record.topic, None)
+        return record if held_record is None else replace(record, skipped=held_record.skipped + 1)
 
     def _hold(self, record: StopRecord) -> None:
         self._held[record.topic] = _brief(self._counted(record))
@@ -205,7 +207,8 @@ def _detailed(record: StopRecord, change: _Change) -> StopRecord:
     result, moment = change.event.result, change.moment
     if result is not None:
         inputs = {
-            name: [float(f"{float(x):.6g}") for x in each] for name, each in result.inputs.items()
+            name: [float(f"{float(x):.6g}") for x in values]
+            for name, values in result.inputs.items()
         }
         age_ms = max(moment.now_ns - result.filled_ns, 0) // 1_000_000
         record = replace(record, inputs=inputs, inputs_age_ms=age_ms)

@@ -28,5 +28,5 @@ class RecentStops:
 
     async def read_stops(self, before_ms: int, count: int) -> list[StoredStop]:
         """Return the newest records before a time, oldest first."""
-        found = (each for each in self._stops if each.at_ms < before_ms)
-        return sorted(found, key=lambda each: each.at_ms)[-count:]
+        earlier = (stop for stop in self._stops if stop.at_ms < before_ms)
+        return sorted(earlier, key=lambda stop: stop.at_ms)[-count:]

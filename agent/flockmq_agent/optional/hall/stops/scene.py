@@ -37,33 +37,35 @@ def scene_of(moment: FloorMoment, needs: Collection[Need], age_max_ms: int) -> S
     """Return the objects that the inputs read, then others nearby, and the observers of these and of their ground."""
     floor = moment.floor
     places: list[Sector | str] = [Sector(REACH_M)] if moment.pose else []
-    zones = {each.where for each in needs if isinstance(each.where, str)} & floor.outlines.keys()
-    found: list[CautiousObject] = []
+    zones = {need.where for need in needs if isinstance(need.where, str)} & floor.outlines.keys()
+    sources: list[CautiousObject] = []
     for need in needs:
         where, count = need.where, OBJECTS_MAX // len(needs) or 1
         if where in zones:
-            found += moment.objects_on(where, need.kinds)[:count]
+            sources += moment.objects_on(where, need.kinds)[:count]
         elif moment.pose and isinstance(where, Sector):
             # Objects beyond those that are read may come as samples, and their observers would seem late.
             rows = min(need.rows, count) if where.range_m == math.inf else count
-            found += [each.source for each in islice(moment.nearby(need.kinds, where), rows)]
+            sources += [near.source for near in islice(moment.nearby(need.kinds, where), rows)]
     places += sorted(zones)
-    found += [each for where in places for each in moment.objects_on(where, ())]
-    unique = list({id(each): each for each in found}.values())
-    objects = [_object(each, moment) for each in unique[:OBJECTS_MAX]]
+    sources += [source for where in places for source in moment.objects_on(where, ())]
+    unique = list({id(source): source for source in sources}.values())
+    objects = [_object(source, moment) for source in unique[:OBJECTS_MAX]]
 
-    witnesses = {name for each in objects for name in each.observers}
+    witnesses = {name for scene_object in objects for name in scene_object.observers}
     grounds = [ground for where in places for ground in moment.grounds(where)]
-    living = {each.name: each for each in floor.observers}
+    living = {observer.name: observer for observer in floor.observers}
     observers = [
-        _observer(each, moment.now_ns, age_max_ms, is_living=name in living)
-        for name, each in ({each.name: each for each in floor.dark} | living).items()
-        if name in witnesses or any(may_see(each, ground) for ground in grounds)
+        _observer(observer, moment.now_ns, age_max_ms, is_living=name in living)
+        for name, observer in (
+            {observer.name: observer for observer in floor.dark} | living
+        ).items()
+        if name in witnesses or any(may_see(observer, ground) for ground in grounds)
     ]
-    observers.sort(key=lambda each: (not each.flaw, each.name not in witnesses))
+    observers.sort(key=lambda observer: (not observer.flaw, observer.name not in witnesses))
     return Scene(
         floor.frame,
-        [round(each, 2) for each in moment.pose] if moment.pose else None,
+        [round(coordinate, 2) for coordinate in moment.pose] if moment.pose else None,
         objects,
         len(unique) - len(objects),
         observers[:OBSERVERS_MAX],
@@ -72,35 +74,41 @@ def scene_of(moment: FloorMoment, needs: Collection[Need], age_max_ms: int) -> S
 
 
 def _object(source: CautiousObject, moment: FloorMoment) -> SceneObject:
-    found, places = source.object, source.places(moment.now_ns)
+    floor_object, places = source.object, source.places(moment.now_ns)
     origin = moment.pose[:2] if moment.pose else places[0]
     distance_m, (x, y) = min((math.dist(origin, place), place) for place in places)
     return SceneObject(
-        found.id,
-        found.kind,
+        floor_object.id,
+        floor_object.kind,
         (round(x, 2), round(y, 2)),
-        (round(found.vx_mps, 2), round(found.vy_mps, 2)),
-        round(found.error_m, 2),
+        (round(floor_object.vx_mps, 2), round(floor_object.vy_mps, 2)),
+        round(floor_object.error_m, 2),
         round(distance_m, 2) if moment.pose else None,
-        sorted({each.observer for each in source.members})[:OBSERVERS_MAX],
+        sorted({member.observer for member in source.members})[:OBSERVERS_MAX],
         source.is_lost,
     )
 
 
-def _observer(each: Observing, now_ns: int, age_max_ms: int, *, is_living: bool) -> SceneObserver:
-    age_ms = max(now_ns - each.scanned_ns, 0) // 1_000_000
+def _observer(
+    observer: Observing, now_ns: int, age_max_ms: int, *, is_living: bool
+) -> SceneObserver:
+    age_ms = max(now_ns - observer.scanned_ns, 0) // 1_000_000
     is_late = age_ms >= age_max_ms - 1  # a command gives up in the last millisecond
-    flaw = "failed" if not is_living else "blind" if each.is_blind else "late" if is_late else ""
-    covers = each.report.covers
+    flaw = (
+        "failed" if not is_living else "blind" if observer.is_blind else "late" if is_late else ""
+    )
+    covers = observer.report.covers
     if flaw or not covers or sum(map(len, (covers.outline, *covers.blind))) > POINTS_MAX:
-        return SceneObserver(each.name, age_ms, flaw, [], [])
-    return SceneObserver(each.name, age_ms, "", _flat(covers.outline), [*map(_flat, covers.blind)])
+        return SceneObserver(observer.name, age_ms, flaw, [], [])
+    return SceneObserver(
+        observer.name, age_ms, "", _flat(covers.outline), [*map(_flat, covers.blind)]
+    )
 
 
 def _zone(name: str, moment: FloorMoment) -> SceneZone:
-    count, least = (moment.value(FloorField(name, "", each)) for each in ("count", "at_least"))
+    count, least = (moment.value(FloorField(name, "", field)) for field in ("count", "at_least"))
     return SceneZone(name, _flat(moment.floor.outlines[name]), count, least)
 
 
 def _flat(polygon: Polygon) -> list[float]:
-    return [round(each, 2) for point in polygon for each in point]
+    return [round(coordinate, 2) for point in polygon for coordinate in point]

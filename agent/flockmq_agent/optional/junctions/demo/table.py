@@ -171,9 +171,9 @@ def _offloading_lines(board: TableData) -> list[Text]:
         together = report.get("together", {"helped": {}, "asks": {}})
         helped += [f"{name} helps {other} ({n})" for other, n in together["helped"].items()]
         missing = [
-            f"{what}: {each['why_not']}"
-            for what, each in together["asks"].items()
-            if each["why_not"]
+            f"{what}: {status['why_not']}"
+            for what, status in together["asks"].items()
+            if status["why_not"]
         ]
         alone += [f"{name} infers alone; {missing[0]}"] if missing else []
     lines = [Text.assemble("stages ", ("   ".join(helped), "green"))] if helped else []

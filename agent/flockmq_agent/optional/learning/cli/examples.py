@@ -48,14 +48,14 @@ def find_examples(folder: Path) -> dict[str, list[Path]]:
     """
     examples: dict[str, list[Path]] = {}
     spellings: dict[str, Path] = {}
-    for each, files in files_by_folder(folder).items():
-        name = normalise_label(each.name)
+    for subfolder, files in files_by_folder(folder).items():
+        name = normalise_label(subfolder.name)
         if problem := name_problem(name):
-            raise ModelUnusable(f"the folder {each}: {problem}")
-        other = spellings.setdefault(label_key(name), each)
-        if other is not each:
+            raise ModelUnusable(f"the folder {subfolder}: {problem}")
+        other = spellings.setdefault(label_key(name), subfolder)
+        if other is not subfolder:
             raise ModelUnusable(
-                f"the folders {other} and {each.name} are one label; put all examples into one"
+                f"the folders {other} and {subfolder.name} are one label; put all examples into one"
             )
         examples[name] = files
     if len(examples) > MAKER_LABELS_MAX:
@@ -72,8 +72,8 @@ def files_by_folder(folder: Path) -> dict[Path, list[Path]]:
         ModelMissing: A folder cannot be read.
         ModelUnusable: There are no subfolders, or one is empty or has other files.
     """
-    found = {each: _listed(each) for each in _listed(folder) if each.is_dir()}
-    for subfolder, files in found.items():
+    by_folder = {path: _listed(path) for path in _listed(folder) if path.is_dir()}
+    for subfolder, files in by_folder.items():
         if not files:
             raise ModelUnusable(
                 f"the folder {subfolder} is empty; put examples into it, or remove it"
@@ -87,20 +87,20 @@ def files_by_folder(folder: Path) -> dict[Path, list[Path]]:
                 raise ModelUnusable(
                     f"{file} is not a supported kind of file; use .npy, .npz, .csv, .jpg or .png"
                 )
-    if not found:
+    if not by_folder:
         raise ModelUnusable(f"--examples {folder} has no folders; make one for each label")
-    return found
+    return by_folder
 
 
 def files_beside(folder: Path) -> list[Path]:
     """Return the files that are in no subfolder, and so have no label. Raises ModelMissing."""
-    return [each for each in _listed(folder) if not each.is_dir()]
+    return [path for path in _listed(folder) if not path.is_dir()]
 
 
 def _listed(folder: Path) -> list[Path]:
     """Return the sorted entries of a folder, without hidden ones. Raises ModelMissing."""
     try:
-        return sorted(each for each in folder.iterdir() if not each.name.startswith("."))
+        return sorted(path for path in folder.iterdir() if not path.name.startswith("."))
     except OSError as error:
         raise ModelMissing(f"--examples: {folder} cannot be read: {error.strerror}") from None
 
@@ -134,7 +134,7 @@ def read_examples(
 def _examples(arrays: Mapping[str, Array], inputs: Sequence[TensorInfo]) -> list[list[Array]]:
     """Split arrays into single examples. Raises ModelUnusable, InferenceError."""
     rows = [_rows(arrays[tensor.name], tensor) for tensor in inputs]
-    if len({len(each) for each in rows}) != 1:
+    if len({len(row) for row in rows}) != 1:
         raise ModelUnusable("its arrays have different numbers of rows; save one for each example")
     if not len(rows[0]):
         raise ModelUnusable("it has no rows; remove it")
@@ -150,7 +150,7 @@ def _read(path: Path, inputs: Sequence[TensorInfo], levels: Levels | None) -> Ma
     if suffix == ".npz":
         return _read_archive(path, inputs)
     if len(inputs) > 1:
-        names = ", ".join(each.name for each in inputs)
+        names = ", ".join(tensor.name for tensor in inputs)
         raise ModelUnusable(f"the model has several inputs; save them as .npz with {names}")
     if suffix in IMAGES:
         return {first.name: _read_image(path, first, levels)}

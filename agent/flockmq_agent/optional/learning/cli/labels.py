@@ -57,27 +57,30 @@ class PackedLabels(NamedTuple):
     def described(self) -> dict[str, dict[str, int]]:
         """Return the test results for `--json`."""
         return {
-            each.label: {
-                "examples": each.examples,
-                "held_out": each.held_out,
-                "recognised": each.recognised,
+            result.label: {
+                "examples": result.examples,
+                "held_out": result.held_out,
+                "recognised": result.recognised,
             }
-            for each in self.tested
+            for result in self.tested
         }
 
     def print_results(self) -> None:
         """Print how many held-out examples are recognised for each label."""
-        for each in self.tested:
-            examples = count_of(each.examples, "example")
-            if not each.held_out:
-                print_line(f"label {each.label}: {examples}; a test needs at least {HELD_OUT}")
+        for result in self.tested:
+            examples = count_of(result.examples, "example")
+            if not result.held_out:
+                print_line(f"label {result.label}: {examples}; a test needs at least {HELD_OUT}")
                 continue
             others = [
-                (name, n) for name, n in each.predicted_labels.most_common() if name != each.label
+                (name, n)
+                for name, n in result.predicted_labels.most_common()
+                if name != result.label
             ]
             wrong = ", ".join(f"{number} mistaken for {name}" for name, number in others)
             print_line(
-                f"label {each.label}: {examples}, {each.recognised} of {each.held_out} held-out examples are recognised"
+                f"label {result.label}: {examples}, "
+                f"{result.recognised} of {result.held_out} held-out examples are recognised"
                 + (f"; {wrong}" if wrong else "")
             )
 
@@ -123,7 +126,7 @@ def add_labels(
 
 def _output(backend: Backend, name: str) -> int:
     """Return the index of the output that has the features. Raises ModelUnusable."""
-    names = [each.name for each in backend.outputs]
+    names = [tensor.name for tensor in backend.outputs]
     if name not in names if name else len(names) > 1:
         raise ModelUnusable(
             f"--features must name the output with the features; the model has: {', '.join(names)}"
@@ -152,15 +155,16 @@ def _run(backend: Backend, example: list[Array], at: int, path: Path) -> FloatAr
 def _test(features: Mapping[str, FloatArray]) -> tuple[LabelTestResult, ...]:
     """Learn from most examples, and classify the held-out ones."""
     training = {
-        label: each[: len(each) - len(each) // HELD_OUT] for label, each in features.items()
+        label: examples[: len(examples) - len(examples) // HELD_OUT]
+        for label, examples in features.items()
     }
     space, votes = LabelSpace.fitted(training), LabelVotes()
     votes.teach(MAKER, space.means)
     tested = []
-    for label, each in features.items():
-        predictions = [votes.nearest(space.vector(one)) for one in each[len(training[label]) :]]
+    for label, examples in features.items():
+        predictions = [votes.nearest(space.vector(one)) for one in examples[len(training[label]) :]]
         names = Counter(one.label for one in predictions if one is not None)
-        tested.append(LabelTestResult(label, len(each), len(predictions), names))
+        tested.append(LabelTestResult(label, len(examples), len(predictions), names))
     return tuple(tested)
 
 
@@ -175,7 +179,7 @@ def check_labels(draft: Draft, data: bytes) -> None:
     except LabelFileError as error:
         raise ModelUnusable(f"the labels of {draft.name}: {error}; pack it again") from None
     outputs = draft.outputs if draft.tensors is None else draft.tensors.outputs
-    if space.features not in {each.values for each in outputs}:
+    if space.features not in {tensor.values for tensor in outputs}:
         raise ModelUnusable(
             f"the labels of {draft.name} are for {space.features} features, which no output has; pack it again"
         )

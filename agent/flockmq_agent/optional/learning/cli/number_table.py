@@ -53,7 +53,9 @@ def read_number_table(path: Path) -> Array:
     stated = _STATED.fullmatch(lines[0].strip())
     if stated:
         lines[0] = ""
-    present = [each for each in SEPARATORS if any(each in line for line in lines)] or [","]
+    present = [
+        separator for separator in SEPARATORS if any(separator in line for line in lines)
+    ] or [","]
     tried: list[tuple[list[_Row], TableNotation]] = []
     for separator in [stated[1]] if stated else present:
         rows = _rows(lines, separator)
@@ -64,7 +66,7 @@ def read_number_table(path: Path) -> Array:
         if any(_first_non_number(row.cells, notation) is None for row in rows):
             return np.array(_numbers(rows, notation))
         tried.append((rows, notation))
-    begun = (each for each in tried if _has_numbers(*each))
+    begun = (attempt for attempt in tried if _has_numbers(*attempt))
     rows, notation = next(begun, tried[0])
     _numbers(rows, notation)  # raises a specific error, unless all rows look like headers
     for line, cells in reversed(rows):
@@ -136,7 +138,7 @@ def _is_header(rows: Sequence[_Row], notation: TableNotation) -> bool:
         return False
     # pandas numbers unnamed columns 0, 1, 2. But a row `0, 1` may well be an example, so further evidence is needed: an
     # empty first cell, or at least three columns above data with decimals.
-    return not cells[0] or (len(counted) > 2 and all("." in each[-1] for each in others))
+    return not cells[0] or (len(counted) > 2 and all("." in row[-1] for row in others))
 
 
 def _is_index_column(cells: Sequence[str]) -> bool:

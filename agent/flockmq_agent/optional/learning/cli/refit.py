@@ -114,7 +114,8 @@ def refit(
         "forgotten_classes": forgotten,
         "teacher_share": None if shares is None else round(shares[1], 3),
         "deltas": [
-            {"base": each.base, "size_bytes": each.content.size_bytes} for each in new.draft.deltas
+            {"base": delta.base, "size_bytes": delta.content.size_bytes}
+            for delta in new.draft.deltas
         ],
     }
 
@@ -200,7 +201,7 @@ def _warn_of_forgetting(outcome: Outcome, draft: Draft) -> int:
 
 def _print_next_steps(old: Draft, new: Draft, folder: Path) -> None:
     print_line(f"created {folder}: {new.name} version {new.version}")
-    if old.variant(Kind.EDGETPU) or any(each.variant(Kind.EDGETPU) for each in old.stages):
+    if old.variant(Kind.EDGETPU) or any(stage.variant(Kind.EDGETPU) for stage in old.stages):
         print_line(
             "the new version has no file for a Coral, since the compiled one has the old weights; compile its TFLite "
             "file with edgetpu_compiler, and pack both"

@@ -64,7 +64,7 @@ def refit_on_folder(package: Package, folder: Path, shape: tuple[int, int]) -> O
     counted = fitter.count(teacher_share=0.0)
     if others := files_beside(folder):
         print_line(
-            f"not used: files outside the folders of classes: {listed(each.name for each in others)}"
+            f"not used: files outside the folders of classes: {listed(path.name for path in others)}"
         )
     for unused in counted.unused:
         print_line(unused)
@@ -86,13 +86,16 @@ def _files_in(folder: Path, usage: Usage, inputs: Sequence[TensorInfo]) -> Examp
     positions, by_folder = class_positions(usage), files_by_folder(folder)
     if not positions:
         raise NoRefitError("the package has no names for its classes; pack it with --labels")
-    keys = {each: label_key(each.name) for each in by_folder}
-    keys = {each: key if key in positions else key.replace("_", " ") for each, key in keys.items()}
-    if unknown := [each for each, key in keys.items() if key not in positions]:
+    keys = {subfolder: label_key(subfolder.name) for subfolder in by_folder}
+    keys = {
+        subfolder: key if key in positions else key.replace("_", " ")
+        for subfolder, key in keys.items()
+    }
+    if unknown := [subfolder for subfolder, key in keys.items() if key not in positions]:
         near = difflib.get_close_matches(keys[unknown[0]], positions, n=1)
         like = f', as "{unknown[0].name}" to "{near[0]}",' if near else " as in its labels,"
         raise NoRefitError(
-            f"the model has no class {listed(each.name for each in unknown)}; rename each such folder in "
+            f"the model has no class {listed(subfolder.name for subfolder in unknown)}; rename each such folder in "
             f"{folder}{like} or remove it"
         )
     if (count := sum(map(len, by_folder.values()))) > FILES_MAX:
@@ -101,7 +104,7 @@ def _files_in(folder: Path, usage: Usage, inputs: Sequence[TensorInfo]) -> Examp
         )
 
     def read(path: Path, position: int) -> list[Example]:
-        names = [each.name for each in inputs]
+        names = [tensor.name for tensor in inputs]
         return [
             Example(dict(zip(names, arrays, strict=True)), position)
             for arrays in read_examples(path, inputs)

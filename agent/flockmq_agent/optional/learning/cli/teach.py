@@ -81,17 +81,17 @@ async def labels(target: Target, *, as_json: bool) -> None:
 def _render(report: dict[str, Any], console: Console) -> None:
     table = Table("label", "taught here by", "examples", "recognised", "other teachers")
     table.box, table.pad_edge = None, False
-    for each in report["labels"]:
+    for label in report["labels"]:
         lessons: dict[str, None] = {}
-        for lesson in each["lessons"]:
+        for lesson in label["lessons"]:
             day = time.strftime("%Y-%m-%d", time.localtime(lesson["at_ms"] / 1000))
             lessons[f"{lesson['by'] or 'somebody'} on {day}"] = None
-        others = [*(["the model's maker"] if each["maker"] else []), *each["devices"]]
-        tested = f"{each['recognised']} of {each['tested']}" if each["tested"] else ""
+        others = [*(["the model's maker"] if label["maker"] else []), *label["devices"]]
+        tested = f"{label['recognised']} of {label['tested']}" if label["tested"] else ""
         table.add_row(
-            escaped(each["label"]),
+            escaped(label["label"]),
             escaped(", ".join(lessons)),
-            str(each["examples"] or ""),
+            str(label["examples"] or ""),
             tested,
             escaped(", ".join(others)),
         )

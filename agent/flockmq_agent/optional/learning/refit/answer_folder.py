@@ -53,16 +53,16 @@ class AnswerFolder:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        paths = sorted(each for each in folder.glob("*.npz") if each.stem.isdecimal())
+        paths = sorted(path for path in folder.glob("*.npz") if path.stem.isdecimal())
         self.answers = [_indexed(path) for path in paths]
         """The oldest first."""
 
     def has_room(self, version: str, count_max: int) -> bool:
         """Return whether another answer for a version would displace none for that version."""
-        sizes = [each.size_bytes for each in self.answers if each.version == version]
+        sizes = [answer.size_bytes for answer in self.answers if answer.version == version]
         return len(sizes) < count_max and sum(sizes) + max(sizes, default=0) <= ANSWER_BYTES_MAX
 
-    def add(self, version: str, values: FloatArray, tensor: TensorInfo, wanted: Array) -> bool:
+    def add(self, version: str, values: FloatArray, tensor: TensorInfo, target: Array) -> bool:
         """Store an answer unless its input repeats another, and return whether it was stored.
 
         Raises:
@@ -70,10 +70,12 @@ class AnswerFolder:
             SecretUnusable: The file cannot be written.
         """
         sketch = sketch_of([values], [tensor])
-        if is_repetition(sketch, [each.sketch for each in self.answers if each.version == version]):
+        if is_repetition(
+            sketch, [answer.sketch for answer in self.answers if answer.version == version]
+        ):
             return False
         data = io.BytesIO()
-        compact, probabilities = _compact(values, tensor), wanted.astype(np.float16)
+        compact, probabilities = _compact(values, tensor), target.astype(np.float16)
         np.savez(data, version=version, input=compact, wanted=probabilities, sketch=sketch)
         number = int(self.answers[-1].path.stem) + 1 if self.answers else 1
         path = self._folder / f"{number:09}.npz"
@@ -84,9 +86,9 @@ class AnswerFolder:
 
     def evict(self, count_max: int, version: str = "") -> None:
         """Delete the oldest answers beyond the limits, and those for `version` last. Raises OSError."""
-        size_bytes = sum(each.size_bytes for each in self.answers)
+        size_bytes = sum(answer.size_bytes for answer in self.answers)
         while len(self.answers) > count_max or size_bytes > ANSWER_BYTES_MAX:
-            others = (at for at, each in enumerate(self.answers) if each.version != version)
+            others = (at for at, answer in enumerate(self.answers) if answer.version != version)
             at = next(others, 0)
             self.answers[at].path.unlink(missing_ok=True)
             size_bytes -= self.answers.pop(at).size_bytes

@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 
 def cpu_variants(draft: Draft) -> list[Variant]:
     """Return the files that a refit rewrites. Devices fit on the first."""
-    return [each for kind in SOURCE_KINDS if (each := draft.variant(kind))]
+    return [variant for kind in SOURCE_KINDS if (variant := draft.variant(kind))]
 
 
 def version_id(draft: Draft) -> str:
     """Return a digest of what decides a version's answers. Its name and a compiled file do not count."""
-    files = [each.content.sha256 for each in cpu_variants(draft)]
+    files = [variant.content.sha256 for variant in cpu_variants(draft)]
     return sha256(msgspec.json.encode((files[:1], draft.declared or AS_DECLARED))).hexdigest()
 
 

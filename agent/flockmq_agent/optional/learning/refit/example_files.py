@@ -73,7 +73,7 @@ def files_of_device(
     files, unused, strangers = [], Counter[str](), Counter[str]()
 
     def read(lesson: StoredLesson, position: int) -> list[Example]:
-        return [Example(given, position) for given in folder.read(lesson)]
+        return [Example(model_input, position) for model_input in folder.read(lesson)]
 
     for lesson in reversed(folder.load()):
         if (position := positions.get(label_key(lesson.label))) is None:
@@ -108,9 +108,9 @@ def class_positions(usage: Usage) -> dict[str, int | None]:
     whole: dict[str, int | None] = {}
     synonyms: dict[str, int | None] = {}
     for position, name in enumerate(usage.classes.names() if usage.classes else ()):
-        for found, words in ((whole, [name]), (synonyms, name.split(","))):
+        for positions, words in ((whole, [name]), (synonyms, name.split(","))):
             for key in set(map(label_key, words)):
-                found[key] = None if key in found else position
+                positions[key] = None if key in positions else position
     return synonyms | whole
 
 
@@ -118,4 +118,4 @@ def listed(names: Iterable[str]) -> str:
     """Return the first few names in quotes, and how many others there are."""
     names = [*names]
     more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(f'"{each}"' for each in names[:NAMES_SHOWN]) + more
+    return ", ".join(f'"{name}"' for name in names[:NAMES_SHOWN]) + more

@@ -86,15 +86,15 @@ class Fitter:
         self._inputs = usage.describe_inputs(load(model, "the model", kind).inputs)
         self._unused = examples.unused.copy()
         usable = [*self._usable(examples.files, on_progress)][::-1]
-        self._classes = Counter(each.candidate.best for each in usable)
-        self._labelled = sum(each.candidate.origin is not Origin.ANSWER for each in usable)
-        held_back, self._things = hold_back([each.candidate for each in usable])
+        self._classes = Counter(example.candidate.best for example in usable)
+        self._labelled = sum(example.candidate.origin is not Origin.ANSWER for example in usable)
+        held_back, self._things = hold_back([example.candidate for example in usable])
         self._held_back = [*_read_again(examples.files, [usable[at] for at in sorted(held_back)])]
         self._training = None
-        if fitted := [each for at, each in enumerate(usable) if at not in held_back]:
+        if fitted := [example for at, example in enumerate(usable) if at not in held_back]:
             self._training = TrainingSet(
-                np.array([each.features for each in fitted]),
-                np.array([each.wanted for each in fitted]),
+                np.array([example.features for example in fitted]),
+                np.array([example.wanted for example in fitted]),
                 layer.matrix(),
                 has_bias=layer.bias is not None,
             )
@@ -127,11 +127,11 @@ class Fitter:
             raise ValueError("it has too few examples")
         rewritten = open_layer(self._model, self._kind, self._usage)
         rewritten.add(classes, change)
-        wanted = np.array([self._probabilities(each) for each in self._held_back])
+        targets = np.array([self._probabilities(example) for example in self._held_back])
         old, new = self._answers_of(self._model), self._answers_of(bytes(rewritten.data))
-        before = Quality(right_answers(old, wanted), calibrated_error(old, wanted))
-        after = Quality(right_answers(new, wanted), cross_entropy(new, wanted))
-        return Verified(len(wanted), before, after, self._things)
+        before = Quality(right_answers(old, targets), calibrated_error(old, targets))
+        after = Quality(right_answers(new, targets), cross_entropy(new, targets))
+        return Verified(len(targets), before, after, self._things)
 
     def _usable(
         self, files: Sequence[ExampleFile], on_progress: Callable[[float], None]
@@ -149,17 +149,17 @@ class Fitter:
                 except InferenceError as error:
                     self._unused[f"examples that do not fit the model, since {error.reason}"] += 1
                     continue
-                wanted = self._probabilities(example)
-                if (features.shape, wanted.shape) != ((layer.features,), (layer.classes,)):
+                target = self._probabilities(example)
+                if (features.shape, target.shape) != ((layer.features,), (layer.classes,)):
                     self._unused["examples with several rows, or for other classes"] += 1
-                elif not (np.isfinite(features).all() and np.isfinite(wanted).all()):
+                elif not (np.isfinite(features).all() and np.isfinite(target).all()):
                     self._unused[NOT_FINITE] += 1
                 elif is_repetition(sketch := sketch_of(arrays, self._inputs), sketches):
                     self._unused[REPEATED] += 1
                 else:
                     sketches.append(sketch)
-                    candidate = Candidate(file.origin, number, int(wanted.argmax()))
-                    yield _Usable(candidate, position, features, wanted)
+                    candidate = Candidate(file.origin, number, int(target.argmax()))
+                    yield _Usable(candidate, position, features, target)
             on_progress((number + 1) / len(files))
 
     def _answers_of(self, model: bytes) -> Array:
@@ -182,8 +182,10 @@ class Fitter:
 
     def _arrays(self, example: Example) -> list[Array]:
         """Return an example's inputs as the model takes them. Raises InputRefused."""
-        given = example.given
-        named = given if isinstance(given, dict) else {self._inputs[0].name: given}
+        model_input = example.given
+        named = (
+            model_input if isinstance(model_input, dict) else {self._inputs[0].name: model_input}
+        )
         return arrays_of(named, self._inputs)
 
     def _probabilities(self, example: Example) -> Array:
@@ -195,6 +197,8 @@ class Fitter:
 
 def _read_again(files: Sequence[ExampleFile], chosen: Sequence[_Usable]) -> Iterator[Example]:
     """Yield some examples with their inputs, unless their files have gone meanwhile."""
-    for number, of_file in groupby(chosen, lambda each: each.candidate.file):
+    for number, of_file in groupby(chosen, lambda usable: usable.candidate.file):
         examples = files[number].read()
-        yield from (examples[each.position] for each in of_file if each.position < len(examples))
+        yield from (
+            examples[usable.position] for usable in of_file if usable.position < len(examples)
+        )

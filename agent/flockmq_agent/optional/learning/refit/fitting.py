@@ -34,15 +34,15 @@ class TrainingSet:
 
     Args:
         features: The layer's input, with a row for each example.
-        wanted: The probability of each class, with a row for each example.
+        targets: The probability of each class, with a row for each example.
         weights: The published weights, with a row for each class and the bias as the last column.
         has_bias: Whether the bias may change.
     """
 
-    def __init__(self, features: Array, wanted: Array, weights: Array, *, has_bias: bool) -> None:
+    def __init__(self, features: Array, targets: Array, weights: Array, *, has_bias: bool) -> None:
         self._rows = np.c_[features, np.ones(len(features))]
         self._logits = self._rows @ weights.T
-        self._wanted = wanted
+        self._wanted = targets
         self._mean_square = float(np.mean(np.sum(np.square(self._rows[:, :-1]), axis=1))) or 1.0
         scales = np.ones(self._rows.shape[1])
         scales[-1] = BIAS_SHARE * self._mean_square**0.5 if has_bias else 0.0
@@ -61,18 +61,18 @@ class TrainingSet:
         logits = self._logits[:, classes] + self._rows @ change.T
         # All other classes form one last column.
         others = np.logaddexp.reduce(np.delete(self._logits, classes, axis=1), axis=1)
-        logits, wanted = np.c_[logits, others], self._wanted[:, classes]
-        wanted = np.c_[wanted, 1 - wanted.sum(axis=1)]
+        logits, targets = np.c_[logits, others], self._wanted[:, classes]
+        targets = np.c_[targets, 1 - targets.sum(axis=1)]
         pull = STIFFNESS * self._mean_square * ROUNDS / devices
         step_sizes = 1 / (CURVATURE_MAX * self._singular[:, None] ** 2 + pull)
-        found = ahead = np.zeros((len(self._singular), logits.shape[1]))
+        solution = ahead = np.zeros((len(self._singular), logits.shape[1]))
         for step in range(STEPS):
-            errors = wanted - softmax(logits + self._coordinates @ ahead)
+            errors = targets - softmax(logits + self._coordinates @ ahead)
             gradient = self._coordinates.T @ errors - pull * ahead
-            found, before = ahead + step_sizes * gradient, found
-            ahead = found + step / (step + 3) * (found - before)
+            solution, before = ahead + step_sizes * gradient, solution
+            ahead = solution + step / (step + 3) * (solution - before)
         # A softmax ignores a common shift, so the other classes can keep their weights.
-        update: Array = (found[:, :-1] - found[:, -1:]).T @ self._basis
+        update: Array = (solution[:, :-1] - solution[:, -1:]).T @ self._basis
         return update
 
 

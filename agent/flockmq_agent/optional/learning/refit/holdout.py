@@ -58,25 +58,25 @@ class Holdout(NamedTuple):
 def hold_back(examples: Sequence[Candidate]) -> Holdout:
     """Choose among examples, of which the oldest lessons come first."""
     lessons, answers, files = (
-        [at for at, each in enumerate(examples) if each.origin is origin] for origin in Origin
+        [at for at, example in enumerate(examples) if example.origin is origin] for origin in Origin
     )
-    by_lesson = [[*each] for _, each in groupby(lessons, lambda at: examples[at].file)]
-    rows = ([*each] for _, each in groupby(answers, lambda at: examples[at].best))
-    in_row = [each for row in rows for each in _pieces(row, IN_ROW_MAX)]
+    by_lesson = [[*group] for _, group in groupby(lessons, lambda at: examples[at].file)]
+    rows = ([*group] for _, group in groupby(answers, lambda at: examples[at].best))
+    in_row = [piece for row in rows for piece in _pieces(row, IN_ROW_MAX)]
     things = [
         *_every_fifth(by_lesson, examples, fitted_first=1),
         *_every_fifth(in_row, examples, fitted_first=0),
         *(
-            each
+            piece
             for row in _fifth_of_each_class(files, examples)
-            for each in _pieces(row, FILES_PER_THING)
+            for piece in _pieces(row, FILES_PER_THING)
         ),
     ]
     if len(things) < HELD_BACK_MIN:  # as with one lesson for each class
         return Holdout(frozenset(range(PARTS - 1, len(examples), PARTS)), 0.0)
-    positions = frozenset(at for each in things for at in each)
+    positions = frozenset(at for thing in things for at in thing)
     # Kish's effective sample size, for examples of one thing that are all right or all wrong.
-    return Holdout(positions, len(positions) ** 2 / sum(len(each) ** 2 for each in things))
+    return Holdout(positions, len(positions) ** 2 / sum(len(thing) ** 2 for thing in things))
 
 
 def _every_fifth(
@@ -86,12 +86,12 @@ def _every_fifth(
 
     `fitted_first` things of each class are fitted on in any case, since people want each class to be learnt.
     """
-    fitted, held = Counter[int](), Counter[int]()
+    fitted, held_back = Counter[int](), Counter[int]()
     for seen, thing in enumerate(things):
         best = examples[thing[0]].best
-        is_due = PARTS * held.total() <= seen
-        if is_due and fitted[best] >= fitted_first + (PARTS - 1) * held[best]:
-            held[best] += 1
+        is_due = PARTS * held_back.total() <= seen
+        if is_due and fitted[best] >= fitted_first + (PARTS - 1) * held_back[best]:
+            held_back[best] += 1
             yield thing
         else:
             fitted[best] += 1

@@ -89,7 +89,9 @@ def next_version(package: Package, version: str, classes: Array, change: Array) 
     draft = msgspec.structs.replace(
         old,
         version=version,
-        variants=tuple(Variant(kind=at, content=content_of(each)) for at, each in contents.items()),
+        variants=tuple(
+            Variant(kind=at, content=content_of(content)) for at, content in contents.items()
+        ),
         sample=msgspec.structs.replace(sample, tolerance=tolerance),
         deltas=(),
         stages=(),
@@ -111,8 +113,10 @@ def _common_layer(package: Package) -> LinearLayer:
     """Return the last layer that all files of a package have. Raises NoLinearLayerError."""
     if package.draft.detection.format:
         raise NoLinearLayerError("it is a detector")
-    first, *others = (_checked_layer(package, each.kind) for each in cpu_variants(package.draft))
-    if not all(_is_same(first.matrix(), each.matrix()) for each in others):
+    first, *others = (
+        _checked_layer(package, variant.kind) for variant in cpu_variants(package.draft)
+    )
+    if not all(_is_same(first.matrix(), layer.matrix()) for layer in others):
         raise NoLinearLayerError("its TFLite and ONNX files differ in their last layers")
     return first
 

@@ -61,7 +61,9 @@ class Outcome(NamedTuple):
     def improved(self) -> list[str]:
         """The devices whose error has fallen. On few examples, that varies less than the number of right answers."""
         return [
-            name for name, each in self.verified.items() if each.after.error < each.before.error
+            name
+            for name, result in self.verified.items()
+            if result.after.error < result.before.error
         ]
 
     @property
@@ -70,7 +72,7 @@ class Outcome(NamedTuple):
         devices, improved = len(self.counted), len(self.improved)
         if 2 * improved <= devices:
             return f"only {improved} of {devices} devices have improved"
-        fewer = sum(each.after.right < each.before.right for each in self.verified.values())
+        fewer = sum(result.after.right < result.before.right for result in self.verified.values())
         if 2 * fewer > devices:
             return f"{fewer} of {devices} devices give fewer right answers"
         return ""
@@ -79,20 +81,24 @@ class Outcome(NamedTuple):
     def labelled_share(self) -> float:
         """The share of the examples that people have labelled. At release 0.9.0, all count unless it has a teacher."""
         labelled = sum(
-            (0 if each.teacher_share else each.examples) if each.labelled is None else each.labelled
-            for each in self.counted.values()
+            (0 if count.teacher_share else count.examples)
+            if count.labelled is None
+            else count.labelled
+            for count in self.counted.values()
         )
-        return min(1.0, labelled / sum(each.examples for each in self.counted.values()))
+        return min(1.0, labelled / sum(count.examples for count in self.counted.values()))
 
     def accuracy(self) -> Accuracy | None:
         """Return the accuracy at the devices that have held back whole things; None if none has."""
-        tests = [(each, max(1.0, each.things)) for each in self.verified.values() if each.things]
+        tests = [
+            (result, max(1.0, result.things)) for result in self.verified.values() if result.things
+        ]
         if not tests:
             return None
-        examples = sum(each.held_back for each, _ in tests)
-        things = examples**2 / sum(each.held_back**2 / own for each, own in tests)
-        before = min(1.0, sum(each.before.right for each, _ in tests) / examples)
-        after = min(1.0, sum(each.after.right for each, _ in tests) / examples)
+        examples = sum(result.held_back for result, _ in tests)
+        things = examples**2 / sum(result.held_back**2 / own for result, own in tests)
+        before = min(1.0, sum(result.before.right for result, _ in tests) / examples)
+        after = min(1.0, sum(result.after.right for result, _ in tests) / examples)
         return Accuracy(before, after, *likely_range(after, things), examples, round(things))
 
     def teacher_shares(self) -> tuple[float, float] | None:
@@ -105,8 +111,8 @@ class Outcome(NamedTuple):
             return None
         share = sum(self.counted[name].teacher_share for name in asking) / len(asking)
         results = [self.verified[name] for name in asking]
-        before = sum(each.held_back - each.before.right for each in results)
-        after = sum(each.held_back - each.after.right for each in results)
+        before = sum(result.held_back - result.before.right for result in results)
+        after = sum(result.held_back - result.after.right for result in results)
         sufficient = share * after / before if after < before and before > 0 else share
         return share, min(share, max(sufficient, TEACHER_SHARE_MIN))
 
@@ -117,9 +123,9 @@ def choose_classes(counts: Iterable[Counted], classes: int, features: int) -> tu
     Each device has the same weight in that, whatever it claims to have.
     """
     examples, shares = Counter[int](), np.zeros(classes)
-    for each in counts:
-        examples.update(each.classes)
-        shares[[*each.classes]] += np.array([*each.classes.values()]) / each.examples
+    for counted in counts:
+        examples.update(counted.classes)
+        shares[[*counted.classes]] += np.array([*counted.classes.values()]) / counted.examples
     if examples.total() < EXAMPLES_MIN:
         raise NoRefitError(
             f"there are {examples.total()} usable examples, and a refit needs {EXAMPLES_MIN}; collect more"

@@ -107,7 +107,7 @@ class Refit:
                 self._sessions[device] = reply.session
         counted = yield from self._count()
         classes = choose_classes(counted.values(), self._classes, self._features)
-        examples = sum(each.examples for each in counted.values())
+        examples = sum(count.examples for count in counted.values())
         self._say(f"refitting {len(classes)} of {self._classes:,} classes on {examples:,} examples")
         shape = len(classes), self._features
         change = None
@@ -131,13 +131,13 @@ class Refit:
     def _count(self) -> Exchange[dict[str, Counted]]:
         """Return the counts of the devices that have enough examples."""
         counted = yield from self._ask_all(Count(self._version), Counted)
-        for device, each in [*counted.items()]:
-            for unused in each.unused:
+        for device, count in [*counted.items()]:
+            for unused in count.unused:
                 self._say(f"{device}: {unused}")
-            if max(each.classes, default=0) >= self._classes:
+            if max(count.classes, default=0) >= self._classes:
                 self._leave_out(device, "it names classes that the model lacks")
-            elif each.examples < DEVICE_EXAMPLES_MIN or each.held_back < HELD_BACK_MIN:
-                self._leave_out(device, _describe_lack(each))
+            elif count.examples < DEVICE_EXAMPLES_MIN or count.held_back < HELD_BACK_MIN:
+                self._leave_out(device, _describe_lack(count))
         if not self._sessions:
             raise NoRefitError("all devices are left out")
         return {device: counted[device] for device in self._sessions}

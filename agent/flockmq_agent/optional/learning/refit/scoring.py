@@ -19,27 +19,31 @@ SHARES: Final = (np.arange(10_000) + 0.5) / 10_000
 """The shares over which a distribution is summed."""
 
 
-def right_answers(found: Array, wanted: Array) -> int:
+def right_answers(predictions: Array, targets: Array) -> int:
     """Return the number of examples for which the model names the best class."""
     return int(
-        np.count_nonzero((found.argmax(axis=1) == wanted.argmax(axis=1)) & found.any(axis=1))
+        np.count_nonzero(
+            (predictions.argmax(axis=1) == targets.argmax(axis=1)) & predictions.any(axis=1)
+        )
     )
 
 
-def cross_entropy(found: Array, wanted: Array) -> float:
+def cross_entropy(predictions: Array, targets: Array) -> float:
     """Return the mean cross-entropy."""
-    logarithms = np.log((found.clip(0, 1) + STEP) / (1 + STEP))
-    return abs(float(np.mean(np.sum(wanted * logarithms, axis=1))))
+    logarithms = np.log((predictions.clip(0, 1) + STEP) / (1 + STEP))
+    return abs(float(np.mean(np.sum(targets * logarithms, axis=1))))
 
 
-def calibrated_error(found: Array, wanted: Array) -> float:
+def calibrated_error(predictions: Array, targets: Array) -> float:
     """Return the lowest cross-entropy that the model could reach by being less sure of the same answers.
 
     A new version must beat this. Fitting on random labels also lowers the plain cross-entropy, by making the model
     unsure of everything: that passed five times in six, and cost 24 points of accuracy (measured).
     """
-    uniform = 1 / found.shape[1]
-    return min(cross_entropy((1 - each) * found + each * uniform, wanted) for each in SMOOTHINGS)
+    uniform = 1 / predictions.shape[1]
+    return min(
+        cross_entropy((1 - share) * predictions + share * uniform, targets) for share in SMOOTHINGS
+    )
 
 
 def likely_range(share: float, trials: float) -> tuple[float, float]:

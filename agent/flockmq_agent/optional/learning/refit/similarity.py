@@ -32,7 +32,7 @@ def sketch_of(arrays: Sequence[Array], tensors: Sequence[TensorInfo]) -> Array:
     layout = picture_layout(tensor) if len(tensors) == 1 else None
     level = 1 / min(tensor.pixels[1]) if tensor.pixels else tensor.scale
     if layout is None or not level or min(layout.height, layout.width) < GRID:
-        digest = shake_128(b"".join(each.tobytes() for each in arrays)).digest(VALUES)
+        digest = shake_128(b"".join(array.tobytes() for array in arrays)).digest(VALUES)
         return np.frombuffer(digest, np.uint8).astype(np.float32)
     height, width, channels, channels_first = layout
     if channels_first:

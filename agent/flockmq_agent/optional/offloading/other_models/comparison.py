@@ -99,7 +99,7 @@ def _black_and_white(interface: ModelInterface) -> FloatArray | None:
     pixels = np.array([[0], [255]], np.float32)
     if interface.pixels is None:
         return (pixels - interface.input.zero_point) * np.float32(interface.input.scale or 1)
-    mean, deviation = (np.array(each, np.float32) for each in interface.pixels)
+    mean, deviation = (np.array(values, np.float32) for values in interface.pixels)
     return (pixels - mean) / deviation
 
 

@@ -63,9 +63,11 @@ class DetectorFrame(JobAdapter):
             self._asked is None
         ):  # a helper up to release 0.8.0 is taken to run a version like the published one
             return self._published
-        for each in (self._asked, self._published):
-            if each.version == answered and _preparation(each) == _preparation(self._asked):
-                return each
+        for interface in (self._asked, self._published):
+            if interface.version == answered and _preparation(interface) == _preparation(
+                self._asked
+            ):
+                return interface
         raise JobRefusedError("busy", "its version has just changed")
 
     def _adapt(self, job: InferenceJob, running: ModelInterface | None) -> InferenceJob:

@@ -109,16 +109,16 @@ class RemoteWorkerSelector:
     def update(self, resources: Iterable[tuple[str, Resources]]) -> None:
         """Replace all offers with the offers in the resource reports of the live devices."""
         self._offers = {}
-        for device, each in resources:
-            penalty_ms = self._penalty_ms(each)
-            for offer in each.serves:
-                for wanted in (offer.id, offer.name):
-                    offers = self._offers.setdefault(wanted, {})
+        for device, report in resources:
+            penalty_ms = self._penalty_ms(report)
+            for offer in report.serves:
+                for id_or_name in (offer.id, offer.name):
+                    offers = self._offers.setdefault(id_or_name, {})
                     offers.setdefault(device, (offer, penalty_ms))
 
     def ranked(
         self,
-        wanted: str,
+        id_or_name: str,
         size_bytes: int,
         now_s: float,
         *,
@@ -128,14 +128,14 @@ class RemoteWorkerSelector:
         """Return the remote workers that offer a model or stage, lowest expected latency first.
 
         Args:
-            wanted: The id of a version or stage, or the name of a model.
+            id_or_name: The id of a version or stage, or the name of a model.
             size_bytes: The size of the input.
             now_s: The current monotonic time.
             round_trips_ms: The round-trip time to each neighbour.
             without: Devices to exclude.
         """
         candidates = []
-        for device, (offer, penalty_ms) in self._offers.get(wanted, {}).items():
+        for device, (offer, penalty_ms) in self._offers.get(id_or_name, {}).items():
             stats = self._known.get(device)
             if device in without or (stats is not None and now_s < stats.banned_until_s):
                 continue

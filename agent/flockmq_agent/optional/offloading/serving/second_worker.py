@@ -54,29 +54,29 @@ class SecondWorker:
         late_tries = 0
         self.running = None
         while True:
-            wanted = self._main()
+            accepted = self._main()
             before: AcceptedManifest | None = self.running
             pause_s = CHECK_S
-            if wanted is not None and (
-                before is None or not wanted.manifest.runs_like(before.manifest)
+            if accepted is not None and (
+                before is None or not accepted.manifest.runs_like(before.manifest)
             ):
                 try:
-                    version = await self._load(wanted, late_tries)
+                    version = await self._load(accepted, late_tries)
                 except (InferenceError, OSError, TransferError) as error:
-                    logger.warning("%s is not shared for now: %s", wanted.manifest.name, error)
+                    logger.warning("%s is not shared for now: %s", accepted.manifest.name, error)
                     late_tries += isinstance(error, LoadTimeoutError)
                     pause_s = RETRY_S
                 else:
                     self._client.use(version)
-                    self.running = wanted
+                    self.running = accepted
                     if loaded is not None:
                         self._client.retire(loaded)
                     loaded = version
-            elif wanted is not None:
-                self.running = wanted  # the loaded file may now belong to another version
+            elif accepted is not None:
+                self.running = accepted  # the loaded file may now belong to another version
             await asyncio.sleep(pause_s)
 
-    async def _load(self, wanted: AcceptedManifest, late_tries: int) -> LoadedVersion:
+    async def _load(self, accepted: AcceptedManifest, late_tries: int) -> LoadedVersion:
         """Load a version.
 
         Raises:
@@ -84,7 +84,9 @@ class SecondWorker:
             OSError: There is not enough memory, or there are too many processes or open files.
             TransferError: The model file cannot be read.
         """
-        variant = wanted.variant
-        data = await self._library.read(variant.content, wanted.manifest.deltas)
+        variant = accepted.variant
+        data = await self._library.read(variant.content, accepted.manifest.deltas)
         files = {variant.kind: ModelFile(data, variant.content.sha256)}
-        return await self._client.prepare(files, late_tries=late_tries, usage=wanted.manifest.usage)
+        return await self._client.prepare(
+            files, late_tries=late_tries, usage=accepted.manifest.usage
+        )

@@ -312,16 +312,16 @@ class ServedModel:
         if manifest is None:
             raise JobRefusedError("unknown", f"{self._device} runs no version of {self.name} now")
         if manifest.plain:
-            taken, given, infer = manifest.inputs[0], manifest.outputs[0], self._infer
+            taken, model_output, infer = manifest.inputs[0], manifest.outputs[0], self._infer
         elif self.stage:
-            taken, given, infer = (
+            taken, model_output, infer = (
                 manifest.stages[0].input,
                 manifest.stages[0].output,
                 self._infer_joined,
             )
         else:
             raise JobRefusedError("invalid", NOT_SHARED)
-        shape, output = taken.shape, WireTensorInfo.of(given)
+        shape, output = taken.shape, WireTensorInfo.of(model_output)
         if packed.form.shape != shape:
             raise JobRefusedError(
                 "invalid", f"{self.name} takes a tensor of shape {shape}, not {packed.form.shape}"
@@ -359,7 +359,7 @@ class ServedModel:
         if isinstance(inferred, JobRefusedError):
             raise inferred
         inference, ran_ms = inferred
-        if all(inference.model.sha256 != each.content.sha256 for each in manifest.variants):
+        if all(inference.model.sha256 != variant.content.sha256 for variant in manifest.variants):
             raise JobRefusedError("busy", f"the version of {self.name} has just changed; ask again")
         runtime = inference.model.runtime
         return inference, StageReport(

@@ -48,9 +48,9 @@ class StageInputs:
         self._left_out = fields.watch_left_out("[share]")
         self._age_max_ms = share.state_age_max_ms
         self._matchers = [
-            topic_names.topic_matcher(each.topic_filter(world.site)) for each in fields.paths
+            topic_names.topic_matcher(path.topic_filter(world.site)) for path in fields.paths
         ]
-        self.kinds = {"tracks" if each.kind == "floor" else each.kind for each in fields.paths}
+        self.kinds = {"tracks" if path.kind == "floor" else path.kind for path in fields.paths}
         """The classes of the topics that carry the values."""
         self._problem = ""
 
@@ -100,8 +100,8 @@ class StageInputs:
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem if the last request has found no usable values."""
-        for each in self._left_out:
-            yield from each.problems(self._world.snapshot(), time.monotonic_ns())
+        for left_out in self._left_out:
+            yield from left_out.problems(self._world.snapshot(), time.monotonic_ns())
         if self._problem:
             yield ProblemFinding(
                 "model", "the last stage of a model gives no results", self._problem,

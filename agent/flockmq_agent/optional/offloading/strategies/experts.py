@@ -88,7 +88,9 @@ def _combined(answers: list[tuple[float, InferenceResult]]) -> InferenceResult:
     )
     _, first = max(answers, key=lambda answer: answer[0])
     assert first.provenance is not None, "an expert's answer has one"
-    further = [each.provenance.further_classes if each.provenance else {} for _, each in answers]
+    further = [
+        answer.provenance.further_classes if answer.provenance else {} for _, answer in answers
+    ]
     means = {name: 0.0 for scores in further for name in scores}
     for (weight, result), scores in zip(answers, further, strict=True):
         lacking = min(0.0, float(result.output.min()), *scores.values())  # see `MappedScores`

@@ -20,11 +20,11 @@ class LowestLatencyPlan(OffloadPlan):
 
     async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`."""
-        wanted = query.manifest.variants[0].content.sha256
-        ranked = self._runner.ranked(wanted, query.size_bytes)
+        model_id = query.manifest.variants[0].content.sha256
+        ranked = self._runner.ranked(model_id, query.size_bytes)
         if not ranked or ranked[0].expected_ms >= query.own_ms:
             return await query.own()
-        return await answer_with_fallback(query, self._ask(query, wanted))
+        return await answer_with_fallback(query, self._ask(query, model_id))
 
-    async def _ask(self, query: OffloadQuery, wanted: str) -> InferenceResult:
-        return query.result(await self._runner.run_remotely(query.job(wanted)))
+    async def _ask(self, query: OffloadQuery, model_id: str) -> InferenceResult:
+        return query.result(await self._runner.run_remotely(query.job(model_id)))

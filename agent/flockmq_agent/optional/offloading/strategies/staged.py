@@ -40,7 +40,7 @@ def stage_problems(config: Config, running: Manifest | None) -> Iterator[Problem
     if running is None or not running.stages or not config.model.takes_pictures:
         return
     layout, local = picture_layout(running.stages[0].input.info), config.ask.stages
-    remote = next((each for each in running.stages if each.name not in local), None)
+    remote = next((stage for stage in running.stages if stage.name not in local), None)
     is_sent = remote is not None and remote is not running.stages[0]
     if layout and remote and is_sent and has_fine_grid(remote.input.shape, layout):
         yield ProblemFinding(

@@ -70,18 +70,18 @@ class VotingPlan(OffloadPlan):
 
     async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`. Without a majority by the deadline, the local model's answer is used."""
-        wanted = query.manifest.variants[0].content.sha256
-        workers = self._runner.ranked(wanted, query.size_bytes)[: self._voters - 1]
+        model_id = query.manifest.variants[0].content.sha256
+        workers = self._runner.ranked(model_id, query.size_bytes)[: self._voters - 1]
         if len(workers) < 2:
             return await query.own()  # two voters cannot determine which of them is wrong
-        return await answer_with_fallback(query, self._vote(query, wanted, workers))
+        return await answer_with_fallback(query, self._vote(query, model_id, workers))
 
     async def _vote(
-        self, query: OffloadQuery, wanted: str, workers: list[RemoteWorker]
+        self, query: OffloadQuery, model_id: str, workers: list[RemoteWorker]
     ) -> InferenceResult:
-        job = query.job(wanted)
+        job = query.job(model_id)
         chosen: asyncio.Future[FloatArray] = asyncio.get_running_loop().create_future()
-        votes = {query.own(), *(self._ask(query, each, job, chosen) for each in workers)}
+        votes = {query.own(), *(self._ask(query, worker, job, chosen) for worker in workers)}
         waiting = votes
         results: list[InferenceResult] = []
         while waiting:

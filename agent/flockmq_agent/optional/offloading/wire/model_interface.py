@@ -33,8 +33,8 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def of(cls, manifest: Manifest) -> Self:
         """Return the interface of a plain model."""
-        (taken,), (given,), usage = manifest.inputs, manifest.outputs, manifest.usage
-        return cls(manifest.version, taken, given, usage.pixels, usage.classes, manifest.detection)
+        (taken,), (output,), usage = manifest.inputs, manifest.outputs, manifest.usage
+        return cls(manifest.version, taken, output, usage.pixels, usage.classes, manifest.detection)
 
     @property
     def input_info(self) -> TensorInfo:

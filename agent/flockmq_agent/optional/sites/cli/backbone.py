@@ -107,7 +107,7 @@ def prepare(
         certificate, key = authority.broker_credentials(hosts, now_ms, timedelta(days=LIFE_DAYS))
         revoked, pem, fleet = authority.revocation_list(now_ms), authority.pem, authority.fleet
         members, by_name = authority.members(now_ms), authority.certificates_without_site(now_ms)
-    sites = sorted({each.site for each in members if each.site})
+    sites = sorted({member.site for member in members if member.site})
     try:
         out.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -118,7 +118,7 @@ def prepare(
         files |= nats_files(fleet, hosts, sites, out, folder or str(out.resolve()))
     else:
         files["revoked.pem"] = revoked
-        files["acl"] = mosquitto_rules({each.name for each in by_name} - {*sites}).encode()
+        files["acl"] = mosquitto_rules({member.name for member in by_name} - {*sites}).encode()
         files["mosquitto.conf"] = _configuration(fleet, out, folder).encode()
     files |= _with_edits(out, files)
     new_files = [NewFile(out / name, content, name in SECRETS) for name, content in files.items()]
@@ -133,7 +133,7 @@ def prepare(
         )
         _warn_of_ambiguous_names(by_name, sites)
     warn_if_clock_unsynchronised()
-    siteless = [each.name for each in members if each.role is Role.DEVICE and not each.site]
+    siteless = [member.name for member in members if member.role is Role.DEVICE and not member.site]
     if siteless:
         print_line(
             f"{', '.join(siteless[:10])}{' and others' if siteless[10:] else ''}: their certificates name no site, so "
@@ -148,13 +148,20 @@ def _warn_of_ambiguous_names(
 
     Releases up to 0.2.0 issued such certificates.
     """
-    for each in certificates:
-        name = each.name
-        is_ambiguous = name in sites or (name == Role.OPERATOR and each.role is not Role.OPERATOR)
-        if is_ambiguous and each.pem and not each.site and common_name(each.pem.encode()) == name:
+    for certificate in certificates:
+        name = certificate.name
+        is_ambiguous = name in sites or (
+            name == Role.OPERATOR and certificate.role is not Role.OPERATOR
+        )
+        if (
+            is_ambiguous
+            and certificate.pem
+            and not certificate.site
+            and common_name(certificate.pem.encode()) == name
+        ):
             print_line(
-                f"Mosquitto gives {each.role} {name} the rights of the site or role with the same name: run `flockmq "
-                f"fleet revoke {name}`, and let it join again"
+                f"Mosquitto gives {certificate.role} {name} the rights of the site or role with the same name: "
+                f"run `flockmq fleet revoke {name}`, and let it join again"
             )
 
 
@@ -266,7 +273,7 @@ async def _publish(directory: Path, host: str, port: int, published: BackbonePub
             markers = await retained_at_backbone(client, PUBLISHED_MARKER_TOPIC)
             await catch_up(directory, partial(retained_at_backbone, client), "+", now_ms)
             with Authority.at(directory, now_ms) as authority:
-                sites = sorted({each.site for each in authority.members(now_ms) if each.site})
+                sites = sorted({member.site for member in authority.members(now_ms) if member.site})
             all_values = values_for(directory, sites, now_ms)
             new = published.new_in(
                 all_values, now_ms, is_empty=PUBLISHED_MARKER_TOPIC not in markers

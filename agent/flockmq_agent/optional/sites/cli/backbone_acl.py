@@ -64,7 +64,7 @@ def mosquitto_rules(names: Iterable[str]) -> str:
         else:  # otherwise the patterns below would treat this name as a site
             lines += [f"topic deny flock/v1/{role}/#", f"topic deny flock/v1/+/wanted-by/{role}/+"]
     lines.append(f"pattern read {_EVERYTHING}")
-    lines += [f"pattern write {each}" for each in _of_site("%u")]
+    lines += [f"pattern write {pattern}" for pattern in _of_site("%u")]
     return "\n".join(lines) + "\n"
 
 
@@ -83,5 +83,8 @@ def nats_users(fleet: str, sites: Iterable[str]) -> str:
 
 def _subjects(filters: Iterable[str]) -> str:
     """Convert MQTT topic filters to a list of NATS subjects."""
-    named = [each.replace("/", ".").replace("+", "*").replace("#", ">") for each in filters]
-    return "[" + ", ".join(f'"{each}"' for each in named) + "]" if named else '{ deny: ">" }'
+    named = [
+        topic_filter.replace("/", ".").replace("+", "*").replace("#", ">")
+        for topic_filter in filters
+    ]
+    return "[" + ", ".join(f'"{subject}"' for subject in named) + "]" if named else '{ deny: ">" }'

@@ -68,7 +68,7 @@ async def _read(target: Target) -> dict[str, SiteSummary]:
                     if summary is not None:
                         summaries[message.topic.split("/")[2]] = summary
                         now_ms = time.time_ns() // 1_000_000
-                        is_old = any(each.is_away(now_ms) for each in summaries.values())
+                        is_old = any(summary.is_away(now_ms) for summary in summaries.values())
                         limit.reschedule(loop.time() + (OLD_S if is_old else QUIET_S))
     return summaries
 

@@ -84,14 +84,14 @@ class SiteExporter:
 
     def restart(self) -> None:
         """Drop all state. The backbone resends the retained interests on a new connection."""
-        for known in (
+        for table in (
             self._subscribers,
             self._filter_counts,
             self._matchers,
             self._pending_state,
             self._is_exported,
         ):
-            known.clear()
+            table.clear()
         self._outbox.clear()
 
     def repeat(self) -> None:
@@ -103,36 +103,42 @@ class SiteExporter:
         """Handle a remote gateway's subscription interest. An empty payload withdraws the interest."""
         site, _, gateway = subscriber.partition("/")
         interest = decode_interest(payload) if payload and is_id(site) and is_id(gateway) else None
-        if interest is None or not all(each.startswith(self._prefix) for each in interest.filters):
+        if interest is None or not all(
+            topic_filter.startswith(self._prefix) for topic_filter in interest.filters
+        ):
             self._forget(subscriber)
             self.invalid += bool(payload)
             return
         before = self._subscribers.get(subscriber)
         if before is None:
-            same_site = [each for each in self._subscribers if each.startswith(f"{site}/")]
+            same_site = [
+                subscriber for subscriber in self._subscribers if subscriber.startswith(f"{site}/")
+            ]
             if len(same_site) >= GATEWAYS_MAX:
-                self._forget(min(same_site, key=lambda each: self._subscribers[each].until_ns))
+                self._forget(
+                    min(same_site, key=lambda subscriber: self._subscribers[subscriber].until_ns)
+                )
             elif len(self._subscribers) >= REMOTE_SUBSCRIBERS_MAX:
                 return
         if before is None or before.interest != interest:
             self._forget(subscriber)
             self._filter_counts.update(interest.filters)
-            for each in interest.filters:
-                if each not in self._matchers:
-                    self._matchers[each] = topic_matcher(each)
+            for topic_filter in interest.filters:
+                if topic_filter not in self._matchers:
+                    self._matchers[topic_filter] = topic_matcher(topic_filter)
                     self._is_exported.clear()
-                self._pending_state[each] = self._matchers[each]
+                self._pending_state[topic_filter] = self._matchers[topic_filter]
         self._subscribers[subscriber] = _RemoteSubscriber(
             interest, now_ns + INTEREST_LIFETIME_MS * MS
         )
 
     def _forget(self, subscriber: str) -> None:
         before = self._subscribers.pop(subscriber, None)
-        for each in () if before is None else before.interest.filters:
-            self._filter_counts[each] -= 1
-            if not self._filter_counts[each]:
-                del self._filter_counts[each], self._matchers[each]
-                self._pending_state.pop(each, None)
+        for topic_filter in () if before is None else before.interest.filters:
+            self._filter_counts[topic_filter] -= 1
+            if not self._filter_counts[topic_filter]:
+                del self._filter_counts[topic_filter], self._matchers[topic_filter]
+                self._pending_state.pop(topic_filter, None)
                 self._is_exported.clear()
 
     def on_message(self, topic: str, payload: bytes, now_ns: int, clock: int = 0) -> None:
@@ -164,7 +170,7 @@ class SiteExporter:
     def expire(self, now_ns: int) -> None:
         """Remove the subscribers that have not refreshed their interest in time."""
         for subscriber in [
-            name for name, each in self._subscribers.items() if each.until_ns <= now_ns
+            name for name, entry in self._subscribers.items() if entry.until_ns <= now_ns
         ]:
             self._forget(subscriber)
 
@@ -175,4 +181,4 @@ class SiteExporter:
 
 
 def _matches(topic: str, matchers: Mapping[str, Callable[[str], object]]) -> bool:
-    return len(matchers) > MATCHERS_MAX or any(each(topic) for each in matchers.values())
+    return len(matchers) > MATCHERS_MAX or any(matcher(topic) for matcher in matchers.values())

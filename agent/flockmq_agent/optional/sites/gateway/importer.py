@@ -125,15 +125,21 @@ class SiteImporter:
         """Replace the interests of all local devices, and return the resulting changes at the backbone."""
         for name in self._devices.keys() - interests.keys():
             del self._devices[name]
-        for name, wanted in interests.items():
-            known = self._devices.get(name)
-            if known is None or known.wanted != wanted:
-                self._set_interest(name, wanted, now_ns)
-        every = (each for device in self._devices.values() for each in device.wanted.filters)
+        for name, interest in interests.items():
+            known_device = self._devices.get(name)
+            if known_device is None or known_device.wanted != interest:
+                self._set_interest(name, interest, now_ns)
+        every = (
+            topic_filter
+            for device in self._devices.values()
+            for topic_filter in device.wanted.filters
+        )
         filters = tuple(dict.fromkeys(every))
         before = needed = self._subscribed
         if filters != self._filters:
-            needed = merge_overlapping(each for each in filters if each != ALL_SUMMARIES)
+            needed = merge_overlapping(
+                topic_filter for topic_filter in filters if topic_filter != ALL_SUMMARIES
+            )
             needed |= {ALL_SUMMARIES}.intersection(filters)  # duplicate summaries are harmless
             self._filters, self._subscribed = filters, needed
             self._receivers.clear()
@@ -144,10 +150,10 @@ class SiteImporter:
             self._interests_to_publish(filters, now_ns),
         )
 
-    def _set_interest(self, name: str, wanted: SubscriptionInterest, now_ns: int) -> None:
+    def _set_interest(self, name: str, interest: SubscriptionInterest, now_ns: int) -> None:
         device = self._devices.setdefault(name, _LocalSubscriber())
-        device.wanted = wanted
-        device.matchers = [topic_matcher(each) for each in wanted.filters]
+        device.wanted = interest
+        device.matchers = [topic_matcher(topic_filter) for topic_filter in interest.filters]
         self._receivers.clear()
         self._queue_full_state(device, now_ns)
 
@@ -160,11 +166,11 @@ class SiteImporter:
     def _interests_to_publish(self, filters: tuple[str, ...], now_ns: int) -> list[SiteMessage]:
         """Return the interests to publish: the changed ones, or all of them when the periodic refresh is due."""
         by_site: dict[str, list[str]] = {}
-        for each in filters:
-            site = remote_site_of(each, self._site)
+        for topic_filter in filters:
+            site = remote_site_of(topic_filter, self._site)
             if site not in {None, "+"}:
                 assert site is not None
-                by_site.setdefault(site, []).append(each)
+                by_site.setdefault(site, []).append(topic_filter)
         repeats = now_ns >= self._repeat_ns
         if repeats:
             self._repeat_ns = now_ns + REPEAT_MS * MS
@@ -172,21 +178,21 @@ class SiteImporter:
         for site in self._published.keys() - by_site.keys():
             del self._published[site]
             messages.append(self._message(site, b""))
-        for site, wanted in by_site.items():
-            known = self._published.get(site)
-            chosen = tuple(sorted(wanted))
+        for site, site_filters in by_site.items():
+            interest = self._published.get(site)
+            chosen = tuple(sorted(site_filters))
             if (
                 len(chosen) > FILTERS_MAX
             ):  # request everything; the broker applies our subscriptions
                 chosen = (f"{PREFIX}{site}/#",)
-            if known is None or known.filters != chosen:
+            if interest is None or interest.filters != chosen:
                 self._serial += 1
-                known = self._published[site] = SubscriptionInterest(
+                interest = self._published[site] = SubscriptionInterest(
                     chosen, f"{self._boot}-{self._serial}"
                 )
             elif not repeats:
                 continue
-            messages.append(self._message(site, msgspec.json.encode(known)))
+            messages.append(self._message(site, msgspec.json.encode(interest)))
         return messages
 
     def _message(self, site: str, payload: bytes) -> SiteMessage:

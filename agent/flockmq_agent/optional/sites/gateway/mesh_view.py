@@ -60,17 +60,17 @@ class MeshView:
 
     def wanted(self) -> dict[str, SubscriptionInterest]:
         """See `SiteView.wanted`."""
-        found = {}
+        interests = {}
         states: dict[str, str] | None = None
         for topic, payload, _ in self._here.node.retained_entries(f"{self._interest_prefix}+"):
-            wanted = decode_interest(payload) if payload else None
-            if wanted is None or not wanted.filters:
+            interest = decode_interest(payload) if payload else None
+            if interest is None or not interest.filters:
                 continue
             states = states or self._world.snapshot().states(time.monotonic_ns())
             device = topic.removeprefix(self._interest_prefix)
             if states.get(device) == "up":
-                found[device] = wanted
-        return found
+                interests[device] = interest
+        return interests
 
     def summary(self) -> SiteSummary:
         """See `SiteView.summary`."""
@@ -86,14 +86,14 @@ class MeshView:
         return device in self._world.snapshot().states(time.monotonic_ns())
 
 
-def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> SiteSummary:
+def summarise(world: Snapshot, now_ns: int, at_ms: int, problem_list: ProblemList) -> SiteSummary:
     """Build the summary of a site from a snapshot of its world.
 
     Args:
         world: This device's snapshot.
         now_ns: The monotonic time.
         at_ms: The fleet's time.
-        known: Tracks problems between summaries, because some are reported only if they persist.
+        problem_list: Tracks problems between summaries, because some are reported only if they persist.
     """
     states = world.states(now_ns)
     missing = sorted(name for name, state in states.items() if state == "lost")
@@ -101,11 +101,11 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
     for (device, name), status in sorted(world.model_status.items()):
         if status.running is not None and states.get(device) == "up":
             models.setdefault(name, Counter())[status.running] += 1
-    found = known.update(fleet_problems(world, now_ns), now_ns / 1e9)
+    current_problems = problem_list.update(fleet_problems(world, now_ns), now_ns / 1e9)
     problems = [
-        f"{each.device}: {each.what}"[:TEXT_MAX]
-        for each in found
-        if each.kind not in {"device", "devices", "split"}  # `missing` lists lost devices
+        f"{problem.device}: {problem.what}"[:TEXT_MAX]
+        for problem in current_problems
+        if problem.kind not in {"device", "devices", "split"}  # `missing` lists lost devices
     ]
     # Drop totals that are out of range: remote sites would reject the whole summary.
     counts = {
@@ -117,9 +117,9 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
         devices=dict(sorted(Counter(states.values()).items())),
         missing=tuple(missing[:NAMES_MAX]),
         models={name: dict(models[name]) for name in list(models)[:NAMES_MAX]},
-        counters={name: each.counter for name, each in sorted(world.models.items())[:NAMES_MAX]},
+        counters={name: model.counter for name, model in sorted(world.models.items())[:NAMES_MAX]},
         obstacles=world.object_count(),
         # Counters at 0 take only the places that are left.
-        counts=dict(sorted(counts.items(), key=lambda each: (not each[1], each[0]))[:NAMES_MAX]),
+        counts=dict(sorted(counts.items(), key=lambda pair: (not pair[1], pair[0]))[:NAMES_MAX]),
         problems=tuple(problems[:NAMES_MAX]),
     )

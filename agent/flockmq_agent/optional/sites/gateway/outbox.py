@@ -105,7 +105,7 @@ class ConflatingOutbox:
 
     def _discard(self, waiting: list[_Queued]) -> None:
         self.skipped += len(waiting)
-        self._bytes -= sum(each.message.size_bytes for each in waiting)
+        self._bytes -= sum(queued.message.size_bytes for queued in waiting)
         waiting.clear()
 
     def _drop_one(self) -> None:

@@ -97,7 +97,7 @@ class LastValueCache:
 
     def keep_only(self, filters: list[str]) -> None:
         """Restrict the cache to topics that match one of the filters, and drop all other entries."""
-        self._matchers = matchers = [topic_matcher(each) for each in filters]
+        self._matchers = matchers = [topic_matcher(topic_filter) for topic_filter in filters]
         for topic in [topic for topic in self._entries if not any(m(topic) for m in matchers)]:
             self._bytes -= len(topic) + len(self._entries.pop(topic).payload)
 

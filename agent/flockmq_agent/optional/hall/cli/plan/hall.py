@@ -57,8 +57,8 @@ def set_hall(
 
 def show(target: Target, frame: str, *, as_json: bool) -> None:
     """Print the hall that a device has from its site. Raises NoDevice or SettingError."""
-    known = known_settings(target).items()
-    values = [msgspec.json.decode(each.value) for name, each in known if is_hall(name)]
+    settings = known_settings(target).items()
+    values = [msgspec.json.decode(setting.value) for name, setting in settings if is_hall(name)]
     plans = {plan.frame: plan for plan in map(read_plan, filter(None, values))}
     if not plans:
         raise SettingError("the site has no hall; give it one with `flockmq hall set FILE`")
@@ -78,7 +78,7 @@ def _toml_lines(plan: HallPlan) -> Iterator[str]:
             yield f"{key} = {_toml(value)}"
     if plan.solid is not None:
         yield "solid = ["
-        yield from (f"    {_toml(each)}," for each in plan.solid)
+        yield from (f"    {_toml(solid)}," for solid in plan.solid)
         yield "]"
     if plan.zones:
         yield from ("", "[zones]")
@@ -87,16 +87,16 @@ def _toml_lines(plan: HallPlan) -> Iterator[str]:
 
 def _toml(value: object) -> str:
     if isinstance(value, SolidPlan):
-        pairs = (f"{key} = {_toml(each)}" for key, each in msgspec.to_builtins(value).items())
+        pairs = (f"{key} = {_toml(member)}" for key, member in msgspec.to_builtins(value).items())
         return f"{{ {', '.join(pairs)} }}"
     return json.dumps(_rounded(value), ensure_ascii=False)
 
 
 def _rounded(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _rounded(each) for key, each in value.items()}
+        return {key: _rounded(member) for key, member in value.items()}
     if isinstance(value, list | tuple):
-        return [_rounded(each) for each in value]
+        return [_rounded(element) for element in value]
     if isinstance(value, float):
         value = round(value, DECIMALS)
         return int(value) if value.is_integer() else value

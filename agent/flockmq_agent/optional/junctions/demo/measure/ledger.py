@@ -233,7 +233,7 @@ class EventLedger:
             )
             self.latency.add(latency_ns)
             since_ns = event.published_ns - CATCH_UP_NS
-            is_disturbed = any(since_ns < each <= applied_ns for each in self._disturbed_ns)
+            is_disturbed = any(since_ns < at_ns <= applied_ns for at_ns in self._disturbed_ns)
             (self.catching_up if is_disturbed else self.steady).add(latency_ns)
 
     def _healed_ns(self, fault: FaultRecord, before_ns: int) -> int | None:

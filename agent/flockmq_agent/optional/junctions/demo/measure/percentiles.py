@@ -33,10 +33,10 @@ class PercentileHistogram:
 
     def percentile_ms(self, percent: float) -> float | None:
         """Return a percentile in milliseconds, or None."""
-        wanted = _rank(percent, self.count)
+        rank = _rank(percent, self.count)
         for bucket in sorted(self._buckets):
-            wanted -= self._buckets[bucket]
-            if wanted <= 0:
+            rank -= self._buckets[bucket]
+            if rank <= 0:
                 return min(self.max_ns, math.exp((bucket + 0.5) * BUCKET_WIDTH)) / 1e6
         return None
 

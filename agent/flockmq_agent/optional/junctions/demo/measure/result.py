@@ -72,9 +72,9 @@ def build(devices: tuple[str, ...], recorder: Recorder, outcome: RunOutcome) -> 
             "capture_to_decision": _percentiles(recorder.decided.percentile_ms),
             # A short run may have no steady phase.
             **{
-                name: _percentiles(each.percentile_ms)
-                for name, each in phases.items()
-                if each.count
+                name: _percentiles(latencies.percentile_ms)
+                for name, latencies in phases.items()
+                if latencies.count
             },
         },
         "late": {"count": ledger.late.count, "max_ms": _round(ledger.late.max_ns / 1e6)},

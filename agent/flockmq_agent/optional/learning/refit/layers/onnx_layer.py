@@ -91,23 +91,23 @@ class _Graph:
 
     def __init__(self, data: bytearray) -> None:
         graph = next(parts_of(memoryview(data), GRAPH))
-        self.outputs = [text_of(each, VALUE_NAME) for each in parts_of(graph, OUTPUT)]
+        self.outputs = [text_of(output, VALUE_NAME) for output in parts_of(graph, OUTPUT)]
         self._constants = {
-            text_of(each, TENSOR_NAME): each for each in parts_of(graph, INITIALIZER)
+            text_of(tensor, TENSOR_NAME): tensor for tensor in parts_of(graph, INITIALIZER)
         }
         self._producers: dict[str, _Node] = {}
         self._readers = Counter[str]()
-        for each in parts_of(graph, NODE):
+        for encoded in parts_of(graph, NODE):
             node = _Node(
-                text_of(each, NODE_TYPE),
-                _names(each, NODE_INPUT),
-                {text_of(one, ATTRIBUTE_NAME): one for one in parts_of(each, NODE_ATTRIBUTE)},
+                text_of(encoded, NODE_TYPE),
+                _names(encoded, NODE_INPUT),
+                {text_of(one, ATTRIBUTE_NAME): one for one in parts_of(encoded, NODE_ATTRIBUTE)},
             )
             self._readers.update(node.inputs)
-            self._producers |= dict.fromkeys(_names(each, NODE_OUTPUT), node)
+            self._producers |= dict.fromkeys(_names(encoded, NODE_OUTPUT), node)
             if node.kind == "Constant" and "value" in node.attributes:
                 value = next(parts_of(node.attributes["value"], ATTRIBUTE_TENSOR))
-                self._constants[text_of(each, NODE_OUTPUT)] = value
+                self._constants[text_of(encoded, NODE_OUTPUT)] = value
 
     def source_of(self, tensor: str) -> _Node:
         """Return the node that computes a tensor's values."""
@@ -130,14 +130,18 @@ class _Graph:
         values = values.reshape(-1 if is_bias else len(values), 1 if is_bias else -1)
         values = values.T if is_transposed else values
         _, *quantisation = (name,) if is_float else nodes[-1].inputs
-        if any(self._readers[each] > 1 for each in (name, *quantisation[:1])):
+        if any(self._readers[tensor_name] > 1 for tensor_name in (name, *quantisation[:1])):
             raise NoLinearLayerError("its last layer shares its weights with another")
         if is_float:
             return StoredTensor(values)
-        scales, *zero_points = (self._array(each).reshape(-1, 1) for each in quantisation)
+        scales, *zero_points = (
+            self._array(tensor_name).reshape(-1, 1) for tensor_name in quantisation
+        )
         if len(scales) not in {1, len(values)}:
             raise NoLinearLayerError("its last layer is quantised neither per tensor nor per class")
-        return StoredTensor(values, scales, *(each.astype(np.int64) for each in zero_points))
+        return StoredTensor(
+            values, scales, *(zero_point.astype(np.int64) for zero_point in zero_points)
+        )
 
     def _trace(self, tensor: str, kinds: frozenset[str]) -> tuple[str, list[_Node]]:
         """Follow a tensor back through nodes of some kinds. Return where that ends, and those nodes."""
@@ -164,7 +168,7 @@ class _Graph:
 
 def _names(node: memoryview, number: int) -> list[str]:
     """Return the names of a node's inputs or outputs, without omitted optional ones."""
-    return [bytes(each).decode(errors="replace") for each in parts_of(node, number) if each]
+    return [bytes(name).decode(errors="replace") for name in parts_of(node, number) if name]
 
 
 def _is_set(node: _Node, name: str) -> bool:

@@ -55,7 +55,7 @@ def tflite_layer(model: bytes, output: int) -> LinearLayer:
         math.prod(columns),
     ):
         raise NoLinearLayerError("its last layer scores several positions, as in a detector")
-    biases = [each for each in (bias, added) if each >= 0]
+    biases = [index for index in (bias, added) if index >= 0]
     if len(biases) > 1:
         raise NoLinearLayerError("it ends in ADD, and not in a linear layer")
     if any(map(graph.is_shared, (weights, *biases))):
@@ -83,7 +83,9 @@ class _Graph:
         self.main = self._model.Subgraphs(0)
         self._operators = list(map(self.main.Operators, range(self.main.OperatorsLength())))
         self._producers = {
-            each.Outputs(at): each for each in self._operators for at in range(each.OutputsLength())
+            operator.Outputs(at): operator
+            for operator in self._operators
+            for at in range(operator.OutputsLength())
         }
 
     def source_of(self, tensor: int) -> tuple[str, Any]:
@@ -97,8 +99,12 @@ class _Graph:
 
     def is_shared(self, tensor: int) -> bool:
         """Return whether several operators read the bytes of a constant. Converters store equal constants once."""
-        read = (each.Inputs(at) for each in self._operators for at in range(each.InputsLength()))
-        readers = Counter(self._buffer_of(each) for each in read if each >= 0)
+        read = (
+            operator.Inputs(at)
+            for operator in self._operators
+            for at in range(operator.InputsLength())
+        )
+        readers = Counter(self._buffer_of(index) for index in read if index >= 0)
         return readers[self._buffer_of(self._unconverted(tensor))] > 1
 
     def has_activation(self, name: str, operator: Any) -> bool:
