@@ -181,8 +181,8 @@ class TopicAccess:
 
     def _cache_sizes(self) -> Iterator[int]:
         """Yield the size of each client's cache. Nothing is looked up unless the sizes are read, which is rare."""
-        for each in self.all_clients() or [self]:
-            yield len(each._decisions)  # noqa: SLF001 - the same class
+        for access in self.all_clients() or [self]:
+            yield len(access._decisions)  # noqa: SLF001 - the same class
 
     @property
     def is_asking(self) -> bool:
@@ -206,7 +206,9 @@ class TopicAccess:
             return answers.popleft()
         decision = None if self._asks_each_message else self._known(RECEIVE, topic)
         if decision is None:
-            self._ask_about(topic, following, may_wait=may_wait, each=self._asks_each_message)
+            self._ask_about(
+                topic, following, may_wait=may_wait, per_message=self._asks_each_message
+            )
         return decision or False
 
     def receive_decision(self, topic_field: bytes, following: Iterable[bytes]) -> bool | None:
@@ -217,7 +219,7 @@ class TopicAccess:
         topic = topic_field[2:].decode()
         decision = self._known(RECEIVE, topic)
         if decision is None:
-            self._ask_about(topic, following, may_wait=True, each=False)
+            self._ask_about(topic, following, may_wait=True, per_message=False)
         return decision
 
     def close(self) -> None:
@@ -230,20 +232,22 @@ class TopicAccess:
             self._asking = None
 
     def _ask_about(
-        self, topic: str, following: Iterable[bytes], *, may_wait: bool, each: bool
+        self, topic: str, following: Iterable[bytes], *, may_wait: bool, per_message: bool
     ) -> None:
         if self._asking is None:
             more = 0 if self._has_failed and may_wait else _ASKED_AT_ONCE
             topics = [topic, *(field[2:].decode() for field in islice(following, more))]
-            asking = self._decide_all(topics, may_wait=may_wait, each=each)
+            asking = self._decide_all(topics, may_wait=may_wait, per_message=per_message)
             self._asking = asyncio.get_running_loop().create_task(asking)
 
-    async def _decide_all(self, topics: list[str], *, may_wait: bool, each: bool) -> None:
-        """Ask about `each` of these messages, or else once about each topic."""
-        if not each:
+    async def _decide_all(self, topics: list[str], *, may_wait: bool, per_message: bool) -> None:
+        """Ask about each of these messages if `per_message`, or else once about each topic."""
+        if not per_message:
             topics = list(dict.fromkeys(topics))
         try:
-            results = await asyncio.gather(*(self._try(topic, each=each) for topic in topics))
+            results = await asyncio.gather(
+                *(self._try(topic, per_message=per_message) for topic in topics)
+            )
             self._answers, self._has_failed = {}, results[0] is None
             for topic, result in zip(topics, results, strict=True):
                 if result is not None or not may_wait:
@@ -254,11 +258,11 @@ class TopicAccess:
             self._asking = None
         self.on_decided()
 
-    async def _try(self, topic: str, *, each: bool) -> bool | None:
+    async def _try(self, topic: str, *, per_message: bool) -> bool | None:
         """Return whether the client may receive on a topic; None if a plugin fails."""
         assert self._ask is not None, "only plugins leave a decision open"
         try:
-            if each:
+            if per_message:
                 return self._may_be_allowed(RECEIVE, topic) and await self._ask(RECEIVE, topic)
             return await self.decide(RECEIVE, topic)
         except PluginFailedError:

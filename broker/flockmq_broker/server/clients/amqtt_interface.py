@@ -125,11 +125,11 @@ class CrossingHooks(Protocol):
     ) -> list[InitialValue]:
         """Return the retained messages for a new subscription, given those of the fleet."""
 
-    def has_will(self, held: HeldWill) -> bool:
+    def has_will(self, held_will: HeldWill) -> bool:
         """Return whether the rules apply to a will."""
 
-    def keeps_will(self, held: HeldWill) -> bool:
+    def keeps_will(self, held_will: HeldWill) -> bool:
         """Return whether a will must not be replicated."""
 
-    def publish_will(self, held: HeldWill) -> None:
+    def publish_will(self, held_will: HeldWill) -> None:
         """Publish a will to which the rules apply."""

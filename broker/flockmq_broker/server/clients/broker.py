@@ -233,9 +233,9 @@ class EmbeddedBroker:
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
-        kept = list(filters)
-        reader = self._router.log_reader(ReaderKind.PAST, "", kept, keep_s)
-        self._router.backlogs.kept = KeptPast(self.log, reader, kept)
+        kept_filters = list(filters)
+        reader = self._router.log_reader(ReaderKind.PAST, "", kept_filters, keep_s)
+        self._router.backlogs.kept = KeptPast(self.log, reader, kept_filters)
 
     def take_amqtt_values(self) -> dict[str, bytes]:
         """Return the stored private values of amqtt's port by topic, once."""

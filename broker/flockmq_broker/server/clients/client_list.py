@@ -56,12 +56,14 @@ def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
 
 def count_connected(sessions: Iterable[Session]) -> int:
     """Return the number of connected clients."""
-    return sum(each.output is not None for each in _clients(sessions))
+    return sum(session.output is not None for session in _clients(sessions))
 
 
 def writers_of(sessions: Iterable[Session], topic: str) -> list[str]:
     """Return the clients that have published on a topic lately."""
-    return sorted(each.sent_id for each in _clients(sessions) if topic in each.writable_topics)
+    return sorted(
+        session.sent_id for session in _clients(sessions) if topic in session.writable_topics
+    )
 
 
 def _who(session: Session) -> str:

@@ -146,34 +146,34 @@ class Topology:
             links: Names of the devices that are linked, whichever end dialled.
             now_ns: Monotonic time. The result does not depend on how often this method is called.
         """
-        known = {candidate.name: candidate for candidate in candidates}
-        circle = self._circle(known)
+        by_name = {candidate.name: candidate for candidate in candidates}
+        circle = self._circle(by_name)
         if self._kind == "static":
-            return frozenset(known)
-        wanted = self._wanted(circle, links)
-        self._update(wanted, known, links, now_ns)
-        if all(name in links for name in wanted if not known[name].away):
-            self._release(known, links, now_ns)
+            return frozenset(by_name)
+        targets = self._wanted(circle, links)
+        self._update(targets, by_name, links, now_ns)
+        if all(name in links for name in targets if not by_name[name].away):
+            self._release(by_name, links, now_ns)
         return frozenset(self._dialled)
 
-    def _circle(self, known: dict[str, Candidate]) -> list[Candidate]:
+    def _circle(self, by_name: dict[str, Candidate]) -> list[Candidate]:
         """Return all known devices in circle order, from this device's successor to its predecessor."""
-        names = sorted(known)
+        names = sorted(by_name)
         after = [name for name in names if name > self._device]
-        return [known[name] for name in (*after, *names[: len(names) - len(after)])]
+        return [by_name[name] for name in (*after, *names[: len(names) - len(after)])]
 
     def _wanted(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
         live = [candidate for candidate in circle if not candidate.away]
         self.is_leaf = False
         if self._kind == "full":
-            wanted = _successors(circle, FULL_MAX)
+            targets = _successors(circle, FULL_MAX)
         elif self.medium == WIRELESS:
-            wanted = self._of_wireless(circle, links)
+            targets = self._of_wireless(circle, links)
         elif self.medium == WIRED:
-            wanted = self._on_circle([c for c in circle if c.medium != WIRELESS])
+            targets = self._on_circle([c for c in circle if c.medium != WIRELESS])
         else:
-            wanted = self._on_circle(circle)
-        return wanted | self._repair_links(live, wanted, links)
+            targets = self._on_circle(circle)
+        return targets | self._repair_links(live, targets, links)
 
     def _of_wireless(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
         """Return two near wired devices, and also the links on the circle unless this device can count on these two.
@@ -198,12 +198,12 @@ class Topology:
 
     def _on_circle(self, circle: list[Candidate]) -> set[str]:
         """Return the links of `ring` or `nearest` among these devices."""
-        wanted = _successors(circle, 1)
+        targets = _successors(circle, 1)
         if self._kind == "ring":
-            return wanted | _successors(circle[::-1], 1)
+            return targets | _successors(circle[::-1], 1)
         live = [candidate for candidate in circle if not candidate.away]
         near = self._nearest(live, self._near)
-        return wanted | near | self._farther(live, wanted | near)
+        return targets | near | self._farther(live, targets | near)
 
     def _nearest(self, live: list[Candidate], count: int) -> set[str]:
         order = {c.name: self._order.get(c.name) or self._randomness.random() for c in live}
@@ -233,13 +233,13 @@ class Topology:
         return set(self._far_names)
 
     def _repair_links(
-        self, live: list[Candidate], wanted: set[str], links: Collection[str]
+        self, live: list[Candidate], targets: set[str], links: Collection[str]
     ) -> set[str]:
         """Return the repair links. Once all are up, add one more device that is not on the mesh."""
         useful = {candidate.name for candidate in live if not candidate.is_spare}
         self._repair_names = [name for name in self._repair_names if name in useful]
         if all(name in links for name in self._repair_names):
-            taken = {*wanted, *links}
+            taken = {*targets, *links}
             missing = [c.name for c in live if not c.on_mesh and c.name not in taken]
             if missing:
                 self._repair_names.append(self._randomness.choice(missing))
@@ -248,33 +248,33 @@ class Topology:
 
     def _update(
         self,
-        wanted: set[str],
-        known: dict[str, Candidate],
+        targets: set[str],
+        by_name: dict[str, Candidate],
         links: Collection[str],
         now_ns: int,
     ) -> None:
         """Add wanted devices, record since when others are unwanted, and drop unwanted devices that have no link."""
-        for name in wanted:
+        for name in targets:
             self._dialled[name] = None
         for name, since_ns in list(self._dialled.items()):
-            if name in wanted:
+            if name in targets:
                 continue
-            candidate = known.get(name)
+            candidate = by_name.get(name)
             if candidate is None or not (name in links or candidate.away):
                 del self._dialled[name]
             elif since_ns is None:
                 self._dialled[name] = now_ns
-        unanswered = [n for n in self._dialled if n not in links and n not in wanted]
+        unanswered = [n for n in self._dialled if n not in links and n not in targets]
         unanswered.sort(key=lambda name: (-(self._dialled[name] or 0), name))
         for name in unanswered[AWAY_KEPT_MAX:]:
             del self._dialled[name]
 
-    def _release(self, known: dict[str, Candidate], links: Collection[str], now_ns: int) -> None:
+    def _release(self, by_name: dict[str, Candidate], links: Collection[str], now_ns: int) -> None:
         """Release at most one link: the link that has been unwanted longest."""
         waiting = [
             (since_ns, name)
             for name, since_ns in self._dialled.items()
-            if since_ns is not None and name in known and name in links
+            if since_ns is not None and name in by_name and name in links
         ]
         if not waiting:
             return

@@ -39,9 +39,9 @@ class HeadMessage(NamedTuple):
         return entry
 
 
-def backlog_head(held: OwnedSession) -> list[HeadMessage]:
+def backlog_head(owned: OwnedSession) -> list[HeadMessage]:
     """Return a session's messages in flight, and then its queued ones."""
-    session, stamps = held.session, held.tracker.stamps.by_serial
+    session, stamps = owned.session, owned.tracker.stamps.by_serial
     in_flight = [
         HeadMessage(packet_id, message, stamps.get(session.window.serials[packet_id]))
         for packet_id, message in session.window.unfinished()

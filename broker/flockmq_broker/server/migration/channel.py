@@ -84,7 +84,7 @@ class MigrationChannel:
 
     def fail_transfers(self, device: str) -> None:
         """End the transfers from a device that is probably gone, so that their clients can try its replica."""
-        for key in sorted(each for each in self._transfers if each[0] == device):
+        for key in sorted(key for key in self._transfers if key[0] == device):
             if not (answer := self._pending[key]).done():
                 answer.set_exception(MigrationError(f"the link to {device} has ended"))
 

@@ -89,9 +89,9 @@ class SessionMigration(Extension):
         self.replica_holder.start()
         sessions = self.owner.sessions.values()
         for hole in self._host.holes():  # a kill may have come before the histories were stored
-            self._miss(hole, [each for each in sessions if not each.tracker.history.lacks(hole)])
-        for held in sessions:
-            self._merger.repair(held)
+            self._miss(hole, [owned for owned in sessions if not owned.tracker.history.lacks(hole)])
+        for owned in sessions:
+            self._merger.repair(owned)
 
     async def stop(self) -> None:
         """Hand the sessions to the replica holder while the links are still up."""
@@ -132,13 +132,13 @@ class SessionMigration(Extension):
 
     def on_loss(self, loss: Loss) -> None:
         """Note that the mesh has given up on skipped messages."""
-        for held in self.owner.sessions.values():
-            held.tracker.on_given_up(((loss.origin, loss.lane), loss.after, loss.upto))
+        for owned in self.owner.sessions.values():
+            owned.tracker.on_given_up(((loss.origin, loss.lane), loss.after, loss.upto))
 
     def _miss(self, gap: StreamGap, sessions: Iterable[OwnedSession]) -> None:
-        for held in sessions:
-            held.tracker.on_gap(gap)
-            self._merger.repair(held)
+        for owned in sessions:
+            owned.tracker.on_gap(gap)
+            self._merger.repair(owned)
         for replica in self.replica_holder.replicas.values():
             replica.miss(gap)
 
@@ -150,9 +150,9 @@ class SessionMigration(Extension):
             (stream, START, position) for stream, position in positions if position > START
         ]:
             self._miss(gap, ())
-            for held in self.owner.sessions.values():
-                held.tracker.history.miss(gap)
-                held.tracker.store_soon()
+            for owned in self.owner.sessions.values():
+                owned.tracker.history.miss(gap)
+                owned.tracker.store_soon()
         self._host.is_joining = False
 
     # Called by the broker: see `MigrationHooks`.
@@ -166,22 +166,22 @@ class SessionMigration(Extension):
             await wait_until(lambda: self.directory.is_loaded, START_S)
             if self.directory.is_catching_up:
                 return False
-            if (held := self.owner.with_key(key)) is not None:
-                await self._yield_to_newer(held)
+            if (owned := self.owner.with_key(key)) is not None:
+                await self._yield_to_newer(owned)
             if name not in self._host.router.sessions:
                 self._arrivals.start(name, key, address)
         return await self._arrivals.wait(name, clean=clean) and not self.owner.is_leaving
 
-    async def _yield_to_newer(self, held: OwnedSession) -> None:
+    async def _yield_to_newer(self, owned: OwnedSession) -> None:
         """Wait until a superseded session is absorbed and removed. If that does not happen, it absorbs the others."""
-        if self._conflicts.rival(held) is None and not held.is_absorbed:
+        if self._conflicts.rival(owned) is None and not owned.is_absorbed:
             return
-        if (output := held.session.output) is not None:
+        if (output := owned.session.output) is not None:
             output.close("another connection has taken over its client id", SESSION_TAKEN_OVER)
-        self._conflicts.review(held)
-        if not await wait_until(lambda: not held.is_owned, MEET_S):
-            held.connected_s = time.monotonic()
-            if merges := self._merger.merge(held, self._merger.others(held)):
+        self._conflicts.review(owned)
+        if not await wait_until(lambda: not owned.is_owned, MEET_S):
+            owned.connected_s = time.monotonic()
+            if merges := self._merger.merge(owned, self._merger.others(owned)):
                 await asyncio.wait(merges, timeout=MEET_S)
 
     def on_connected(self, session: Session, address: str, *, clean: bool) -> None:
@@ -191,8 +191,8 @@ class SessionMigration(Extension):
         if key is not None and clean:
             self._end_lineages(key)
         self.owner.on_connected(session, key, clean=clean)
-        if (held := self.owner.sessions.get(name)) is not None:
-            self._conflicts.absorb_other_lineages(held)
+        if (owned := self.owner.sessions.get(name)) is not None:
+            self._conflicts.absorb_other_lineages(owned)
 
     def _end_lineages(self, key: int) -> None:
         for rows in self.directory.lineages(key):
@@ -205,14 +205,14 @@ class SessionMigration(Extension):
 
     def on_left(self, session: Session) -> None:
         """Record that a client's connection has ended while its session persists."""
-        if (held := self.owner.sessions.get(session.client_id)) is not None:
-            self.owner.on_left(held)
+        if (owned := self.owner.sessions.get(session.client_id)) is not None:
+            self.owner.on_left(owned)
 
     def statistics(self) -> MigrationStatistics:
         """Return the numbers of migratable and replicated sessions, and the clients that have several sessions."""
         replica_holder, sessions = self.directory.replica_holder, self.owner.sessions.values()
         is_linked = replica_holder in self._host.linked
-        copied = sum(is_linked and held.is_replicated for held in sessions)
+        copied = sum(is_linked and owned.is_replicated for owned in sessions)
         unmerged, duplicates = self._conflicts.open_conflicts()
         return MigrationStatistics(
             len(sessions),
@@ -261,9 +261,9 @@ class SessionMigration(Extension):
     def _reported(self) -> list[OwnedSession]:
         """Return the sessions to report. A report would make the replica drop what a repair is about to fetch."""
         return [
-            held
-            for held in self.owner.sessions.values()
-            if not held.session.is_contested
-            and not held.tracker.history.unrepaired
-            and not self._conflicts.has_moved(held)
+            owned
+            for owned in self.owner.sessions.values()
+            if not owned.session.is_contested
+            and not owned.tracker.history.unrepaired
+            and not self._conflicts.has_moved(owned)
         ]

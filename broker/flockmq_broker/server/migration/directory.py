@@ -85,14 +85,16 @@ class SessionDirectory:
         """Return (device, row) pairs for a session key, or for one of its lineages, highest epoch first."""
         matches = [(device, row) for (device, _), row in self._rows.get(key, {}).items()]
         if line is not None:
-            matches = [each for each in matches if each[1].line == line]
-        return sorted(matches, key=lambda each: (each[1].epoch, each[1].holder or each[0]))[::-1]
+            matches = [listing for listing in matches if listing[1].line == line]
+        return sorted(
+            matches, key=lambda listing: (listing[1].epoch, listing[1].holder or listing[0])
+        )[::-1]
 
     def lineages(self, key: int) -> list[list[tuple[str, DirectoryRow]]]:
         """Return the rows of each lineage that has not ended, the lineage with the highest epoch first."""
         lineages: defaultdict[int, list[tuple[str, DirectoryRow]]] = defaultdict(list)
-        for each in self.rows(key):
-            lineages[each[1].line].append(each)
+        for listing in self.rows(key):
+            lineages[listing[1].line].append(listing)
         return [rows for rows in lineages.values() if rows[0][1].has is not RowKind.END]
 
     def is_listed(self, device: str, key: int, line: int) -> bool:
@@ -217,7 +219,7 @@ class SessionDirectory:
         for row in notice.sessions:
             self._apply_row(sender, row)
         while self._count > ROWS_MAX:
-            self._forget(next(each for each in self._listed if each != self._host.device))
+            self._forget(next(device for device in self._listed if device != self._host.device))
         if notice.sessions and not self._has_seen_sessions:
             self._has_seen_sessions = True
             self._host.store("known", "", value=True)

@@ -168,7 +168,7 @@ class MigrationHost:
     def take_stored(self, kind: str, value_type: object) -> Iterator[tuple[str, Any]]:
         """Yield the names and values of one kind that were stored before the start, skipping corrupt ones."""
         prefix = f"{_PREFIX}{kind} "
-        for name in [each for each in self._values if each.startswith(prefix)]:
+        for name in [name for name in self._values if name.startswith(prefix)]:
             try:
                 value = msgspec.msgpack.decode(self._values.pop(name), type=value_type)
             except ValueError:

@@ -87,10 +87,10 @@ class SessionOwner:
         for name, stored in host.take_stored("session", SessionIdentity):
             if (session := host.router.sessions.get(name)) is not None:
                 history = histories.get(name) or SessionHistory(is_partial=True)
-                self._add(held := OwnedSession(host, session, stored, history))
-                held.tracker.stamps.restore(stamps)
+                self._add(owned := OwnedSession(host, session, stored, history))
+                owned.tracker.stamps.restore(stamps)
                 if session.reader is not None and session.reader.lost:
-                    held.tracker.on_lost()
+                    owned.tracker.on_lost()
             else:
                 host.store("session", name, None)
                 host.store("history", name, None)
@@ -102,153 +102,156 @@ class SessionOwner:
         """Return the session that has a key among its `keys`."""
         return self._by_key.get(key)
 
-    def hold(self, held: OwnedSession) -> None:
+    def hold(self, owned: OwnedSession) -> None:
         """List a session as migratable."""
         self._mark_sorted()
-        held.name.others = self._directory.others(held.name)
-        self._add(held)
-        held.store()
+        owned.name.others = self._directory.others(owned.name)
+        self._add(owned)
+        owned.store()
 
-    def claim(self, held: OwnedSession) -> None:
+    def claim(self, owned: OwnedSession) -> None:
         """Raise a session's epoch above that of all other sessions of its client."""
-        self._set_epoch(held, self.epoch_for(held.name.key, held.name.epoch))
+        self._set_epoch(owned, self.epoch_for(owned.name.key, owned.name.epoch))
 
     def epoch_for(self, key: int, epoch: int = 0) -> int:
         """Return an epoch above a given one, and above all that are listed for a key."""
         listed = (row.epoch for _, row in self._directory.rows(key)[:1])
         return self._host.epoch_above(max((epoch, *listed)))
 
-    def separate(self, held: OwnedSession) -> None:
+    def separate(self, owned: OwnedSession) -> None:
         """Give a session a lineage of its own, since another live client has the same id."""
-        self._unlist(held, RowKind.NOTHING)
-        held.name = SessionIdentity(
-            held.name.key, new_random_id(), held.name.epoch, is_duplicate=True
+        self._unlist(owned, RowKind.NOTHING)
+        owned.name = SessionIdentity(
+            owned.name.key, new_random_id(), owned.name.epoch, is_duplicate=True
         )
-        held.reported, held.absorbed_revision, held.migrated_as = {}, None, None
-        self._add(held)
-        held.store()
+        owned.reported, owned.absorbed_revision, owned.migrated_as = {}, None, None
+        self._add(owned)
+        owned.store()
 
-    def check_duplicate(self, held: OwnedSession) -> None:
+    def check_duplicate(self, owned: OwnedSession) -> None:
         """Let a duplicate merge again once the other client's session is gone."""
-        if held.name.is_duplicate and len(self._directory.lineages(held.name.key)) <= 1:
-            held.name.is_duplicate = False
-            self._set_epoch(held, held.name.epoch)
+        if owned.name.is_duplicate and len(self._directory.lineages(owned.name.key)) <= 1:
+            owned.name.is_duplicate = False
+            self._set_epoch(owned, owned.name.epoch)
 
-    def give_up(self, held: OwnedSession, *, keeps_will: bool) -> None:
+    def give_up(self, owned: OwnedSession, *, keeps_will: bool) -> None:
         """Remove a session without a connection that has ended or continues on another device.
 
         If `keeps_will` is true, the removal does not end the delay of the client's will.
         """
-        self._forget(held, RowKind.NOTHING)
-        self._host.router.remove_session(held.session, keeps_will=keeps_will)
+        self._forget(owned, RowKind.NOTHING)
+        self._host.router.remove_session(owned.session, keeps_will=keeps_will)
 
     async def leave(self) -> None:
         """Prepare for shutdown: drain in-flight messages, disconnect the clients, and wait for exact replicas."""
         if not self.sessions or not await self.reports.find_replica_holder():
             return
-        connected = [each for each in self.sessions.values() if each.session.output is not None]
-        for held in connected:
-            held.session.window.messages_max = 0
+        connected = [owned for owned in self.sessions.values() if owned.session.output is not None]
+        for owned in connected:
+            owned.session.window.messages_max = 0
         await wait_until(
             lambda: all(h.session.output is None or h.session.window.is_empty for h in connected),
             DRAIN_S,
         )
         self.is_leaving = True
         self._host.router.wills.close()  # the wills are left to the next start
-        for held in list(self.sessions.values()):
-            if (output := held.session.output) is not None:
+        for owned in list(self.sessions.values()):
+            if (output := owned.session.output) is not None:
                 output.close("the broker is shutting down")
-            held.wants_exact, held.is_changed = not held.doubtful_ids, True
+            owned.wants_exact, owned.is_changed = not owned.doubtful_ids, True
         self.reports.wake()
         await wait_until(self._are_handed_over, HAND_OVER_S)
 
     def close(self) -> None:
         """Store what is only in memory, before the device stops."""
-        for held in self.sessions.values():
-            held.tracker.stamps.save()
+        for owned in self.sessions.values():
+            owned.tracker.stamps.save()
 
     def _are_handed_over(self) -> bool:
         return self._directory.replica_holder not in self._host.linked or all(
-            not held.wants_exact or held.replica_status is ReplicaStatus.NO_ROOM
-            for held in self.sessions.values()
+            not owned.wants_exact or owned.replica_status is ReplicaStatus.NO_ROOM
+            for owned in self.sessions.values()
         )
 
     # Client events.
 
     def on_connected(self, session: Session, key: int | None, *, clean: bool) -> None:
         """Record that a client has connected. Without a key, its session is not migratable."""
-        held = self.sessions.get(session.client_id)
-        history = SessionHistory() if held is None else held.tracker.history
+        owned = self.sessions.get(session.client_id)
+        history = SessionHistory() if owned is None else owned.tracker.history
         if session.expiry_s:
             self._mark_sorted()
         if not _may_move(session):
             key = None
-        if held is not None and held.name.key != key:
-            if held.is_unclaimed:
-                self._forget(held, RowKind.END)
+        if owned is not None and owned.name.key != key:
+            if owned.is_unclaimed:
+                self._forget(owned, RowKind.END)
             else:
-                self._leave_lineage(held)
-                history.former_key = held.name.key, self.epoch_for(held.name.key, held.name.epoch)
-            held = None
+                self._leave_lineage(owned)
+                history.former_key = (
+                    owned.name.key,
+                    self.epoch_for(owned.name.key, owned.name.epoch),
+                )
+            owned = None
         if key is None:
             return
-        if held is None:
+        if owned is None:
             epoch = self.epoch_for(key)
             history.clean_epoch = epoch * clean
             identity = SessionIdentity(key, new_random_id(), epoch)
-            self.hold(held := OwnedSession(self._host, session, identity, history))
+            self.hold(owned := OwnedSession(self._host, session, identity, history))
         else:
-            if held.name.will_device:
-                self._host.router.wills.announce_resumed(held.name.will_device, session.client_id)
-            held.proofs, held.name.will_device = 0, ""
-            self.check_duplicate(held)
-            self.claim(held)
-        held.on_connected()
-        for packet_id in held.doubtful_ids:
+            if owned.name.will_device:
+                self._host.router.wills.announce_resumed(owned.name.will_device, session.client_id)
+            owned.proofs, owned.name.will_device = 0, ""
+            self.check_duplicate(owned)
+            self.claim(owned)
+        owned.on_connected()
+        for packet_id in owned.doubtful_ids:
             session.replies.reply(encode_ack(PUBREL, packet_id))
-        held.doubtful_ids = []
+        owned.doubtful_ids = []
         self.reports.wake()
 
-    def on_left(self, held: OwnedSession) -> None:
+    def on_left(self, owned: OwnedSession) -> None:
         """Record that a client's connection has ended."""
         replica_holder = self._directory.replica_holder
         if (
             replica_holder
             and replica_holder not in self._host.linked
-            and not held.session.is_contested
+            and not owned.session.is_contested
         ):
             # This epoch beats the replica holder's tombstone for an expired replica, but loses to a migration.
-            self._set_epoch(held, min(held.name.epoch + 2, NUMBER_MAX))
-        held.session.uses_log = True  # a merge sorts and filters the log, but not the queue
-        held.is_changed, held.wants_exact = True, held.session.waiting <= EXACT_MESSAGES_MAX
+            self._set_epoch(owned, min(owned.name.epoch + 2, NUMBER_MAX))
+        owned.session.uses_log = True  # a merge sorts and filters the log, but not the queue
+        owned.is_changed, owned.wants_exact = True, owned.session.waiting <= EXACT_MESSAGES_MAX
         self.reports.wake()
 
     def on_filter(self, session: Session, topic_filter: str) -> None:
         """Record that a subscription was added, changed or removed."""
-        if (held := self.sessions.get(session.client_id)) is None:
+        if (owned := self.sessions.get(session.client_id)) is None:
             return
         if _is_local(topic_filter):
-            self._leave_lineage(held)
+            self._leave_lineage(owned)
         else:
-            held.on_filter(topic_filter)
+            owned.on_filter(topic_filter)
             self.reports.wake()
 
     def defers_reply(self, session: Session, answer: Callable[[], None]) -> bool:
         """Return whether a SUBACK or UNSUBACK must wait for the replica. If so, the callback sends it later."""
-        held = self.sessions.get(session.client_id)
-        return held is not None and self.reports.defers_reply(held, answer)
+        owned = self.sessions.get(session.client_id)
+        return owned is not None and self.reports.defers_reply(owned, answer)
 
     def on_expired(self, session: Session) -> None:
         """Record that a session has expired, before it is removed."""
-        held = self.sessions.get(session.client_id)
+        owned = self.sessions.get(session.client_id)
         # The loss is final if messages lack a stamp, or if the other sessions may lack one of the filters.
-        if held is not None and not (held.tracker.unstamped or held.name.ahead_ms):
-            self._expiries.add(session.client_id, held.row, session.unacknowledged)
+        if owned is not None and not (owned.tracker.unstamped or owned.name.ahead_ms):
+            self._expiries.add(session.client_id, owned.row, session.unacknowledged)
 
     def on_removed(self, session: Session) -> None:
         """Record that a session has ended."""
-        if (held := self.sessions.get(session.client_id)) is not None:
-            self._forget(held, RowKind.END)
+        if (owned := self.sessions.get(session.client_id)) is not None:
+            self._forget(owned, RowKind.END)
 
     # The list of sessions.
 
@@ -267,35 +270,35 @@ class SessionOwner:
             self._are_sorted = True
             self._host.store("sorted", "", value=True)
 
-    def _add(self, held: OwnedSession) -> None:
-        self.sessions[held.session.client_id] = held
-        self.lineages[held.name.line] = held
-        self._by_key.update(dict.fromkeys(held.keys, held))
-        self._directory.put(held.row)
+    def _add(self, owned: OwnedSession) -> None:
+        self.sessions[owned.session.client_id] = owned
+        self.lineages[owned.name.line] = owned
+        self._by_key.update(dict.fromkeys(owned.keys, owned))
+        self._directory.put(owned.row)
         self.reports.wake()
 
-    def _set_epoch(self, held: OwnedSession, epoch: int) -> None:
-        held.name.epoch = epoch
-        held.store()
-        self._directory.put(held.row)
+    def _set_epoch(self, owned: OwnedSession, epoch: int) -> None:
+        owned.name.epoch = epoch
+        owned.store()
+        self._directory.put(owned.row)
 
-    def _leave_lineage(self, held: OwnedSession) -> None:
+    def _leave_lineage(self, owned: OwnedSession) -> None:
         """Take a session out of its lineage without ending that, since it may go on across a partition."""
         holder = self._directory.replica_holder
         is_released = self._directory.can_merge(holder)
-        self._forget(held, RowKind.NOTHING if is_released else RowKind.END)
+        self._forget(owned, RowKind.NOTHING if is_released else RowKind.END)
         if holder and is_released:
-            request = ReleaseRequest(held.name.line, self._host.device, 0)
+            request = ReleaseRequest(owned.name.line, self._host.device, 0)
             self._host.spawn(release_replica(self._channel, holder, request))
 
-    def _forget(self, held: OwnedSession, kind: RowKind) -> None:
-        self._unlist(held, kind)
-        held.close()
+    def _forget(self, owned: OwnedSession, kind: RowKind) -> None:
+        self._unlist(owned, kind)
+        owned.close()
 
-    def _unlist(self, held: OwnedSession, kind: RowKind) -> None:
-        name = held.name
-        del self.sessions[held.session.client_id], self.lineages[name.line]
-        for key in held.keys:
+    def _unlist(self, owned: OwnedSession, kind: RowKind) -> None:
+        name = owned.name
+        del self.sessions[owned.session.client_id], self.lineages[name.line]
+        for key in owned.keys:
             self._by_key.pop(key, None)
         # Raise the epoch by only one. A stale session that expires must not end a migration that this device has not
         # learnt of yet.

@@ -36,4 +36,7 @@ def doubtful_ids(fetched: FetchedSession) -> list[int]:
 
 def ids_in_use(fetched: FetchedSession) -> list[int]:
     """Return the ids of a session's unfinished QoS 2 messages."""
-    return [*fetched.state.released, *(each.clock for each in fetched.in_flight if each.qos == 2)]
+    return [
+        *fetched.state.released,
+        *(entry.clock for entry in fetched.in_flight if entry.qos == 2),
+    ]

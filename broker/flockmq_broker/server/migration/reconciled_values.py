@@ -61,7 +61,7 @@ class ReconciledValues:
             for topic, value in self._mesh.retained.items()
             if not value.payload and matches(topic)
         ]
-        newest = heapq.nlargest(RECONCILED_MAX, deleted, key=lambda each: each[1].clock)
+        newest = heapq.nlargest(RECONCILED_MAX, deleted, key=lambda deletion: deletion[1].clock)
         return {topic: (*value.version, False) for topic, value in newest}
 
     def lacking(self, versions: RetainedVersions) -> UnconfirmedValues:

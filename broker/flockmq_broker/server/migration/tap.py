@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 def collected_filters(filters: Filters) -> frozenset[str]:
     """Return the filters whose messages wait in a session: those at QoS 1 and 2 that are not shared."""
     return frozenset(
-        each
-        for each, options in filters.items()
-        if options & QOS_MASK and not each.startswith(PREFIX)
+        topic_filter
+        for topic_filter, options in filters.items()
+        if options & QOS_MASK and not topic_filter.startswith(PREFIX)
     )
 
 
@@ -41,7 +41,7 @@ def message_hash(entry: LogEntry) -> bytes:
 
 def filters_hash(filters: Filters) -> int:
     """Return an order-independent hash of a session's filters."""
-    hashes = (text_hash(f"{each}\0{options}") for each, options in filters.items())
+    hashes = (text_hash(f"{topic_filter}\0{options}") for topic_filter, options in filters.items())
     return reduce(xor, hashes, 0) & NUMBER_MAX
 
 
@@ -58,8 +58,12 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
         if not is_valid_filter(matched) or first_level(matched) == LINKS or options & QOS_MASK > 2:
             raise MigrationError(f"the session's filter {topic_filter[:80]!r} is invalid")
     limits, trie = router.limits, router.trie
-    levels = sum(each.count("/") + 1 for each in filters)
-    shapes = {tuple(level == "+" for level in each.split("/")) for each in filters if "+" in each}
+    levels = sum(topic_filter.count("/") + 1 for topic_filter in filters)
+    shapes = {
+        tuple(level == "+" for level in topic_filter.split("/"))
+        for topic_filter in filters
+        if "+" in topic_filter
+    }
     is_too_large = len(filters) > limits.subscriptions_per_session_max
     while is_too_large or (
         trie.count + len(filters) > limits.subscriptions_max * share
@@ -87,8 +91,8 @@ class FilterTap(MessageTap):
         self._filters = sorted(collected_filters(filters))
         self._is_closed = False
         router.stamp_users += 1
-        for each in self._filters:
-            router.trie.add(each, self, 1)
+        for topic_filter in self._filters:
+            router.trie.add(topic_filter, self, 1)
         router.reader_filters += len(self._filters)
 
     def take(self, entry: LogEntry) -> LogReader | None:
@@ -97,14 +101,14 @@ class FilterTap(MessageTap):
 
     def matches(self, topic: str) -> bool:
         """Return whether the tap receives the messages on a topic."""
-        return any(each[0] is self for each in self._router.trie.match(topic)[0])
+        return any(match[0] is self for match in self._router.trie.match(topic)[0])
 
     def close(self) -> None:
         """Remove the tap's subscriptions. Idempotent."""
         if self._is_closed:
             return
         self._is_closed = True
-        for each in self._filters:
-            self._router.trie.remove(each, self)
+        for topic_filter in self._filters:
+            self._router.trie.remove(topic_filter, self)
         self._router.reader_filters -= len(self._filters)
         self._router.stamp_users -= 1

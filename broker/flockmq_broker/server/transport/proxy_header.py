@@ -82,7 +82,7 @@ def _parse_v1(data: bytes) -> ProxyHeader | None:
     # After a percent sign, Python would accept any text as the zone of an IPv6 address.
     if family not in {"TCP4", "TCP6"} or "%" in source:
         raise ValueError
-    if not all(each.isdigit() and int(each) <= 0xFFFF for each in (port, own_port)):
+    if not all(digits.isdigit() and int(digits) <= 0xFFFF for digits in (port, own_port)):
         raise ValueError
     return ProxyHeader(end + 2, _client(source, destination, int(port)))
 

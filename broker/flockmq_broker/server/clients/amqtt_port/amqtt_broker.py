@@ -74,7 +74,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
         for kind, names in _REQUIRED.items():
-            if missing := [each for each in names if not hasattr(kind, each)]:
+            if missing := [name for name in names if not hasattr(kind, name)]:
                 raise PluginError(
                     f"amqtt {amqtt.__version__} lacks {kind.__name__}.{missing[0]}; install the version that "
                     "flockmq requires"
@@ -82,7 +82,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         super().__init__(config)
         self.events = PluginEvents(self)
         manager = self.plugins_manager
-        judges = {type(each) for each in manager.plugins if hasattr(each, "topic_filtering")}
+        judges = {type(plugin) for plugin in manager.plugins if hasattr(plugin, "topic_filtering")}
         self.checks_topics = bool(manager.is_topic_filtering_enabled() and judges)
         self.asks_each_message = self.checks_topics and not judges <= _STATELESS
         """Whether a topic plugin may count messages, as for a quota. Each then costs a switch of threads."""
@@ -153,7 +153,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             asyncio.Protocol, host, port, reuse_address=True, start_serving=False
         )
         try:
-            sockets = [each.dup() for each in server.sockets]
+            sockets = [listening.dup() for listening in server.sockets]
         finally:
             server.close()
         is_websocket = listener_type == ListenerType.WS
@@ -214,7 +214,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             return []
         queue = stored[0].retained_messages
         messages = [queue.get_nowait() for _ in range(queue.qsize())]
-        return [(each.topic, bytes(each.data), each.qos or 0) for each in messages]
+        return [(message.topic, bytes(message.data), message.qos or 0) for message in messages]
 
     # Requests of the plugins.
 

@@ -60,7 +60,7 @@ class Backlog:
         self._rules = rules
         self._messages_s = messages_s or 0.0
         self._rate = TokenBucket(max(1.0, self._messages_s), self._messages_s)
-        keep_s = max((each.keep_s for each in rules.outward), default=0.0)
+        keep_s = max((entry.keep_s for entry in rules.outward), default=0.0)
         # Release 0.6.0 joined amqtt by a bridge, and stored its readers under these names.
         self._reader = router.log_reader(ReaderKind.BRIDGE, name, (), 0.0)
         self._kept_reader = router.log_reader(ReaderKind.BRIDGE, f"{name} (keep)", (), keep_s)

@@ -281,11 +281,15 @@ class AmqttClient:
         )
         if not (was_near or is_other):
             return True
-        filters = [matched_filter(each) for each in stored.subscriptions]
-        topics = stored.window.topics() | {each[1][2:].decode() for each in stored.queue.messages}
+        filters = [matched_filter(topic_filter) for topic_filter in stored.subscriptions]
+        topics = stored.window.topics() | {
+            message[1][2:].decode() for message in stored.queue.messages
+        }
         if was_near and any(map(crossing.rules.hides_from_remote, (*filters, *topics))):
             return False
-        questions = [(SUBSCRIBE, each) for each in filters] + [(RECEIVE, each) for each in topics]
+        questions = [(SUBSCRIBE, topic_filter) for topic_filter in filters] + [
+            (RECEIVE, topic) for topic in topics
+        ]
         for question in questions if is_other else ():
             if not await self._may(*question):
                 return False
@@ -323,10 +327,12 @@ class AmqttClient:
         if (expiry_s := self._broker.config.session_expiry_interval) is not None:
             router.expiry.client_connected(session, min(session.expiry_s, max(1, expiry_s)))
         if is_resumed:
-            for each in list(session.subscriptions):
+            for topic_filter in list(session.subscriptions):
                 # `out` may have changed.
-                if each.startswith("$") and port.crossing.filter_problem(session, each):
-                    subscriptions.unsubscribe(router, session, each)
+                if topic_filter.startswith("$") and port.crossing.filter_problem(
+                    session, topic_filter
+                ):
+                    subscriptions.unsubscribe(router, session, topic_filter)
             for topic in list(router.ingress.leased_topics()):  # it may have missed a fallback
                 if router.backlogs.is_subscribed(session, topic):
                     router.replay(session, topic, 0)

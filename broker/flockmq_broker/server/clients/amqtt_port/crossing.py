@@ -133,10 +133,10 @@ class Crossing(MessageTap):
             self._events_reader = reader
             self._spawn(self._tell_plugins(events, reader))
         before = router.trie.count
-        for each in self.rules.outward:
-            if each.retain or events.wants_all_messages:  # these need no subscriber
-                router.trie.add(each.filter, self, 2)
-                router.on_subscribed(each.filter)
+        for entry in self.rules.outward:
+            if entry.retain or events.wants_all_messages:  # these need no subscriber
+                router.trie.add(entry.filter, self, 2)
+                router.on_subscribed(entry.filter)
         if events.reads_values:
             self._table = ValueTable(events, self._ingress, self.values)
             router.trie.add(_NO_TOPIC, self, 0)
@@ -303,9 +303,9 @@ class Crossing(MessageTap):
         self._leave_statistics(topic)
         gets = _is_remote if is_for_remote else is_inside
         targets = tuple(
-            each
-            for each in self._router.trie.match(topic)[0]
-            if gets(target := each[0])
+            match
+            for match in self._router.trie.match(topic)[0]
+            if gets(target := match[0])
             or (
                 queues
                 and isinstance(target, SharedSubscription)
@@ -363,24 +363,27 @@ class Crossing(MessageTap):
 
     # Wills.
 
-    def has_will(self, held: HeldWill) -> bool:
+    def has_will(self, held_will: HeldWill) -> bool:
         """Return whether the rules apply to a will, which may have outlasted its session."""
-        topic = held.will.topic
+        topic = held_will.will.topic
         is_private = first_level(topic) == LINKS or self.is_request(topic)
-        return (is_private or held.session.endswith(APART_SUFFIX)) and not held.neighbour
+        return (is_private or held_will.session.endswith(APART_SUFFIX)) and not held_will.neighbour
 
-    def keeps_will(self, held: HeldWill) -> bool:
+    def keeps_will(self, held_will: HeldWill) -> bool:
         """Return whether a will must not be replicated, since neighbours would publish it in the fleet."""
         try:
-            return self.has_will(held) and self.rules.rule(held.will.topic).inward_qos is None
+            return (
+                self.has_will(held_will)
+                and self.rules.rule(held_will.will.topic).inward_qos is None
+            )
         except AccessUndecidedError:
             return True
 
-    def publish_will(self, held: HeldWill) -> None:
+    def publish_will(self, held_will: HeldWill) -> None:
         """Publish a will for which `has_will` is true. Raises `Refused` if it must be retried."""
-        topic, payload, qos, retained, properties, _ = held.will
+        topic, payload, qos, retained, properties, _ = held_will.will
         try:
-            self.publish(None, topic, payload, qos, retained, properties, 0, held.number)
+            self.publish(None, topic, payload, qos, retained, properties, 0, held_will.number)
         except AccessUndecidedError:
             raise Refused("amqtt's plugins have not answered yet") from None
 
@@ -397,7 +400,7 @@ class Crossing(MessageTap):
     ) -> Subscribers:
         """Filter a message's subscribers. If the inside must get it later, add the log reader that queues it."""
         inside = self._inside(targets, topic)
-        outside = tuple(each for each in targets if not (is_inside(each[0]) or each[0] is self))
+        outside = tuple(match for match in targets if not (is_inside(match[0]) or match[0] is self))
         is_listed = retained and self._table is not None and self._table.lists(topic)
         if len(outside) == len(targets) and not is_listed:
             return targets
@@ -422,7 +425,9 @@ class Crossing(MessageTap):
         """Return the inside subscribers to which a message of the node may cross."""
         hides = self.rules.hides_from_remote(topic)
         return tuple(
-            each for each in targets if is_inside(each[0]) and not (hides and _is_remote(each[0]))
+            match
+            for match in targets
+            if is_inside(match[0]) and not (hides and _is_remote(match[0]))
         )
 
     def _known_rule(self, topic: str) -> Rule | None:
@@ -525,7 +530,7 @@ class Crossing(MessageTap):
         if not is_inside(session):
             return values
         self._has_subscriber.set()
-        found: dict[str, InitialValue] = {}
+        by_topic: dict[str, InitialValue] = {}
         undecided: set[str] = set()
         is_remote = _is_remote(session)
         for value in values:
@@ -534,16 +539,16 @@ class Crossing(MessageTap):
             if (rule := self._known_rule(value.topic)) is None:
                 undecided.add(value.topic)
             elif rule.outward_qos is not None and not self._backlog.has_value(value.topic):
-                found[value.topic] = value._replace(qos=min(value.qos, rule.outward_qos))
+                by_topic[value.topic] = value._replace(qos=min(value.qos, rule.outward_qos))
         for topic, own in self.values.matching(topic_filter, self._ingress.clock()):
             is_wanted = topic not in undecided and (is_remote or not own.is_for_remote)
             if is_wanted and not self._is_superseded(session, topic, own):
-                found[topic] = InitialValue(topic, own.payload, own.qos, own.properties)
+                by_topic[topic] = InitialValue(topic, own.payload, own.qos, own.properties)
         if undecided:
             self._spawn(
                 self._replay_when_decided(session, topic_filter, options, sorted(undecided))
             )
-        return list(found.values())
+        return list(by_topic.values())
 
     def _is_superseded(self, session: Session, topic: str, value: Value) -> bool:
         entry = self._ingress.retained_entry(topic)
@@ -562,4 +567,4 @@ class Crossing(MessageTap):
 
 
 def _lowered(options: tuple[int, ...], qos_max: int) -> tuple[int, ...]:
-    return tuple(each & ~QOS_MASK | min(each & QOS_MASK, qos_max) for each in options)
+    return tuple(option & ~QOS_MASK | min(option & QOS_MASK, qos_max) for option in options)

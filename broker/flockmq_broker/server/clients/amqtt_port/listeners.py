@@ -106,17 +106,17 @@ class Listeners:
         is_websocket: bool,
     ) -> None:
         """Take the bound sockets of a listener, in amqtt's thread. Clients wait until `start`. Raises OSError."""
-        self._bound += [_Bound(name, each, tls, is_websocket) for each in sockets]
-        for each in sockets:
-            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
-            each.listen(_BACKLOG)
+        self._bound += [_Bound(name, sock, tls, is_websocket) for sock in sockets]
+        for sock in sockets:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
+            sock.listen(_BACKLOG)
         self.ports[name] = sockets[0].getsockname()[1]
 
     async def start(self) -> None:
         """Accept connections."""
-        for each in list(self._bound):  # only now, since another listener may have named ::1
-            if second := self._proxies.second_socket(each.socket, _BACKLOG):
-                self._bound.append(each._replace(socket=second))
+        for bound in list(self._bound):  # only now, since another listener may have named ::1
+            if second := self._proxies.second_socket(bound.socket, _BACKLOG):
+                self._bound.append(bound._replace(socket=second))
         while self._bound:
             self._serving.append(await self._listen(self._bound.pop()))
         self._has_started.set()

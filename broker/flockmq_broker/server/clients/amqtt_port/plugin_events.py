@@ -66,7 +66,7 @@ _HANDLERS_S: Final = 10.0
 """How long a session that has ended waits for handlers, some of which may never return. Stock amqtt waits for up to 1
 s."""
 _MODULES_WITHOUT_VALUES: Final = frozenset(
-    f"amqtt.plugins.{each}" for each in ("authentication", "topic_checking", "logging_amqtt")
+    f"amqtt.plugins.{module}" for module in ("authentication", "topic_checking", "logging_amqtt")
 )
 
 
@@ -82,24 +82,26 @@ class PluginEvents:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._fire = broker.plugins_manager.fire_event
-        plugins = [each for each in broker.plugins_manager.plugins if not _is_mute_logger(each)]
+        plugins = [
+            plugin for plugin in broker.plugins_manager.plugins if not _is_mute_logger(plugin)
+        ]
         self._heard = {
             event
             for event in (*BrokerEvents, *MQTTEvents)
-            if any(getattr(each, f"on_{event}", None) for each in plugins)
+            if any(getattr(plugin, f"on_{event}", None) for plugin in plugins)
         }
         self.hears_packets = not self._heard.isdisjoint(MQTTEvents)
         self.hears_messages = bool(self._heard & {*_MESSAGE_EVENTS, BrokerEvents.RETAINED_MESSAGE})
         self.wants_all_messages = any(
-            hasattr(type(each), f"on_{event}") for each in plugins for event in _MESSAGE_EVENTS
+            hasattr(type(plugin), f"on_{event}") for plugin in plugins for event in _MESSAGE_EVENTS
         )
         """Whether a plugin's class has a method for messages. amqtt's logger, which takes any event, has none."""
         self.has_receiver = any(
-            hasattr(type(each), f"on_{BrokerEvents.MESSAGE_RECEIVED}") for each in plugins
+            hasattr(type(plugin), f"on_{BrokerEvents.MESSAGE_RECEIVED}") for plugin in plugins
         )
         """Whether a plugin's class has the method in which it might change a payload."""
         self.reads_values = BrokerEvents.RETAINED_MESSAGE in self._heard or any(
-            type(each).__module__ not in _MODULES_WITHOUT_VALUES for each in plugins
+            type(plugin).__module__ not in _MODULES_WITHOUT_VALUES for plugin in plugins
         )
         """Whether a plugin may read amqtt's table of retained values, which must then be kept up to date."""
         self.dropped = 0
@@ -256,7 +258,11 @@ class PluginEvents:
         )
         if topic_filter in filters:
             filters.remove(topic_filter)
-            if others := [each for each in table.pop(topic_filter, ()) if each[0] is not login]:
+            if others := [
+                subscriber
+                for subscriber in table.pop(topic_filter, ())
+                if subscriber[0] is not login
+            ]:
                 table[topic_filter] = others
         if qos is not None:
             filters.add(topic_filter)
@@ -334,8 +340,8 @@ class PluginEvents:
 
     def _post_effects(self) -> None:
         effects, self._effects = self._effects, []
-        for each in effects:
-            self._post(self._fire_retained, *each, data_bytes=len(each[1].data))
+        for effect in effects:
+            self._post(self._fire_retained, *effect, data_bytes=len(effect[1].data))
 
     async def _fire_first(
         self, client_id: str, message: IncomingApplicationMessage, shown: Future[None]

@@ -60,7 +60,7 @@ class PrivateValues:
                 self._values[topic] = msgspec.msgpack.decode(encoded, type=Value)
             except ValueError:
                 logger.error("amqtt's retained value on %r is damaged, and ignored", topic)
-        self._size_bytes = sum(_size_bytes(*each) for each in self._values.items())
+        self._size_bytes = sum(_size_bytes(*entry) for entry in self._values.items())
 
     def __contains__(self, topic: str) -> bool:
         return topic in self._values

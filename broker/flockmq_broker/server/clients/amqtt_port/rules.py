@@ -132,14 +132,14 @@ class CrossingRules:
         rule = self._rules.get(topic) or remember(self._rules, topic, self._by_filters(topic))
         if self._user_may is None or rule is _CLOSED or topic[0] == "$":
             return rule
-        known = self._decisions.get(topic)
-        if known is None or time.monotonic() > known[1] + DECISION_S:
+        decision = self._decisions.get(topic)
+        if decision is None or time.monotonic() > decision[1] + DECISION_S:
             if len(self._stale) < _DECISIONS_MAX:
                 self._stale.add(topic)
             self._refreshing = self._refreshing or start_task(self._refresh(), "amqtt's rights")
-        if known is None:
+        if decision is None:
             raise AccessUndecidedError
-        return known[0]
+        return decision[0]
 
     async def decide(self, topic: str) -> Rule:
         """Return the rule for a topic, asking the plugins if necessary. Raises `PluginFailedError`."""
@@ -176,8 +176,8 @@ class CrossingRules:
             return False
         has_local = overlap(topic_filter, f"{_LOCAL}#")
         return any(
-            covers(each.filter, topic_filter) and (not has_local or self._has_local(each))
-            for each in self.outward
+            covers(entry.filter, topic_filter) and (not has_local or self._has_local(entry))
+            for entry in self.outward
         )
 
     def close(self) -> None:
@@ -191,9 +191,9 @@ class CrossingRules:
     def _matching(self, entries: Sequence[CrossingFilter], topic: str) -> list[CrossingFilter]:
         is_local = topic.startswith(_LOCAL)
         return [
-            each
-            for each in entries
-            if topic_matcher(each.filter)(topic) and (not is_local or self._has_local(each))
+            entry
+            for entry in entries
+            if topic_matcher(entry.filter)(topic) and (not is_local or self._has_local(entry))
         ]
 
     def _by_filters(self, topic: str) -> Rule:
@@ -204,10 +204,10 @@ class CrossingRules:
         if self._is_refused or root == LINKS or root.startswith("$") or not (inward or outward):
             return _CLOSED
         return Rule(
-            max((each.qos for each in inward), default=None),
-            max((each.qos for each in outward), default=None),
-            is_kept=any(each.keep_s for each in outward),
-            is_retained=not inward and any(each.retain for each in outward),
+            max((entry.qos for entry in inward), default=None),
+            max((entry.qos for entry in outward), default=None),
+            is_kept=any(entry.keep_s for entry in outward),
+            is_retained=not inward and any(entry.retain for entry in outward),
         )
 
     async def _ask(self, topic: str) -> Rule:
@@ -216,13 +216,13 @@ class CrossingRules:
         entering = self._matching(self._inward, topic)
         if entering and not await may(SUBSCRIBE, topic):
             # An ACL may list a filter of `in` word for word, as it did for the bridge.
-            written = [each for each in entering if each.filter not in {"#", topic}]
-            entering = [each for each in written if await may(SUBSCRIBE, each.filter)]
+            written = [entry for entry in entering if entry.filter not in {"#", topic}]
+            entering = [entry for entry in written if await may(SUBSCRIBE, entry.filter)]
         if entering and not await may(RECEIVE, topic):
             entering = []
         if rule.outward_qos is not None and not await may(PUBLISH, topic):
             rule = _CLOSED
-        rule = rule._replace(inward_qos=max((each.qos for each in entering), default=None))
+        rule = rule._replace(inward_qos=max((entry.qos for entry in entering), default=None))
         if rule != self._by_filters(topic):
             if not self.denials:
                 logger.warning(

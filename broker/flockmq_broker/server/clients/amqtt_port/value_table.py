@@ -60,7 +60,7 @@ class ValueTable:
         for topic, own in self._private.matching("#", ingress.clock()):
             events.on_stored_value(topic, own.payload, own.qos)
             self._check(topic, is_private=True)
-        topics = [each[0] for each in ingress.retained_matching("#") if self.lists(each[0])]
+        topics = [value[0] for value in ingress.retained_matching("#") if self.lists(value[0])]
         for number, topic in enumerate(topics):
             if not number % _AT_ONCE:
                 await asyncio.sleep(0)
@@ -87,10 +87,10 @@ class ValueTable:
         self._cancel_check(topic)
         ingress = self._ingress
         if is_private:
-            found = [own.properties for _, own in self._private.matching(topic, ingress.clock())]
+            blocks = [own.properties for _, own in self._private.matching(topic, ingress.clock())]
         else:
-            found = [ingress.retained_properties(topic) for _ in ingress.retained_matching(topic)]
-        if not found:
+            blocks = [ingress.retained_properties(topic) for _ in ingress.retained_matching(topic)]
+        if not blocks:
             self._events.on_expired_value(topic)
-        elif left_ms := expiry_ms(found[0]):
+        elif left_ms := expiry_ms(blocks[0]):
             self._check_later(topic, max(left_ms / 1000, _LIFETIME_MIN_S), is_private=is_private)

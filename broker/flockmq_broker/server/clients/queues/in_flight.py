@@ -287,9 +287,15 @@ class InFlightWindow:
             if frame is not None and len(frame) > packet_bytes_max:
                 for packet_type in (PUBACK, PUBREC, PUBCOMP):
                     self.acknowledge(packet_type, packet_id)
-        self.to_resend = [each for each, frame in self._frames.items() if frame is not None]
+        self.to_resend = [
+            packet_id for packet_id, frame in self._frames.items() if frame is not None
+        ]
         self.to_resend.reverse()
-        return [encode_ack(PUBREL, each) for each, frame in self._frames.items() if frame is None]
+        return [
+            encode_ack(PUBREL, packet_id)
+            for packet_id, frame in self._frames.items()
+            if frame is None
+        ]
 
     def resend(self) -> Iterator[bytes]:
         """Yield PUBLISH packets to send again, as many at once as the client accepts."""

@@ -103,7 +103,9 @@ def postpone_expiries(stored: StoredSession, step_ms: int) -> StoredSession:
     """
     if step_ms <= 0 or is_will(stored.client_id):  # the flags of a will hold its delay
         return stored
-    messages = [each._replace(flags=shift_expiry(each.flags, step_ms)) for each in stored.messages]
+    messages = [
+        message._replace(flags=shift_expiry(message.flags, step_ms)) for message in stored.messages
+    ]
     return stored._replace(messages=messages)
 
 

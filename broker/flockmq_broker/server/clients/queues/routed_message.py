@@ -51,9 +51,9 @@ def with_properties(
 
 def _identifiers(options: tuple[int, ...]) -> bytes:
     return b"".join(
-        _IDENTIFIER + properties.encode_variable(each >> IDENTIFIER_SHIFT)
-        for each in options
-        if each >> IDENTIFIER_SHIFT
+        _IDENTIFIER + properties.encode_variable(option >> IDENTIFIER_SHIFT)
+        for option in options
+        if option >> IDENTIFIER_SHIFT
     )
 
 
@@ -106,11 +106,11 @@ class RoutedMessage:
                 return
             flags = FLAG_RETAIN if self._retained else 0
         elif options:
-            options = tuple(each for each in options if not (is_own and each & NO_LOCAL))
+            options = tuple(option for option in options if not (is_own and option & NO_LOCAL))
             if not options:
                 return
-            granted = max(each & QOS_MASK for each in options)
-            if self._retained and any(each & RETAIN_AS_PUBLISHED for each in options):
+            granted = max(option & QOS_MASK for option in options)
+            if self._retained and any(option & RETAIN_AS_PUBLISHED for option in options):
                 flags = FLAG_RETAIN
             identifiers = _identifiers(options)
         content = self._content(identifiers) if session.mqtt5 else self._payload

@@ -167,7 +167,7 @@ class Backlogs:
         fields, session.late_topics = session.late_topics, set()
         if session.skips_own:  # a value may be its own, which a bridge would send back
             return
-        for topic in sorted(each[2:].decode() for each in fields):
+        for topic in sorted(encoded[2:].decode() for encoded in fields):
             entry = (
                 None if self._ingress.is_exclusive(topic) else self._ingress.retained_entry(topic)
             )
@@ -191,15 +191,19 @@ class Backlogs:
     ) -> LogStatistics:
         """Return the statistics of the delivery log: backlogs, losses and migratable sessions."""
         log = self._log
-        waiting = [_waiting_for(each) for each in sessions if each.waiting]
+        waiting = [_waiting_for(session) for session in sessions if session.waiting]
         waiting += [
             ReaderBacklog(
-                each.kind.value, each.name, each.waiting, each.waiting_bytes, each.since_ms
+                reader.kind.value,
+                reader.name,
+                reader.waiting,
+                reader.waiting_bytes,
+                reader.since_ms,
             )
-            for each in log.readers.values()
-            if each.waiting and each.kind is not ReaderKind.CLIENT
+            for reader in log.readers.values()
+            if reader.waiting and reader.kind is not ReaderKind.CLIENT
         ]
-        waiting.sort(key=lambda each: -each.messages)
+        waiting.sort(key=lambda backlog: -backlog.messages)
         shown, lost = tuple(waiting[:WAITING_SHOWN_MAX]), tuple(reversed(log.losses))
         movable = MigrationStatistics() if migration is None else migration.statistics()
         return LogStatistics(log.entries.segments.size_bytes, log.bytes_max, shown, lost, movable)

@@ -206,7 +206,7 @@ class ClientPublisher:
             return False
         if not remember:
             return True
-        sizes = (len(each.writable_topics) for each in self._sessions.values())
+        sizes = (len(other.writable_topics) for other in self._sessions.values())
         if self._limits.is_cache_full(topic, len(session.writable_topics), sizes):
             session.writable_topics.clear()
         session.writable_topics.add(topic)

@@ -38,7 +38,7 @@ _DAY_NS: Final = 86_400 * 1_000_000_000
 
 def least_used(sessions: Iterable[Session], latest: Session) -> Session:
     """Return the session to evict because there are too many. `latest` is chosen only if there is no other."""
-    absent = [each for each in sessions if _is_absent(each) and each is not latest]
+    absent = [session for session in sessions if _is_absent(session) and session is not latest]
     return _first_of(_abandoned(absent)) or min(absent, key=_protected_until, default=latest)
 
 
@@ -46,10 +46,10 @@ def abandoned_with_many_filters(sessions: Iterable[Session], limits: Limits) -> 
     """Return the session to evict because there are too many subscriptions; None if none is to blame."""
     parts = SMALL_PARTS * limits.sessions_max
     large = [
-        each
-        for each in sessions
-        if len(each.subscriptions) > limits.subscriptions_max // parts
-        or each.filter_levels > limits.subscription_levels_max // parts
+        session
+        for session in sessions
+        if len(session.subscriptions) > limits.subscriptions_max // parts
+        or session.filter_levels > limits.subscription_levels_max // parts
     ]
     return _first_of(_abandoned(list(filter(_is_absent, large))))
 
@@ -63,16 +63,16 @@ def _abandoned(absent: list[Session]) -> list[Session]:
     """Return the sessions that are not in use. The calendar counts, too, since the uptime begins anew at each start."""
     since_ns, since_day = time.monotonic_ns() - AWAY_DAYS_MAX * _DAY_NS, today() - AWAY_DAYS_MAX
     return [
-        each
-        for each in absent
-        if not each.record.is_established
-        or each.used_ns[1] < since_ns
-        or 0 < each.record.seen_day < since_day
+        session
+        for session in absent
+        if not session.record.is_established
+        or session.used_ns[1] < since_ns
+        or 0 < session.record.seen_day < since_day
     ]
 
 
 def _first_of(abandoned: list[Session]) -> Session | None:
-    filters = {each: frozenset(each.subscriptions) for each in abandoned}
+    filters = {session: frozenset(session.subscriptions) for session in abandoned}
     alike = Counter(filters.values())
 
     def rank(session: Session) -> tuple[bool, bool, int]:

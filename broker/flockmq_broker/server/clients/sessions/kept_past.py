@@ -53,8 +53,8 @@ class KeptPast:
         # If `keep` was shorter until this start, older messages are gone.
         oldest_ms = now_ms - int(before.keep_s * 1000) if before.keep_s < reader.keep_s else 0
         since_ms = {
-            each: max(oldest_ms, min([now_ms, *_times_for(each, before.since_ms)]))
-            for each in filters
+            topic_filter: max(oldest_ms, min([now_ms, *_times_for(topic_filter, before.since_ms)]))
+            for topic_filter in filters
         }
         self._notes = _Notes(since_ms, reader.keep_s, min(before.lost_ms, now_ms), before.cause)
         reader.store_notes(self._notes)
@@ -62,7 +62,7 @@ class KeptPast:
 
     def has_some_of(self, topic_filter: str) -> bool:
         """Return whether the messages of any topic that matches a filter are kept."""
-        return any(overlap(topic_filter, each) for each in self._notes.since_ms)
+        return any(overlap(topic_filter, kept_filter) for kept_filter in self._notes.since_ms)
 
     def describe_gaps(self, topic_filter: str, seconds: float) -> str:
         """Say why the last `seconds` of a filter's past are incomplete; return an empty text if they are complete."""
@@ -90,13 +90,14 @@ class KeptPast:
 
 def _warn_of_mistakes(filters: list[str]) -> None:
     """Warn of valid filters that hardly match what they were meant for."""
-    for each in filters:
-        if "*" in each:
+    for topic_filter in filters:
+        if "*" in topic_filter:
             advice = "* is not a wildcard; write + for one level, or # for all below"
-            logger.warning("keep_topics in [store] has %r, but %s", each, advice)
-        elif asks_for_past(each):
+            logger.warning("keep_topics in [store] has %r, but %s", topic_filter, advice)
+        elif asks_for_past(topic_filter):
             logger.warning(
-                "keep_topics in [store] has %r; write the filter without $past, as in home/#", each
+                "keep_topics in [store] has %r; write the filter without $past, as in home/#",
+                topic_filter,
             )
 
 
@@ -111,7 +112,7 @@ def _first_notes(log: DeliveryLog, reader: LogReader, filters: list[str]) -> _No
 
 def _times_for(topic_filter: str, since_ms: dict[str, int]) -> list[int]:
     """Return the times of the kept filters that have all topics of a filter."""
-    return [at_ms for each, at_ms in since_ms.items() if covers(each, topic_filter)]
+    return [at_ms for kept_filter, at_ms in since_ms.items() if covers(kept_filter, topic_filter)]
 
 
 def _rounded(age_ms: int) -> str:

@@ -45,9 +45,9 @@ def replay_retained(
     values = _initial_values(router, session, topic_filter, options)
     is_outdated = router.is_outdated
     if is_outdated is not None and topic_filter in session.subscriptions:
-        withheld = {each.topic: each.payload for each in values if is_outdated(each.topic)}
+        withheld = {value.topic: value.payload for value in values if is_outdated(value.topic)}
         session.withheld[topic_filter] = withheld
-        values = [each for each in values if each.topic not in withheld]
+        values = [value for value in values if value.topic not in withheld]
     _queue(router.ingress, session, values, options)
 
 
@@ -58,18 +58,18 @@ def replay_withheld(router: ValueSources, session: Session) -> None:
         options = session.subscriptions.get(topic_filter)
         if withheld and options is not None:
             values = _initial_values(router, session, topic_filter, options)
-            unchanged = [each for each in values if withheld.get(each.topic) == each.payload]
+            unchanged = [value for value in values if withheld.get(value.topic) == value.payload]
             _queue(router.ingress, session, unchanged, options)
 
 
 def _initial_values(
     router: ValueSources, session: Session, topic_filter: str, options: int
 ) -> list[InitialValue]:
-    found = (
+    matching = (
         *router.ingress.retained_matching(topic_filter),
         *router.sys_topics.matching(topic_filter),
     )
-    values = [InitialValue(*each) for each in found]
+    values = [InitialValue(*fields) for fields in matching]
     if router.crossing is None:
         return values
     return router.crossing.initial_values(session, topic_filter, options, values)

@@ -301,7 +301,7 @@ class Router:
 
     def all_access(self) -> list[TopicAccess]:
         """Return the access decisions of all clients that have any."""
-        return [each.access for each in self.sessions.values() if each.access is not None]
+        return [session.access for session in self.sessions.values() if session.access is not None]
 
     def _limit_queues(self) -> None:
         is_short = limit_queues(
@@ -358,7 +358,7 @@ class Router:
             return False
         if not options:
             return session.is_bridge
-        return not any(each & QOS_MASK and not each & NO_LOCAL for each in options)
+        return not any(option & QOS_MASK and not option & NO_LOCAL for option in options)
 
     def log_reader(
         self, kind: ReaderKind, name: str, filters: Iterable[str], keep_s: float
@@ -408,7 +408,7 @@ class Router:
     def release_values(self) -> None:
         """Stop withholding retained values, and send those that are still current."""
         self.is_outdated = None
-        for session in [each for each in self.sessions.values() if each.withheld]:
+        for session in [session for session in self.sessions.values() if session.withheld]:
             replay_withheld(self, session)
             self.flush_session(session)
 
@@ -503,7 +503,7 @@ class Router:
             return
         if session.expiry_s and session.lacks_past:
             now_ms = self.log.entries.clock.now_ms()
-            since_ms = min((each.since_ms for each in session.pasts), default=now_ms)
+            since_ms = min((past.since_ms for past in session.pasts), default=now_ms)
             self.log.lose(
                 ReaderKind.CLIENT, session.client_id, 0, (since_ms, now_ms), LossCause.PAST_LEFT
             )

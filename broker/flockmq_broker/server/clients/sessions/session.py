@@ -148,7 +148,7 @@ class Session:
         """Attach a connection, and resend the in-flight messages. `options` are those of an MQTT 5 client."""
         self.output = output
         self.is_bridge = bridge
-        self.skips_own = bridge or any(each & NO_LOCAL for each in self.subscriptions.values())
+        self.skips_own = bridge or any(option & NO_LOCAL for option in self.subscriptions.values())
         self.mqtt5 = options is not None
         options = options or ConnectOptions()
         self._packet_bytes_max = options.packet_bytes_max
@@ -186,7 +186,9 @@ class Session:
     def keep_waiting(self, is_allowed: Callable[[str], bool]) -> None:
         """Drop the queued, retained and past messages on other topics."""
         self.queue.keep(lambda message: is_allowed(message[1][2:].decode()))
-        self._replay = deque(each for each in self._replay if is_allowed(each[1][2:].decode()))
+        self._replay = deque(
+            message for message in self._replay if is_allowed(message[1][2:].decode())
+        )
 
     def detach(self) -> None:
         """Release the connection. QoS 0 and replies are dropped; QoS 1 and 2 stay."""
@@ -204,7 +206,7 @@ class Session:
         self.held = None
         self._qos0_queue.clear()
         self.queue.put_back(
-            [each for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
+            [message for message in self._replay if message[0] & 0x06 and message[0] & FLAG_RETAIN]
         )
         self._replay.clear()
         self.pasts.clear()
@@ -312,7 +314,7 @@ class Session:
 
     def end_past(self, topic_filter: str) -> None:
         """Read no more past messages for a filter."""
-        self.pasts = [each for each in self.pasts if each.topic_filter != topic_filter]
+        self.pasts = [past for past in self.pasts if past.topic_filter != topic_filter]
 
     def add_past(self, messages: list[SessionMessage]) -> None:
         """Deliver past messages."""
@@ -321,8 +323,8 @@ class Session:
     @property
     def lacks_past(self) -> bool:
         """Whether past messages at QoS 1 or 2 may still have to be sent."""
-        return any(each.options & QOS_MASK for each in self.pasts) or any(
-            each[0] & 0x06 and not each[0] & FLAG_RETAIN for each in self._replay
+        return any(past.options & QOS_MASK for past in self.pasts) or any(
+            message[0] & 0x06 and not message[0] & FLAG_RETAIN for message in self._replay
         )
 
     @property
@@ -340,7 +342,7 @@ class Session:
     @property
     def unacknowledged(self) -> int:
         """The number of messages that wait, or are in flight and may not have arrived."""
-        return self.waiting + sum(each is not None for _, each in self.window.unfinished())
+        return self.waiting + sum(frame is not None for _, frame in self.window.unfinished())
 
     @property
     def waiting_since_ms(self) -> int:
@@ -351,13 +353,20 @@ class Session:
 
     def unsent(self) -> list[tuple[int, SessionMessage]]:
         """Return the messages at QoS 1 and 2 that wait outside the log, but no past ones, with their serials or 0."""
-        retained = [(0, each) for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
-        return retained + [(each[3], each[:3]) for each in self._waiting]
+        retained = [
+            (0, message)
+            for message in self._replay
+            if message[0] & 0x06 and message[0] & FLAG_RETAIN
+        ]
+        return retained + [(message[3], message[:3]) for message in self._waiting]
 
     @property
     def oldest_serial(self) -> int | None:
         """The lowest serial of the messages in flight and in its queue; None if there are none."""
-        serials = [*self.window.serials.values(), *(each[3] for each in islice(self._waiting, 1))]
+        serials = [
+            *self.window.serials.values(),
+            *(message[3] for message in islice(self._waiting, 1)),
+        ]
         return min(serials, default=None)
 
     # Acknowledgements.
@@ -423,20 +432,24 @@ class Session:
         else:
             self.write_replies()
 
-    def _pass_barrier(self, held: HeldMessages[bytes]) -> None:
+    def _pass_barrier(self, held_frames: HeldMessages[bytes]) -> None:
         """Leave only those packets for the next write that need not wait for the disk, or need not any longer."""
-        frames, self._ready, self._ready_bytes = self._ready, held.release(), 0
+        frames, self._ready, self._ready_bytes = self._ready, held_frames.release(), 0
         for frame in frames:
             has_id, topic = frame[0] & 0x06, split_publish(frame)[1][2:].decode()
             # A persistent session stores its packet ids first, and a message at QoS 2 overtakes no other.
-            turn = held.barrier.turn if has_id and (held.messages or not self.clean) else 0
-            if has_id == 0x02 and (self.clean or held.barrier.is_urgent(topic)):
+            turn = (
+                held_frames.barrier.turn
+                if has_id and (held_frames.messages or not self.clean)
+                else 0
+            )
+            if has_id == 0x02 and (self.clean or held_frames.barrier.is_urgent(topic)):
                 turn = 0  # QoS 1 allows a repeat
-            if not held.hold(topic, frame, turn):
+            if not held_frames.hold(topic, frame, turn):
                 self._ready.append(frame)
             elif not has_id:  # the window limits the others
-                held.barrier.count(len(frame))
-        if not held.messages:
+                held_frames.barrier.count(len(frame))
+        if not held_frames.messages:
             self.held = None
 
     def write_replies(self) -> None:

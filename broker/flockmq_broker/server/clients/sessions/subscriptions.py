@@ -198,8 +198,8 @@ def make_room_for_filters(router: Router) -> bool:
         absent.client_id,
     )
     # Here, since `remove_session` may leave filters to a later turn.
-    for each in absent.subscriptions:
-        router.trie.remove(each, absent)
+    for topic_filter in absent.subscriptions:
+        router.trie.remove(topic_filter, absent)
     router.evict(absent, LossCause.TOO_MANY_FILTERS)
     return True
 
@@ -208,7 +208,7 @@ def describe_full_trie(router: Router) -> str:
     """Name the client with the most filters, if no further filter fits; otherwise return an empty text."""
     if not router.sessions or not _is_trie_full(router, "+"):
         return ""
-    largest = max(router.sessions.values(), key=lambda each: len(each.subscriptions))
+    largest = max(router.sessions.values(), key=lambda session: len(session.subscriptions))
     return (
         f"{largest.client_id} has {len(largest.subscriptions)} filters, more than any other client"
     )

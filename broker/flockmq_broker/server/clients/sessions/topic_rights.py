@@ -40,7 +40,7 @@ async def narrow_session(router: Router, name: str, access: TopicAccess) -> None
     """
     answers: dict[tuple[str, str], bool] = {}
     while (session := router.sessions.get(name)) is not None:
-        unanswered = [each for each in _questions(session) if each not in answers]
+        unanswered = [question for question in _questions(session) if question not in answers]
         if not unanswered:
             _narrow(router, session, access, answers)
             return
@@ -71,12 +71,14 @@ async def _review(router: Router, session: Session, access: TopicAccess) -> None
 
 def _has_refusals(session: Session, access: TopicAccess) -> bool:
     refused = access.refused
-    return refused.is_in_doubt or any(each in session.subscriptions for each in refused.filters)
+    return refused.is_in_doubt or any(
+        topic_filter in session.subscriptions for topic_filter in refused.filters
+    )
 
 
 def _questions(session: Session) -> list[tuple[str, str]]:
     """Return the actions and topics that decide about a session's subscriptions and its messages in flight."""
-    filters = [(SUBSCRIBE, matched_filter(each)) for each in session.subscriptions]
+    filters = [(SUBSCRIBE, matched_filter(topic_filter)) for topic_filter in session.subscriptions]
     sent = session.window.topics()
     return filters + [(action, topic) for topic in sent for action in (SUBSCRIBE, RECEIVE)]
 
@@ -84,8 +86,8 @@ def _questions(session: Session) -> list[tuple[str, str]]:
 def _is_subscribed(subscriptions: dict[str, int], suspended: set[str], topic: str) -> bool:
     """Return whether a topic matches a subscription that is not suspended."""
     return any(
-        each not in suspended and topic_matcher(matched_filter(each))(topic)
-        for each in subscriptions
+        topic_filter not in suspended and topic_matcher(matched_filter(topic_filter))(topic)
+        for topic_filter in subscriptions
     )
 
 
@@ -93,7 +95,11 @@ def _narrow(
     router: Router, session: Session, access: TopicAccess, answers: dict[tuple[str, str], bool]
 ) -> None:
     filters, refused = session.subscriptions, access.refused
-    denied = [each for each in filters if not answers[SUBSCRIBE, matched_filter(each)]]
+    denied = [
+        topic_filter
+        for topic_filter in filters
+        if not answers[SUBSCRIBE, matched_filter(topic_filter)]
+    ]
     has_changed = _suspend(session, refused.filters, denied)
     access.is_subscribed = partial(_is_subscribed, filters, refused.filters)
     # A delivery that has begun is completed after an UNSUBSCRIBE (3.10.4-3), so only the rights can end it.

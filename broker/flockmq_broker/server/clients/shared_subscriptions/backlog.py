@@ -40,7 +40,7 @@ class ReplicationQueue:
         """Return the messages among this device's `own` to replicate now. The caller removes those that it sends."""
         is_last = 0 < self._due_s <= now_s
         if self._is_due or is_last:
-            uncopied = [each for each in own if each not in self._copied]
+            uncopied = [message_id for message_id in own if message_id not in self._copied]
             for message_id in uncopied:
                 self._waiting.setdefault(message_id, False)
             self._is_due = False

@@ -84,11 +84,12 @@ class HeldMessages:
 
     def obsolete(self) -> list[SharedMessage]:
         """Return those of flockmq's own messages that have expired, or that a later held one supersedes."""
-        held, now_s = list(self.by_id.values()), time.monotonic()
+        messages, now_s = list(self.by_id.values()), time.monotonic()
         queue = [
-            (each.topic_field[2:].decode(), each.payload, now_s - each.held_s) for each in held
+            (message.topic_field[2:].decode(), message.payload, now_s - message.held_s)
+            for message in messages
         ]
-        return [held[index] for index in sorted(find_obsolete(queue))]
+        return [messages[index] for index in sorted(find_obsolete(queue))]
 
     def postpone(self, last_serial: int, by_ms: int) -> None:
         """Let the stored messages up to a serial expire later."""
@@ -111,8 +112,10 @@ class HeldMessages:
 
     def expiring(self) -> Iterator[list[Change]]:
         """Yield batches of journal changes for the stored messages that expire. They may change between batches."""
-        held = iter([each for each in self.by_id.values() if each.flags >> EXPIRES_SHIFT])
-        while chunk := list(islice(held, DESCRIBED_AT_ONCE)):
+        expiring = iter(
+            [message for message in self.by_id.values() if message.flags >> EXPIRES_SHIFT]
+        )
+        while chunk := list(islice(expiring, DESCRIBED_AT_ONCE)):
             yield [
                 ("queue", self._stored(message))
                 for message in chunk

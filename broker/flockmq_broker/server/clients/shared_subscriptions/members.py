@@ -96,7 +96,9 @@ class MemberRing:
         self._steps[device], self._holds[device] = steps, holds
         if not steps:
             del self._steps[device], self._holds[device]
-        before, after = (max((count for _, count in each), default=0) for each in (former, steps))
+        before, after = (
+            max((count for _, count in history), default=0) for history in (former, steps)
+        )
         for number in range(min(before, after), max(before, after)):
             for position in _ring_positions(device, number):
                 at = bisect_left(self._ring, (position, device, number))
@@ -104,7 +106,7 @@ class MemberRing:
                     self._ring.insert(at, (position, device, number))
                 else:
                     del self._ring[at]
-        self._first = min((each[0][0] for each in self._steps.values()), default=0)
+        self._first = min((device_steps[0][0] for device_steps in self._steps.values()), default=0)
 
     def choose(
         self,
@@ -127,9 +129,9 @@ class MemberRing:
         ring, first = self._ring, self._first
         candidates: Collection[str] = self._steps
         if among is not None and not self._steps.keys() <= among:
-            known = [each for each in among if 0 < self.since(each) <= clock + LEAD]
-            if known:
-                candidates, first = known, min(map(self.since, known))
+            joined = [device for device in among if 0 < self.since(device) <= clock + LEAD]
+            if joined:
+                candidates, first = joined, min(map(self.since, joined))
         if clock < first + _TOGETHER:
             candidates, clock = self._waiting_for(clock, candidates)
         start = bisect_left(ring, (text_hash(f"{origin}\0{message_id[1]}"),))

@@ -69,7 +69,7 @@ class Divisions:
         """Return whether a message's division includes a device whose members are still awaited."""
         if not self._awaited:
             return False
-        return any(self._awaited.get(each, 0.0) > now_s for each in self.of(message_id) or ())
+        return any(self._awaited.get(device, 0.0) > now_s for device in self.of(message_id) or ())
 
     def of(self, message_id: MessageId) -> frozenset[str] | None:
         """Return the devices among which a message is distributed; None if that is unknown."""

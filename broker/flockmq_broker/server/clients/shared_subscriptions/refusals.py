@@ -79,7 +79,7 @@ class RefusedMessages:
 
     def reviewed(self) -> list[SharedMessage]:
         """Return the refused messages for which this device has already looked for a member."""
-        return [each.message for each in self._refused.values() if each.is_reviewed]
+        return [refusal.message for refusal in self._refused.values() if refusal.is_reviewed]
 
     def set_members(
         self,
@@ -88,10 +88,12 @@ class RefusedMessages:
     ) -> None:
         """Record which local members are connected."""
         hashes = [
-            (text_hash(each.client_id), is_absent(each)) for each in members if not each.clean
+            (text_hash(member.client_id), is_absent(member))
+            for member in members
+            if not member.clean
         ]
-        self._connected = frozenset(each for each, is_away in hashes if not is_away)
-        self._absent = frozenset(each for each, is_away in hashes if is_away)
+        self._connected = frozenset(client_hash for client_hash, is_away in hashes if not is_away)
+        self._absent = frozenset(client_hash for client_hash, is_away in hashes if is_away)
 
     def add(self, message: SharedMessage, now_s: float, *, is_own: bool = False) -> None:
         """Add a message. If `is_own`, this device has refused it, and reports it after the first review."""
@@ -210,8 +212,9 @@ class RefusedMessages:
     def owes_reports(self) -> bool:
         """Whether this device still owes a first report of a message, or is still known as the keeper of one."""
         return any(
-            (each.is_unreported and not each.message.is_local) or self._device in each.keepers
-            for each in self._refused.values()
+            (refusal.is_unreported and not refusal.message.is_local)
+            or self._device in refusal.keepers
+            for refusal in self._refused.values()
         )
 
 
@@ -219,8 +222,8 @@ class RefusedMessages:
 
 
 @lru_cache(16)
-def _merged(known: frozenset[int], added: frozenset[int]) -> frozenset[int]:
-    return frozenset(sorted(known | added)[:REFUSERS_MAX])
+def _merged(refusers: frozenset[int], added: frozenset[int]) -> frozenset[int]:
+    return frozenset(sorted(refusers | added)[:REFUSERS_MAX])
 
 
 @lru_cache(16)

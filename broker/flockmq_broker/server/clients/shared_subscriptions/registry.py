@@ -264,7 +264,8 @@ class SharedSubscriptions:
             group = self._groups[key]
             group.recheck_refused()
             count = sum(
-                each in self._connected and not group.is_absent(each) for each in group.sessions
+                member in self._connected and not group.is_absent(member)
+                for member in group.sessions
             )
             if not count and self._is_finishing(key, group):
                 continue
@@ -336,7 +337,11 @@ class SharedSubscriptions:
         """Drop the held messages with this encoded topic."""
         for group in self._groups.values():
             group.drop(
-                [each for each in group.held.by_id.values() if each.topic_field == topic_field]
+                [
+                    message
+                    for message in group.held.by_id.values()
+                    if message.topic_field == topic_field
+                ]
             )
 
     def _limit_held(self) -> None:
@@ -350,7 +355,7 @@ class SharedSubscriptions:
                 for group in self._groups.values():
                     group.drop_expired()
                 continue
-            largest = max(self._groups.values(), key=lambda each: each.held.size_bytes)
+            largest = max(self._groups.values(), key=lambda group: group.held.size_bytes)
             largest.drop_oldest()
             self._count_dropped(largest, 1)
 
@@ -426,9 +431,9 @@ class SharedSubscriptions:
             group.on_taken(message_id, device, notice.clock)
         if notice.taken and notice.clock < self._others.lost_at(device):
             return  # stale: other devices have since taken over these messages
-        given = set(self._reported(notice.given.get(self._device, {})))
+        given_ids = set(self._reported(notice.given.get(self._device, {})))
         for moved in notice.moved:
-            self._on_moved(moved, given)
+            self._on_moved(moved, given_ids)
         for new_owner, message_ids in notice.given.items():
             for group, message_id in self._reported(message_ids):
                 if new_owner != ANYBODY:
@@ -465,7 +470,7 @@ class SharedSubscriptions:
         ]
 
     def _on_moved(
-        self, moved: MovedMessage, given: set[tuple[SharedSubscription, MessageId]]
+        self, moved: MovedMessage, given_ids: set[tuple[SharedSubscription, MessageId]]
     ) -> None:
         group = self._groups.get(moved.share)
         if group is None or not group.sessions:
@@ -484,7 +489,7 @@ class SharedSubscriptions:
             else:
                 waited_ms = wall_ms_of(self._clock()) - wall_ms_of(message.message_id[1])
                 message.flags |= expires_flags(reduce_expiry(message.passed_on, waited_ms))
-            is_given = (group, message.message_id) in given
+            is_given = (group, message.message_id) in given_ids
             group.offer_moved(message, self._clock(), is_given=is_given)
             self._limit_held()
 
@@ -554,7 +559,9 @@ class SharedSubscriptions:
             (group.since, self._device) < (holds, name)
             for name, (holds, _) in self._others.of_subscription(key).items()
         )
-        self._count_dropped(group, sum(is_first or each.is_local for each in group.unreadable))
+        self._count_dropped(
+            group, sum(is_first or message.is_local for message in group.unreadable)
+        )
         group.unreadable.clear()
 
     def _wind_up(self, key: str, group: SharedSubscription) -> None:
@@ -582,10 +589,10 @@ class SharedSubscriptions:
                 return
         elif not group.is_empty and left_s < ALONE_S:
             return
-        held = group.unfinished
+        count_before = group.unfinished
         group.drop()
         if group.has_lost_rights and not holders:
-            self._count_dropped(group, held - group.unfinished)
+            self._count_dropped(group, count_before - group.unfinished)
         if group.is_empty:
             self._trie.remove(_filter(group.name), group)
             del self._groups[key], self._left_s[key]

@@ -87,27 +87,27 @@ class Reporter:
         """Replicate the local backlog to devices that joined later, and assign them their share of it."""
         now = self._clock()
         batch: list[SharedMessage] = []
-        given: dict[str, list[MessageId]] = {}
+        ids_by_owner: dict[str, list[MessageId]] = {}
         for message, new_owner in group.to_share(MOVED_BYTES_MAX, now):
             if message.size_bytes <= MOVABLE_BYTES_MAX:
                 batch.append(message)
                 if new_owner:
-                    given.setdefault(new_owner, []).append(message.message_id)
+                    ids_by_owner.setdefault(new_owner, []).append(message.message_id)
         if not batch:
             return
         notice = ShareNotice(
             clock=now,
-            taken=_by_origin({key: [each.message_id for each in batch]}),
-            moved=[_moved(key, each) for each in batch],
+            taken=_by_origin({key: [message.message_id for message in batch]}),
+            moved=[_moved(key, message) for message in batch],
             given={
                 new_owner: _by_origin({key: message_ids})
-                for new_owner, message_ids in given.items()
+                for new_owner, message_ids in ids_by_owner.items()
             },
         )
         if not self._notify(notice, 1):
             return  # the messages stay here
-        group.on_reported((each.message_id for each in batch), now)
-        for new_owner, message_ids in given.items():
+        group.on_reported((message.message_id for message in batch), now)
+        for new_owner, message_ids in ids_by_owner.items():
             for message_id in message_ids:
                 group.on_given(message_id, new_owner, now)
 
@@ -119,8 +119,10 @@ class Reporter:
         report, batch = due
         notice = ShareNotice(
             clock=self._clock(),
-            moved=[_moved(key, each) for each in batch if each.size_bytes <= MOVABLE_BYTES_MAX],
-            given={ANYBODY: _by_origin({key: [each.message_id for each in batch]})},
+            moved=[
+                _moved(key, message) for message in batch if message.size_bytes <= MOVABLE_BYTES_MAX
+            ],
+            given={ANYBODY: _by_origin({key: [message.message_id for message in batch]})},
             refusal=report,
         )
         if not self._notify(notice, 1):
@@ -145,7 +147,9 @@ class Reporter:
         batch = group.only_here(since, MOVED_BYTES_MAX)
         if not batch:
             group.copied_before = since
-        moved = [_moved(key, each) for each in batch if each.size_bytes <= MOVABLE_BYTES_MAX]
+        moved = [
+            _moved(key, message) for message in batch if message.size_bytes <= MOVABLE_BYTES_MAX
+        ]
         if not moved or self._notify(ShareNotice(moved=moved), 1):
             for message in batch:
                 message.arrived = since  # only devices that join even later get it again
@@ -153,7 +157,7 @@ class Reporter:
 
     def hand_over(self, key: str, messages: Iterable[SharedMessage]) -> bool:
         """Send messages that this device is about to drop. Return False if the node is full."""
-        return self._notify(ShareNotice(moved=[_moved(key, each) for each in messages]), 1)
+        return self._notify(ShareNotice(moved=[_moved(key, message) for message in messages]), 1)
 
 
 def _moved(key: str, message: SharedMessage) -> MovedMessage:

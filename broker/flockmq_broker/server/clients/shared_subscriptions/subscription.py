@@ -83,7 +83,7 @@ class SharedSubscription:
     Args:
         device: This device.
         name: `$share/{name}/{filter}`.
-        held: The store for the subscription's unfinished messages.
+        held_messages: The store for the subscription's unfinished messages.
         divisions: The devices among which each origin's messages are distributed.
         wrote: Called with each session that has something to write.
         on_done: Called when there is a message to report as done.
@@ -93,13 +93,13 @@ class SharedSubscription:
         self,
         device: str,
         name: str,
-        held: HeldMessages,
+        held_messages: HeldMessages,
         divisions: Divisions,
         wrote: Callable[[Session | ProgramMember], None],
         on_done: Callable[[], None],
     ) -> None:
         self.name = name
-        self.held = held
+        self.held = held_messages
         self.members = MemberRing()
         self.sessions: dict[Session | ProgramMember, int] = {}
         """The members on this device, including absent ones, with their subscription options."""
@@ -162,7 +162,7 @@ class SharedSubscription:
         if self.sessions.pop(session, None) is not None:
             self._round_robin.remove(session)
             if self.sessions:  # with no members left, keep storing: the last one may return
-                self.held.is_stored = any(not each.clean for each in self.sessions)
+                self.held.is_stored = any(not member.clean for member in self.sessions)
 
     def recheck_refused(self) -> None:
         """Have the next `check` look at the refused messages again, since members or their rights have changed."""
@@ -516,9 +516,9 @@ class SharedSubscription:
         if self._has_member_changes:
             self._has_member_changes = False
             self.refused.set_members(self.sessions, self.is_absent)
-            for each in self.refused.reviewed():
-                if not 0 < each.check_s <= now_s:
-                    self._check_at(each, now_s)
+            for refused in self.refused.reviewed():
+                if not 0 < refused.check_s <= now_s:
+                    self._check_at(refused, now_s)
         for _ in range(CHECKED_MAX):
             if not self._checks or self._checks[0][0] > now_s:
                 break
@@ -575,7 +575,7 @@ class SharedSubscription:
             return ""
         if has_failed:
             others = self.members.after(self._device)
-            return next((each for each in others if each in self._divisions), "")
+            return next((device for device in others if device in self._divisions), "")
         new_owner = self.members.choose(message_id, 0, at=now + LEAD)
         among = self._divisions.of(message_id)
         is_late = self.members.came_after(new_owner, message_id[1]) or (
@@ -636,7 +636,9 @@ class SharedSubscription:
             if self.is_absent(session):
                 continue
             following = (
-                self.held.by_id[each] for _, each in self._checks if each in self.held.by_id
+                self.held.by_id[message_id]
+                for _, message_id in self._checks
+                if message_id in self.held.by_id
             )
             may_read = _may_read(session, message, following)
             if may_read is None:
@@ -718,4 +720,4 @@ def _may_read(
     access = member.access
     if access is None:
         return True
-    return access.receive_decision(message.topic_field, (each.topic_field for each in following))
+    return access.receive_decision(message.topic_field, (later.topic_field for later in following))

@@ -32,10 +32,12 @@ class Answers:
         self._answered = frozenset(notice.answered)
         self._sent_s = inf if late_s is None else time.monotonic() - late_s
 
-    def cancel(self, held: HeldWill, query: int | None) -> bool:
+    def cancel(self, held_will: HeldWill, query: int | None) -> bool:
         """Return whether the answers cancel a will. `query` is this device's pending query about it, if any."""
-        if held.key not in self.keys:
+        if held_will.key not in self.keys:
             return False
         if not self._answered:
-            return query is not None and self._sent_s >= held.heard_s
-        return not self._answered.isdisjoint({(held.number, FOR_GOOD), (held.number, query)})
+            return query is not None and self._sent_s >= held_will.heard_s
+        return not self._answered.isdisjoint(
+            {(held_will.number, FOR_GOOD), (held_will.number, query)}
+        )

@@ -143,7 +143,7 @@ class WillQueries:
     def _check(self) -> None:
         """Answer the queries whose clients are connected here, and schedule another check for the rest."""
         answer_s, notice = self._limits.will_answer_s, ClientNotice()
-        queries = [each for each in self._open if each.received_s + answer_s > time.monotonic()]
+        queries = [query for query in self._open if query.received_s + answer_s > time.monotonic()]
         self._open.clear()
         changed = self._with_other_will(queries)
         for query in queries:
@@ -168,28 +168,30 @@ class WillQueries:
 
     def _is_alive_here(self, query: _Query) -> bool:
         """Return whether a query's client is connected here with the same will topic. An older connection is probed."""
-        held, age_ms = self._wills.get(query.key), query.lost.age_ms
-        if held is None:
+        held_will, age_ms = self._wills.get(query.key), query.lost.age_ms
+        if held_will is None:
             return False
         if age_ms is None or self.has_connected_since(query.key, query.received_s - age_ms / 1000):
             return True
         waited_s = time.monotonic() - query.received_s
         since_s = asyncio.get_running_loop().time() - waited_s
-        return held.output is None or held.output.is_heard_since(since_s)
+        return held_will.output is None or held_will.output.is_heard_since(since_s)
 
     def _with_other_will(self, queries: list[_Query]) -> set[str]:
         """Return the keys of the queries whose clients are connected here with another will or another id."""
         published = self._ingress.known_wills.published
         moved = [
-            each for each in queries if each.key not in self._wills and published(each.topic_hash)
+            query
+            for query in queries
+            if query.key not in self._wills and published(query.topic_hash)
         ]
         if not moved:
             return set()
         connected, newcomers = self._connected(), self._newcomers()
         return {
-            each.key
-            for each in moved
-            if each.client_hash in connected or each.topic_hash in newcomers
+            query.key
+            for query in moved
+            if query.client_hash in connected or query.topic_hash in newcomers
         }
 
     def _connected(self) -> set[int]:

@@ -133,7 +133,7 @@ class Wills:
     ) -> HeldWill:
         """Hold the will of a client that has connected, until `client_lost` or `discard`."""
         now, now_s = self._ingress.clock(), time.monotonic()
-        held = HeldWill(
+        held_will = HeldWill(
             session,
             client_id,
             will,
@@ -145,16 +145,16 @@ class Wills:
             heard_s=now_s,
             salt=wall_ms_of(now) % FIRST_SERIAL,  # it is stored in place of a serial
         )
-        held = self._with_id(held)
-        self._held[session] = self._held_by_key[held.key] = held
+        held_will = self._with_id(held_will)
+        self._held[session] = self._held_by_key[held_will.key] = held_will
         self.size_bytes += will.size_bytes
-        self._journal.record("queue", *held.stored)
+        self._journal.record("queue", *held_will.stored)
         self._watch_topic(will, 1)
-        self.on_change(held.key, held)
+        self.on_change(held_will.key, held_will)
         self._ingress.request_flush()
-        self._give_back(each for each in self._taken_over() if each.key == held.key)
-        self._queries.client_connected(held.key)
-        return held
+        self._give_back(taken for taken in self._taken_over() if taken.key == held_will.key)
+        self._queries.client_connected(held_will.key)
+        return held_will
 
     def client_returned(self, session: str, *, same_session: bool) -> None:
         """Resolve the will of a client's previous connection before the client is admitted again.
@@ -163,13 +163,13 @@ class Wills:
         dropped, since it was this device that was away. A will whose delay has not passed is dropped if the client
         resumes the `same_session`.
         """
-        held, due = self._held.get(session), self._due.get(session)
-        if held is not None:  # the end of its connection has not been noticed yet
-            held = self._release(held) or held
-            if held.will.delay_s and same_session:
-                self._finish(held)
+        held_will, due = self._held.get(session), self._due.get(session)
+        if held_will is not None:  # the end of its connection has not been noticed yet
+            held_will = self._release(held_will) or held_will
+            if held_will.will.delay_s and same_session:
+                self._finish(held_will)
             else:
-                self._publish(held, last=True)
+                self._publish(held_will, last=True)
         if due is None:
             return
         if due.restored or (session in self._delays and same_session):
@@ -177,48 +177,50 @@ class Wills:
         else:
             self._publish(due, last=True)
 
-    def discard(self, held: HeldWill) -> None:
+    def discard(self, held_will: HeldWill) -> None:
         """Drop the will of a client that sent DISCONNECT."""
-        if (held_last := self._release(held)) is not None:
+        if (held_last := self._release(held_will)) is not None:
             self._finish(held_last)
 
     def revoke(self, session: str) -> None:
         """Drop the will of a client whose certificate is revoked."""
-        if (held := self._held.get(session)) is not None:
-            self.discard(held)
+        if (held_will := self._held.get(session)) is not None:
+            self.discard(held_will)
         if (due := self._due.get(session)) is not None:
             self._finish(due)
 
-    def publish_now(self, held: HeldWill) -> None:
+    def publish_now(self, held_will: HeldWill) -> None:
         """Publish the will of the program that embeds this broker, which is about to end."""
-        if (held_last := self._release(held)) is not None:
+        if (held_last := self._release(held_will)) is not None:
             self._publish(held_last, last=True)
 
     def client_lost(
-        self, held: HeldWill, session_s: int = NEVER_S, *, silent_s: float = 0.0
+        self, held_will: HeldWill, session_s: int = NEVER_S, *, silent_s: float = 0.0
     ) -> None:
         """Handle the end of a connection without DISCONNECT.
 
         `session_s` is the session's expiry interval, and `silent_s` is how long the client may already have been gone.
         """
-        released = None if self._closed else self._release(held)
+        released = None if self._closed else self._release(held_will)
         if released is None:
             return
         heard_s = max(released.heard_s, time.monotonic() - silent_s)
-        held = released._replace(lost=self._clock_before(silent_s), heard_s=heard_s)
-        self._due[held.session] = held
-        if delay_s := min(held.will.delay_s, session_s):
+        held_will = released._replace(lost=self._clock_before(silent_s), heard_s=heard_s)
+        self._due[held_will.session] = held_will
+        if delay_s := min(held_will.will.delay_s, session_s):
             loop = asyncio.get_running_loop()
-            self._delays[held.session] = loop.call_later(delay_s, self._delay_passed, held)
+            self._delays[held_will.session] = loop.call_later(
+                delay_s, self._delay_passed, held_will
+            )
         else:
-            self._ask_or_publish(held)
+            self._ask_or_publish(held_will)
 
     def session_ended(self, session: str) -> None:
         """End the will delay of a client whose session was removed (3.1.3.2.2)."""
-        held = self._due.get(session)
-        if held is not None and held.will.delay_s:
+        held_will = self._due.get(session)
+        if held_will is not None and held_will.will.delay_s:
             # In a later turn, since a session may be removed in the middle of another message.
-            asyncio.get_running_loop().call_soon(self._delay_passed, held)
+            asyncio.get_running_loop().call_soon(self._delay_passed, held_will)
 
     def session_moved(self, session: str, *, was_half_open: bool) -> None:
         """Drop the will of a client that has resumed its session on another device, as `client_returned` would here.
@@ -233,43 +235,45 @@ class Wills:
         """Tell a device and its neighbours that one of its clients is back, so that its will is not due."""
         self._notify_mesh(ClientNotice(resumed=[(device, session)]))
 
-    def _delay_passed(self, held: HeldWill) -> None:
-        if (timer := self._delays.pop(held.session, None)) is not None:
+    def _delay_passed(self, held_will: HeldWill) -> None:
+        if (timer := self._delays.pop(held_will.session, None)) is not None:
             timer.cancel()
-        self._ask_or_publish(held)
+        self._ask_or_publish(held_will)
 
-    def _release(self, held: HeldWill) -> HeldWill | None:
+    def _release(self, held_will: HeldWill) -> HeldWill | None:
         """Mark a client as disconnected. Return its will, or None if it was already released."""
-        present = self._held.get(held.session)
-        if present is None or present.output is not held.output:
+        present = self._held.get(held_will.session)
+        if present is None or present.output is not held_will.output:
             return None
-        del self._held[held.session]
-        self._watch_topic(held.will, -1)
-        if self._held_by_key.get(held.key) is present:
-            del self._held_by_key[held.key]
+        del self._held[held_will.session]
+        self._watch_topic(held_will.will, -1)
+        if self._held_by_key.get(held_will.key) is present:
+            del self._held_by_key[held_will.key]
         return present
 
-    def _with_id(self, held: HeldWill) -> HeldWill:
+    def _with_id(self, held_will: HeldWill) -> HeldWill:
         """Return a will with its unique id, by which devices recognise duplicate publishes."""
-        salt = f"\0{held.salt}" if held.salt else ""  # releases up to 0.4.0 have stored none
-        text = f"{self._device}\0{held.session}\0{held.serial}{salt}"
-        return held._replace(number=text_hash(text) >> 1)
+        salt = (
+            f"\0{held_will.salt}" if held_will.salt else ""
+        )  # releases up to 0.4.0 have stored none
+        text = f"{self._device}\0{held_will.session}\0{held_will.serial}{salt}"
+        return held_will._replace(number=text_hash(text) >> 1)
 
     def _clock_before(self, seconds: float) -> int:
         return self._ingress.clock() - (int(seconds * 1000) << LOGICAL_BITS)
 
     # Publishing.
 
-    def _ask_or_publish(self, held: HeldWill) -> None:
+    def _ask_or_publish(self, held_will: HeldWill) -> None:
         """Publish a will that is due, after asking the mesh if there are neighbours."""
-        if self._closed or self._due.get(held.session) is not held:
+        if self._closed or self._due.get(held_will.session) is not held_will:
             return
         if not self._ingress.has_neighbours():
             if self.has_met_others:
-                self.search([held])  # after a partition, others check it against their clients
-            self._publish(held)
+                self.search([held_will])  # after a partition, others check it against their clients
+            self._publish(held_will)
             return
-        self._to_ask.append(held)
+        self._to_ask.append(held_will)
         if len(self._to_ask) == 1:
             asyncio.get_running_loop().call_later(_TOGETHER_S, self._ask_mesh)
         elif len(self._to_ask) >= QUESTION_WILLS_MAX:
@@ -277,34 +281,34 @@ class Wills:
 
     def _ask_mesh(self) -> None:
         asked, self._to_ask = self._to_ask, []
-        asked = [held for held in asked if self._due.get(held.session) is held]
+        asked = [held_will for held_will in asked if self._due.get(held_will.session) is held_will]
         if asked and not self._closed:
             query = self.search(asked)
-            self._asked.update((held.session, query) for held in asked)
+            self._asked.update((held_will.session, query) for held_will in asked)
             answered = partial(self._publish_unanswered, asked)
             Deadline(asyncio.get_running_loop(), self._limits.will_answer_s, answered)
 
     def _publish_unanswered(self, asked: list[HeldWill]) -> None:
-        for held in asked:
-            if not self._closed and self._due.get(held.session) is held:
-                self._publish(held)
+        for held_will in asked:
+            if not self._closed and self._due.get(held_will.session) is held_will:
+                self._publish(held_will)
 
-    def _publish(self, held: HeldWill, *, last: bool = False) -> None:
+    def _publish(self, held_will: HeldWill, *, last: bool = False) -> None:
         """Publish a will, and retry while the node is full, unless this is the `last` chance."""
-        if held.neighbour and self._queries.has_moved_here(*held.hashes):
-            self._finish(held)
+        if held_will.neighbour and self._queries.has_moved_here(*held_will.hashes):
+            self._finish(held_will)
             return
-        if not last and self._has_successor(held):
-            logger.info("client %s has connected again with another id", held.client_id)
-            self._finish(held)
+        if not last and self._has_successor(held_will):
+            logger.info("client %s has connected again with another id", held_will.client_id)
+            self._finish(held_will)
             return
-        will = held.will
-        if self._ingress.known_wills.has(will.topic, will.payload, held.number):
-            self._finish(held)
+        will = held_will.will
+        if self._ingress.known_wills.has(will.topic, will.payload, held_will.number):
+            self._finish(held_will)
             return
         try:
-            if self.crossing is not None and self.crossing.has_will(held):
-                self.crossing.publish_will(held)
+            if self.crossing is not None and self.crossing.has_will(held_will):
+                self.crossing.publish_will(held_will)
             else:
                 self._ingress.client_publish(
                     will.topic,
@@ -312,36 +316,41 @@ class Wills:
                     will.qos,
                     retained=will.retained,
                     properties=will.properties,
-                    will=held.number,
+                    will=held_will.number,
                 )
         except Refused:
             if not last:
-                asyncio.get_running_loop().call_later(_RETRY_S, self._publish_unanswered, [held])
+                asyncio.get_running_loop().call_later(
+                    _RETRY_S, self._publish_unanswered, [held_will]
+                )
                 return
             self._counters.refused += 1
             logger.warning(
-                "the will of %s is lost, since the device cannot accept more messages", held.session
+                "the will of %s is lost, since the device cannot accept more messages",
+                held_will.session,
             )
         except Rejected:
             pass  # the node has reported it
         except NotBelieved as error:
             self._counters.forbidden += 1
-            self._counters.last_forbidden = f"{will.topic} by the will of {held.session}: {error}"
-        if held.neighbour:
-            self._notify_mesh(ClientNotice(published=[held.number]))
-        self._finish(held)
+            self._counters.last_forbidden = (
+                f"{will.topic} by the will of {held_will.session}: {error}"
+            )
+        if held_will.neighbour:
+            self._notify_mesh(ClientNotice(published=[held_will.number]))
+        self._finish(held_will)
 
-    def _has_successor(self, held: HeldWill) -> bool:
+    def _has_successor(self, held_will: HeldWill) -> bool:
         """Return whether the client of a retained will is back under another id, as boards with random ids are.
 
         Such a client has connected with the same will after the loss, and has published another value since.
         """
-        published = self._ingress.known_wills.published(held.hashes[1])
+        published = self._ingress.known_wills.published(held_will.hashes[1])
         return (
-            published > held.lost
-            and held.will.retained
+            published > held_will.lost
+            and held_will.will.retained
             and any(
-                held.lost < other.connected <= published and other.will == held.will
+                held_will.lost < other.connected <= published and other.will == held_will.will
                 for other in self._held.values()
             )
         )
@@ -352,83 +361,94 @@ class Wills:
         "Recently" means that another device may only now be detecting that the client's previous connection is dead.
         """
         limits, topic_hashes = self._limits, set()
-        for held in self._held.values():
-            silent_s = held.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
-            if held.will.retained and held.connected > self._clock_before(
+        for held_will in self._held.values():
+            silent_s = held_will.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
+            if held_will.will.retained and held_will.connected > self._clock_before(
                 silent_s + _QUERY_DELAY_S
             ):
-                topic_hash = held.hashes[1]
-                if self._ingress.known_wills.published(topic_hash) >= held.connected:
+                topic_hash = held_will.hashes[1]
+                if self._ingress.known_wills.published(topic_hash) >= held_will.connected:
                     topic_hashes.add(topic_hash)
         return topic_hashes
 
-    def _finish(self, held: HeldWill) -> None:
-        if self._due.get(held.session) is held:
-            del self._due[held.session]
-            self._asked.pop(held.session, None)
-        if (timer := self._delays.pop(held.session, None)) is not None:
+    def _finish(self, held_will: HeldWill) -> None:
+        if self._due.get(held_will.session) is held_will:
+            del self._due[held_will.session]
+            self._asked.pop(held_will.session, None)
+        if (timer := self._delays.pop(held_will.session, None)) is not None:
             timer.cancel()
-        self.size_bytes -= held.will.size_bytes
-        self._journal.record("done", held.stored_as, held.serial)
-        if not held.neighbour:
-            self.on_change(held.key, None)
+        self.size_bytes -= held_will.will.size_bytes
+        self._journal.record("done", held_will.stored_as, held_will.serial)
+        if not held_will.neighbour:
+            self.on_change(held_will.key, None)
         self._ingress.request_flush()
 
     # Wills of neighbours' clients.
 
-    def take_over(self, neighbour: str, held: HeldWill, lost_s: float) -> None:
+    def take_over(self, neighbour: str, held_will: HeldWill, lost_s: float) -> None:
         """Handle the will of a neighbour's client, lost some seconds ago, as if the client had been lost here."""
-        if self._closed or any(held.key == each.key for each in self._due.values()):
+        if self._closed or any(held_will.key == due.key for due in self._due.values()):
             return
-        session = f"{neighbour}\0{held.number}\0{held.session}"
-        if self.cancel_if_moved_here(held):
+        session = f"{neighbour}\0{held_will.number}\0{held_will.session}"
+        if self.cancel_if_moved_here(held_will):
             return
-        if held.key in self._held_by_key or not self.has_room(session, held.will):
+        if held_will.key in self._held_by_key or not self.has_room(session, held_will.will):
             return
         serial, lost = self._journal.next_serial(), self._clock_before(lost_s)
-        held = held._replace(session=session, serial=serial, lost=lost)
-        self._due[session] = held
-        self.size_bytes += held.will.size_bytes
-        self._journal.record("queue", *held.stored)
-        self._ask_or_publish(held)
+        held_will = held_will._replace(session=session, serial=serial, lost=lost)
+        self._due[session] = held_will
+        self.size_bytes += held_will.will.size_bytes
+        self._journal.record("queue", *held_will.stored)
+        self._ask_or_publish(held_will)
 
-    def cancel_if_moved_here(self, held: HeldWill) -> bool:
+    def cancel_if_moved_here(self, held_will: HeldWill) -> bool:
         """Cancel the will of a neighbour's client if that client has connected here since, and return whether it has.
 
         The neighbour has stored the will, and would otherwise publish it after its next start.
         """
-        has_moved = self._queries.has_connected_since(held.key, held.heard_s)
+        has_moved = self._queries.has_connected_since(held_will.key, held_will.heard_s)
         if has_moved:
-            self._notify_mesh(ClientNotice(here=[held.key], answered=[(held.number, FOR_GOOD)]))
+            self._notify_mesh(
+                ClientNotice(here=[held_will.key], answered=[(held_will.number, FOR_GOOD)])
+            )
         return has_moved
 
     def taken_over_from(self, neighbour: str) -> list[str]:
         """Return the keys of the wills that were taken over from a neighbour."""
-        return [held.key for held in self._taken_over() if held.neighbour == neighbour]
+        return [
+            held_will.key for held_will in self._taken_over() if held_will.neighbour == neighbour
+        ]
 
     def give_back(self, neighbour: str, keys: Container[str]) -> None:
         """Drop the wills with these keys that were taken over from a neighbour, which is back and has them again."""
         self._give_back(
-            held for held in self._taken_over() if held.neighbour == neighbour and held.key in keys
+            held_will
+            for held_will in self._taken_over()
+            if held_will.neighbour == neighbour and held_will.key in keys
         )
 
     def known(self) -> list[HeldWill]:
         """Return the wills of this device's clients."""
-        return [*self._held.values(), *(held for held in self._due.values() if not held.neighbour)]
+        return [
+            *self._held.values(),
+            *(held_will for held_will in self._due.values() if not held_will.neighbour),
+        ]
 
     def _taken_over(self) -> list[HeldWill]:
-        return [held for held in self._due.values() if held.neighbour]
+        return [held_will for held_will in self._due.values() if held_will.neighbour]
 
     def _give_back(self, wills: Iterable[HeldWill]) -> None:
-        for held in wills:
-            self._finish(held)
+        for held_will in wills:
+            self._finish(held_will)
 
-    def _defer_to_neighbour(self, held: HeldWill) -> None:
+    def _defer_to_neighbour(self, held_will: HeldWill) -> None:
         """Defer to another neighbour of the lost device, and query again if it does not publish the will in time."""
-        self._asked.pop(held.session, None)
-        self._due[held.session] = held = held._replace()  # a new object voids the pending query
+        self._asked.pop(held_will.session, None)
+        self._due[held_will.session] = held_will = (
+            held_will._replace()
+        )  # a new object voids the pending query
         wait_s = self._limits.will_answer_s + _YIELD_S
-        asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, held)
+        asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, held_will)
 
     # Retained values that wills overwrite.
 
@@ -442,9 +462,10 @@ class Wills:
     def on_replaced(self, event: ValueReplaced) -> None:
         """Restore a retained value that a will has replaced, if the will's client is connected here."""
         outputs = [
-            held.output
-            for held in self._held.values()
-            if held.will.retained and (held.will.topic, held.will.payload) == event[:2]
+            held_will.output
+            for held_will in self._held.values()
+            if held_will.will.retained
+            and (held_will.will.topic, held_will.will.payload) == event[:2]
         ]
         if event.is_will and not outputs:
             outputs = self._queries.moved_here(event.topic)
@@ -454,7 +475,7 @@ class Wills:
     def _is_connected(self, output: SessionOutput | None) -> bool:
         """Return whether a connection still exists. None stands for the program in this process."""
         if output is None:
-            return any(held.output is None for held in self._held.values())
+            return any(held_will.output is None for held_will in self._held.values())
         return any(session.output is output for session in self._sessions.values())
 
     # The mesh.
@@ -466,20 +487,24 @@ class Wills:
             self.on_resumed(device, session)
             if device == self._device and not is_late:
                 self.session_moved(session, was_half_open=False)
-        due = {held.key: held for held in self._due.values()}
+        due = {held_will.key: held_will for held_will in self._due.values()}
         if notice.published:
-            for held in [held for held in due.values() if held.number in notice.published]:
-                if not self._has_newer_value(held):
-                    self._finish(due.pop(held.key))
-            for held in [
-                held for held in self._held_by_key.values() if held.number in notice.published
+            for held_will in [
+                held_will for held_will in due.values() if held_will.number in notice.published
             ]:
-                self._renew(held, asyncio.get_running_loop().time())
+                if not self._has_newer_value(held_will):
+                    self._finish(due.pop(held_will.key))
+            for held_will in [
+                held_will
+                for held_will in self._held_by_key.values()
+                if held_will.number in notice.published
+            ]:
+                self._renew(held_will, asyncio.get_running_loop().time())
         # An own answer of an earlier release predates this start, and says nothing about a restored will.
         if notice.here and (notice.answered or sender != self._device):
             late_s = wall_ms_of(self._ingress.clock() - clock) / 1000 if is_late else None
             self._on_answers(Answers(notice, late_s))
-            due = {held.key: held for held in self._due.values()}
+            due = {held_will.key: held_will for held_will in self._due.values()}
         for key in notice.gone:
             taken_over = key in due and due[key].neighbour and sender != self._device
             if taken_over and (due[key].session not in self._asked or sender < self._device):
@@ -489,28 +514,32 @@ class Wills:
 
     def _on_answers(self, answers: Answers) -> None:
         self.on_found(answers)
-        for held in list(self._due.values()):
-            if answers.cancel(held, self._asked.get(held.session)):
-                logger.info("client %s has moved to another device", held.client_id)
-                self._finish(held)
+        for held_will in list(self._due.values()):
+            if answers.cancel(held_will, self._asked.get(held_will.session)):
+                logger.info("client %s has moved to another device", held_will.client_id)
+                self._finish(held_will)
 
-    def _has_newer_value(self, held: HeldWill) -> bool:
+    def _has_newer_value(self, held_will: HeldWill) -> bool:
         """Return whether a local client's retained value is newer than the replica of its will that was published."""
-        known = self._ingress.known_wills
-        return held.will.retained and not held.neighbour and known.published(held.hashes[1]) > 0
+        known_wills = self._ingress.known_wills
+        return (
+            held_will.will.retained
+            and not held_will.neighbour
+            and known_wills.published(held_will.hashes[1]) > 0
+        )
 
-    def _renew(self, held: HeldWill, since_s: float) -> None:
+    def _renew(self, held_will: HeldWill, since_s: float) -> None:
         """Assign a new id to a will that neighbours have published, once its client has proved to be alive."""
-        if self._held.get(held.session) is not held:
+        if self._held.get(held_will.session) is not held_will:
             return
-        if held.output is not None and not held.output.is_heard_since(since_s):
-            asyncio.get_running_loop().call_later(_RETRY_S, self._renew, held, since_s)
+        if held_will.output is not None and not held_will.output.is_heard_since(since_s):
+            asyncio.get_running_loop().call_later(_RETRY_S, self._renew, held_will, since_s)
             return
-        renewed = self._with_id(held._replace(serial=self._journal.next_serial()))
-        self._held[held.session] = self._held_by_key[held.key] = renewed
-        self._journal.record("done", held.stored_as, held.serial)
+        renewed = self._with_id(held_will._replace(serial=self._journal.next_serial()))
+        self._held[held_will.session] = self._held_by_key[held_will.key] = renewed
+        self._journal.record("done", held_will.stored_as, held_will.serial)
         self._journal.record("queue", *renewed.stored)
-        self.on_change(held.key, renewed)
+        self.on_change(held_will.key, renewed)
         self._ingress.request_flush()
 
     def _notify_mesh(self, notice: ClientNotice) -> None:
@@ -525,19 +554,19 @@ class Wills:
 
     def restore(self, stored: StoredSession) -> None:
         """Restore the will of a stored pseudo-session. The will is due unless its client returns."""
-        for held in read_stored(stored):
-            numbered = held if held.number else self._with_id(held)
-            self._due[held.session] = numbered._replace(heard_s=time.monotonic())
-            self.size_bytes += held.will.size_bytes
+        for held_will in read_stored(stored):
+            numbered = held_will if held_will.number else self._with_id(held_will)
+            self._due[held_will.session] = numbered._replace(heard_s=time.monotonic())
+            self.size_bytes += held_will.will.size_bytes
 
     def start(self, sessions: Container[str]) -> None:
         """Give the clients of restored wills time to reconnect. `sessions` are the names of the restored sessions."""
         loop = asyncio.get_running_loop()
-        for held in self._due.values():
-            wait_s = held.keep_alive_s * self._limits.keep_alive_factor
-            delay_s = held.will.delay_s if held.session in sessions else 0
+        for held_will in self._due.values():
+            wait_s = held_will.keep_alive_s * self._limits.keep_alive_factor
+            delay_s = held_will.will.delay_s if held_will.session in sessions else 0
             wait_s = (wait_s or self._limits.reconnect_s) + delay_s
-            Deadline(loop, wait_s, partial(self._ask_or_publish, held))
+            Deadline(loop, wait_s, partial(self._ask_or_publish, held_will))
 
     def search(self, wills: list[HeldWill]) -> int:
         """Query the mesh for the clients of these wills, and return the query's id. `on_found` gets the answers."""
@@ -545,8 +574,11 @@ class Wills:
         query = text_hash(f"{self._device}\0{self._ingress.clock()}") >> 1
         for at in range(0, len(wills), QUESTION_WILLS_MAX):
             batch = wills[at : at + QUESTION_WILLS_MAX]
-            keys, hashes = [held.key for held in batch], [held.hashes for held in batch]
-            lost = [held.connection(now_s) for held in batch]
+            keys, hashes = (
+                [held_will.key for held_will in batch],
+                [held_will.hashes for held_will in batch],
+            )
+            lost = [held_will.connection(now_s) for held_will in batch]
             self._notify_mesh(ClientNotice(gone=keys, wills=hashes, lost=lost, query=query))
         return query
 
@@ -558,4 +590,6 @@ class Wills:
 
     def changes(self) -> list[Change]:
         """Return journal changes that recreate all wills, for use after a failed commit."""
-        return [("queue", held.stored) for held in (*self._held.values(), *self._due.values())]
+        return [
+            ("queue", held_will.stored) for held_will in (*self._held.values(), *self._due.values())
+        ]

@@ -159,9 +159,11 @@ class WillReplicator:
             self._has_full_list[peer] = False
             self.due = True
             self._neighbours = {
-                name: each
-                for name, each in self._neighbours.items()
-                if name in self._has_full_list or each.copies or self._wills.taken_over_from(name)
+                name: neighbour
+                for name, neighbour in self._neighbours.items()
+                if name in self._has_full_list
+                or neighbour.copies
+                or self._wills.taken_over_from(name)
             }
             return
         self._has_full_list.pop(peer, None)
@@ -194,17 +196,17 @@ class WillReplicator:
 
     # Sending.
 
-    def _on_change(self, key: str, held: HeldWill | None) -> None:
+    def _on_change(self, key: str, held_will: HeldWill | None) -> None:
         if self._has_full_list:
-            self._changes[key] = held
+            self._changes[key] = held_will
             self.due = True
 
     def send(self) -> None:
         """Send the changes, at the end of a turn. A new neighbour gets the full list once its end of the link is up."""
         changes, self._changes = self._changes, {}
-        held = [will for will in changes.values() if will is not None]
+        wills = [will for will in changes.values() if will is not None]
         settled = [key for key, will in changes.items() if will is None]
-        updates = self._messages(held, settled) if changes else []
+        updates = self._messages(wills, settled) if changes else []
         for peer, informed in self._has_full_list.items():
             if informed:
                 for message in updates:
@@ -224,7 +226,7 @@ class WillReplicator:
         changes = WillChanges(everything, [], settled[:KEYS_MAX])
         size_bytes = 0
         if (crossing := self._wills.crossing) is not None:
-            wills = [each for each in wills if not crossing.keeps_will(each)]
+            wills = [will for will in wills if not crossing.keeps_will(will)]
         for copy in map(self._copy, wills):
             if _size_bytes(copy) > MESSAGE_BYTES_MAX or classify(copy.topic).route is Route.LOCAL:
                 continue
@@ -238,19 +240,19 @@ class WillReplicator:
             messages += self._messages([], settled[KEYS_MAX:])
         return messages
 
-    def _copy(self, held: HeldWill) -> WillReplica:
-        wait_s = held.keep_alive_s * self._limits.keep_alive_factor or self._limits.reconnect_s
-        topic, payload, qos, retained, properties, delay_s = held.will
+    def _copy(self, held_will: HeldWill) -> WillReplica:
+        wait_s = held_will.keep_alive_s * self._limits.keep_alive_factor or self._limits.reconnect_s
+        topic, payload, qos, retained, properties, delay_s = held_will.will
         return WillReplica(
-            held.client_id,
-            held.session,
+            held_will.client_id,
+            held_will.session,
             topic,
             payload,
             qos,
             retained,
             properties,
             wait_s + delay_s,
-            held.number,
+            held_will.number,
         )
 
     # Receiving.
@@ -276,9 +278,9 @@ class WillReplicator:
         neighbour.boot, neighbour.heard_s = boot, time.monotonic()
         for key in changes.settled:
             neighbour.drop(key)
-        held = [self._held(neighbour, copy) for copy in changes.held]
-        self._wills.give_back(peer, {*changes.settled, *(will.key for will in held)})
-        for will, copy in zip(held, changes.held, strict=True):
+        wills = [self._held(neighbour, copy) for copy in changes.held]
+        self._wills.give_back(peer, {*changes.settled, *(will.key for will in wills)})
+        for will, copy in zip(wills, changes.held, strict=True):
             neighbour.drop(will.key)
             if neighbour.size_bytes + _size_bytes(copy) > COPIES_BYTES_MAX:
                 logger.warning(

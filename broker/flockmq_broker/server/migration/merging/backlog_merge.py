@@ -63,28 +63,30 @@ class BacklogMerge:
     def __init__(
         self,
         host: MigrationHost,
-        held: OwnedSession,
+        owned: OwnedSession,
         fetched: FetchedSession,
         other: SessionHistory,
         request: OpenRequest,
         *,
         is_repeated: bool,
     ) -> None:
-        self._host, self._held, self._fetched = host, held, fetched
-        held.tracker.note_filled()
-        own, gaps = held.tracker.history, request.merge.gaps if request.merge else ()
+        self._host, self._held, self._fetched = host, owned, fetched
+        owned.tracker.note_filled()
+        own, gaps = owned.tracker.history, request.merge.gaps if request.merge else ()
         self._is_repair, self._other_history = bool(gaps), other
         ended = frozenset(
-            each for each in fetched.filters if own.has_ended(each, fetched.state.epoch)
+            topic_filter
+            for topic_filter in fetched.filters
+            if own.has_ended(topic_filter, fetched.state.epoch)
         )
-        self._filters = collected_filters(held.session.subscriptions)
+        self._filters = collected_filters(owned.session.subscriptions)
         self._selection = MergeSelection(
             own,
             other.within(gaps) if gaps else other,
             fetched.vector,
             self._filters,
             ended,
-            is_same_lineage=request.line == held.name.line,
+            is_same_lineage=request.line == owned.name.line,
             is_repeated=is_repeated,
         )
         self._other = _Cursor(fetched.reader)
@@ -95,8 +97,8 @@ class BacklogMerge:
 
     async def run(self) -> None:
         """Merge the fetched session, and close its log reader."""
-        host, held, state = self._host, self._held, self._fetched.state
-        host.router.pause(held.session)
+        host, owned, state = self._host, self._held, self._fetched.state
+        host.router.pause(owned.session)
         try:
             if not self._is_repair:
                 self._add_filters()
@@ -109,15 +111,15 @@ class BacklogMerge:
             check_room(self._fetched.reader)
             if self.taken or not self._is_repair:
                 self._repeat_current_values()
-                history = held.tracker.history
+                history = owned.tracker.history
                 self._selection.commit(history, has_lost=state.lost > 0, is_repair=self._is_repair)
                 # What the other session awaits in this lineage, this one has or awaits itself.
                 awaited = dict(self._other_history.awaited)
-                awaited.pop(held.name.line, None)
+                awaited.pop(owned.name.line, None)
                 history.awaited = awaited | history.awaited
-                held.on_merged()
+                owned.on_merged()
         finally:
-            host.router.resume(held.session)
+            host.router.resume(owned.session)
             host.log.close(self._fetched.reader)
 
     def _add_filters(self) -> None:
@@ -212,8 +214,8 @@ class BacklogMerge:
                 for entry in await own.read():
                     self._selection.protect_own_copy(entry)
                 await self._settle()
-        for each in backlog_head(self._held):
-            self._selection.protect_own_copy(each.as_entry())
+        for message in backlog_head(self._held):
+            self._selection.protect_own_copy(message.as_entry())
 
     def _repeat_current_values(self) -> None:
         """Append the retained values and deletions that the client may lack, or may have got an older value after."""

@@ -33,7 +33,7 @@ class ExpiryLosses:
 
     def __init__(self, host: MigrationHost) -> None:
         self._host = host
-        stored = sorted(host.take_stored("expired", _Expiry), key=lambda each: each[1].epoch)
+        stored = sorted(host.take_stored("expired", _Expiry), key=lambda entry: entry[1].epoch)
         self._by_lineage: dict[str, _Expiry] = dict(stored)
 
     def add(self, name: str, row: DirectoryRow, messages: int) -> None:

@@ -25,25 +25,27 @@ _NO_RETAINED = 2 << RETAIN_HANDLING_SHIFT
 """Suppresses retained messages for the added filters, since the other session has sent them."""
 
 
-def add_filters(host: MigrationHost, held: OwnedSession, filters: Filters, epoch: int = 0) -> bool:
+def add_filters(host: MigrationHost, owned: OwnedSession, filters: Filters, epoch: int = 0) -> bool:
     """Add the filters that a session lacks, unless they have ended since `epoch`. Return whether there were any.
 
     Raises:
         MigrationError: The filters are invalid, or exceed the subscription limits.
     """
-    session, existing = held.session, held.session.subscriptions
+    session, existing = owned.session, owned.session.subscriptions
     new = {
-        each: options
-        for each, options in filters.items()
-        if (each not in existing or existing[each] & QOS_MASK < options & QOS_MASK)
-        and not held.tracker.history.has_ended(each, epoch)
+        topic_filter: options
+        for topic_filter, options in filters.items()
+        if (topic_filter not in existing or existing[topic_filter] & QOS_MASK < options & QOS_MASK)
+        and not owned.tracker.history.has_ended(topic_filter, epoch)
     }
     if not new:
         return False
     check_filters(host.router, new, 1.0)
     codes = [
-        subscriptions.subscribe(host.router, session, each, new[each] | _NO_RETAINED)
-        for each in new
+        subscriptions.subscribe(
+            host.router, session, topic_filter, new[topic_filter] | _NO_RETAINED
+        )
+        for topic_filter in new
     ]
     if SUBACK_REFUSED in codes:
         raise MigrationError("the session's filters exceed the subscription limits")
@@ -60,9 +62,9 @@ async def make_offer(
         host.lose(offer.name, 0, LossCause.SUBSCRIPTIONS_LEFT, offer.since_ms)
 
 
-def accept_offer(host: MigrationHost, held: OwnedSession | None, offer: FilterOffer) -> None:
+def accept_offer(host: MigrationHost, owned: OwnedSession | None, offer: FilterOffer) -> None:
     """Add the filters that a device of release 0.4.0 offers, or raise `MigrationError`."""
-    if held is None or (held.session.client_id, held.name.key) != (offer.name, offer.key):
+    if owned is None or (owned.session.client_id, owned.name.key) != (offer.name, offer.key):
         raise MigrationError("the session is not here")
-    if add_filters(host, held, offer.filters):
+    if add_filters(host, owned, offer.filters):
         host.lose(offer.name, 0, LossCause.SUBSCRIBED_APART, offer.since_ms)

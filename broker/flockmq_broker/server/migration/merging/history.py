@@ -37,7 +37,7 @@ StreamGap: TypeAlias = tuple[Stream, Position, Position]
 @lru_cache(4096)
 def matches_any(filters: frozenset[str], topic: str) -> bool:
     """Return whether a topic matches one of the filters."""
-    return any(topic_matcher(each)(topic) for each in filters)
+    return any(topic_matcher(topic_filter)(topic) for topic_filter in filters)
 
 
 def exclude(vector: VersionVector, stamp: Stamp) -> None:
@@ -101,7 +101,9 @@ class Span(Struct, array_like=True, frozen=True):
         """Return the part of the span up to a version vector."""
         if self.upto is not None:
             vector = {
-                each: min(at, vector[each]) for each, at in self.upto.items() if each in vector
+                stream: min(at, vector[stream])
+                for stream, at in self.upto.items()
+                if stream in vector
             }
         return replace(self, upto=vector)
 
@@ -162,13 +164,13 @@ class SessionHistory(Struct, array_like=True):
         """Return the filters for which a whole range of a stream was collected on another device."""
         stream, after, upto = gap
         return frozenset(
-            each
+            topic_filter
             for span in self.collected
             if span.upto is not None
             and span.after.get(stream, START) <= after
             and upto <= span.upto.get(stream, START)
             and not any(overlaps(gap, missed) for missed in span.gaps)
-            for each in span.filters
+            for topic_filter in span.filters
         )
 
     def is_acknowledged(self, topic: str, stamp: Stamp) -> bool:
@@ -255,16 +257,18 @@ class SessionHistory(Struct, array_like=True):
 
     def add_merged(self, device: str, revision: int) -> None:
         """Record that the session has absorbed a revision of the session or replica on a device."""
-        others = [each for each in self.merged_revisions if each != (device, revision)]
+        others = [merged for merged in self.merged_revisions if merged != (device, revision)]
         self.merged_revisions = (*others, (device, revision))[-MERGED_REVISIONS_MAX:]
 
     def stop_awaiting(self, line: int) -> None:
         """Record that no more messages are expected from a lineage."""
-        self.awaited = {each: owner for each, owner in self.awaited.items() if each != line}
+        self.awaited = {
+            other_line: owner for other_line, owner in self.awaited.items() if other_line != line
+        }
 
     def lacks(self, gap: StreamGap) -> bool:
         """Return whether some of these messages are in a gap of the session."""
-        return any(overlaps(gap, each) for span in self.collected for each in span.gaps)
+        return any(overlaps(gap, own_gap) for span in self.collected for own_gap in span.gaps)
 
     def up_to(self, vector: VersionVector) -> tuple[Span, ...]:
         """Return the collected messages up to a version vector."""
@@ -281,7 +285,7 @@ class SessionHistory(Struct, array_like=True):
 
 def _without(changes: dict[int, int], hashed: int) -> dict[int, int]:
     """Return a copy without one filter. The copies of a history share its dicts, so these are never changed."""
-    return {each: value for each, value in changes.items() if each != hashed}
+    return {filter_hash: value for filter_hash, value in changes.items() if filter_hash != hashed}
 
 
 def _with_newest(changes: dict[int, int], hashed: int, value: int) -> dict[int, int]:
@@ -291,12 +295,12 @@ def _with_newest(changes: dict[int, int], hashed: int, value: int) -> dict[int, 
 
 def _limited(spans: list[Span]) -> tuple[Span, ...]:
     """Return the last SPANS_MAX spans, without those that are empty or part of another."""
-    kept: list[Span] = []
+    widest: list[Span] = []
     for span in spans:
         is_empty = span.upto is not None and covers(span.after, span.upto)
-        if not is_empty and not any(_is_part(span, of=each) for each in kept):
-            kept = [*(each for each in kept if not _is_part(each, of=span)), span]
-    return tuple(kept[-SPANS_MAX:])
+        if not is_empty and not any(_is_part(span, of=other) for other in widest):
+            widest = [*(other for other in widest if not _is_part(other, of=span)), span]
+    return tuple(widest[-SPANS_MAX:])
 
 
 def _is_part(span: Span, *, of: Span) -> bool:

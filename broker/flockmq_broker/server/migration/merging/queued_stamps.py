@@ -51,7 +51,10 @@ class QueuedStamps:
     def restore(self, stored: dict[int, Stamp]) -> None:
         """Take the stamps of the session's messages from those that were stored."""
         session = self._session
-        serials = [*session.window.serials.values(), *(each[3] for each in session.queue.messages)]
+        serials = [
+            *session.window.serials.values(),
+            *(message[3] for message in session.queue.messages),
+        ]
         self.by_serial = {serial: stored[serial] for serial in sorted(serials) if serial in stored}
         self.save()
 
@@ -82,7 +85,7 @@ class QueuedStamps:
         session = self._session
         in_flight, queue = set(session.window.serials.values()), session.queue.messages
         first_queued, oldest = queue[0][3] if queue else math.inf, session.oldest_serial or math.inf
-        for serial in list(takewhile(lambda each: each < first_queued, self.by_serial)):
+        for serial in list(takewhile(lambda serial: serial < first_queued, self.by_serial)):
             if serial < oldest:
                 self.last_done = self.by_serial[serial]
             if serial not in in_flight:

@@ -152,7 +152,7 @@ class MergeSelection:
             own = [span for span in self._own.collected if matches_any(span.filters, topic)]
             other = [span for span in self._other_spans if matches_any(span.filters, topic)]
             self._enclosed[topic] = bool(other) and all(
-                any(span.encloses(each) for span in own) for each in other
+                any(span.encloses(other_span) for span in own) for other_span in other
             )
         return self._enclosed[topic]
 

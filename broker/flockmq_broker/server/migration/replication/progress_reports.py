@@ -83,34 +83,34 @@ class ProgressReporter:
         """Trigger a report of pending changes without waiting for the next tick."""
         self._woken.set()
 
-    def defers_reply(self, held: OwnedSession, answer: Callable[[], None]) -> bool:
+    def defers_reply(self, owned: OwnedSession, answer: Callable[[], None]) -> bool:
         """Return whether a reply to a client waits, for up to SUBACK_S, until the replica has the new filters.
 
         After one timeout, no further reply waits until the replica has caught up. Otherwise a client with 500 filters
         would wait for each of them.
         """
-        if held not in self._deferred_replies:
-            if held.is_replica_late or not self._awaits_replica(held):
+        if owned not in self._deferred_replies:
+            if owned.is_replica_late or not self._awaits_replica(owned):
                 return False
-            timer = asyncio.get_running_loop().call_later(SUBACK_S, self._send_replies, held)
-            self._deferred_replies[held] = timer, []
+            timer = asyncio.get_running_loop().call_later(SUBACK_S, self._send_replies, owned)
+            self._deferred_replies[owned] = timer, []
             self.wake()
-        self._deferred_replies[held][1].append(answer)
+        self._deferred_replies[owned][1].append(answer)
         return True
 
-    def _awaits_replica(self, held: OwnedSession) -> bool:
+    def _awaits_replica(self, owned: OwnedSession) -> bool:
         replica_holder = self._directory.replica_holder
         is_usable = replica_holder in self._host.linked and replica_holder not in self._declined_s
         return (
             is_usable
-            and not held.is_replicated
-            and held.replica_status is not ReplicaStatus.NO_ROOM
+            and not owned.is_replicated
+            and owned.replica_status is not ReplicaStatus.NO_ROOM
         )
 
-    def _send_replies(self, held: OwnedSession) -> None:
-        timer, answers = self._deferred_replies.pop(held)
+    def _send_replies(self, owned: OwnedSession) -> None:
+        timer, answers = self._deferred_replies.pop(owned)
         timer.cancel()
-        held.is_replica_late = self._awaits_replica(held)
+        owned.is_replica_late = self._awaits_replica(owned)
         for answer in answers:
             answer()
 
@@ -136,8 +136,10 @@ class ProgressReporter:
     async def run(self, has_sessions: Callable[[], bool]) -> None:
         """Send reports until cancelled."""
         while True:
-            for held in [each for each in self._deferred_replies if not self._awaits_replica(each)]:
-                self._send_replies(held)
+            for owned in [
+                owned for owned in self._deferred_replies if not self._awaits_replica(owned)
+            ]:
+                self._send_replies(owned)
             pause_s = POLL_S if self._deferred_replies else TICK_S
             with contextlib.suppress(TimeoutError):
                 async with time_limit(pause_s if has_sessions() and self._host.linked else None):
@@ -169,7 +171,7 @@ class ProgressReporter:
         self._declined_s = {
             n: at_s for n, at_s in self._declined_s.items() if now_s - at_s < ASK_AGAIN_S
         }
-        for name in sorted(host.linked, key=lambda each: text_hash(f"{host.device}\0{each}")):
+        for name in sorted(host.linked, key=lambda peer: text_hash(f"{host.device}\0{peer}")):
             if name not in self._declined_s and host.mesh.boot_of(name):
                 try:
                     is_willing = await self._channel.call(
@@ -196,48 +198,50 @@ class ProgressReporter:
         report = ProgressReport([], [])
         vector_indexes: dict[tuple[int, int], int] = {}
         # Sessions in use come first, so their replicas are also fetched first.
-        for held in sorted(self._sessions(), key=lambda each: each.session.output is None):
-            held.advance_done(vector)
-            name = held.name
+        for owned in sorted(self._sessions(), key=lambda owned: owned.session.output is None):
+            owned.advance_done(vector)
+            name = owned.name
             if is_reset or not self._directory.is_listed(replica_holder, name.key, name.line):
-                held.replica_status = max(held.replica_status, ReplicaStatus.MISSING)
-                held.reported = {}
-            has_news = held.replica_status is ReplicaStatus.WAITING and (
-                held.done != held.reported or held.tracker.stamps.last_done is not None
+                owned.replica_status = max(owned.replica_status, ReplicaStatus.MISSING)
+                owned.reported = {}
+            has_news = owned.replica_status is ReplicaStatus.WAITING and (
+                owned.done != owned.reported or owned.tracker.stamps.last_done is not None
             )
             is_missing = (
-                held.replica_status >= ReplicaStatus.MISSING and held.retry_after_s <= now_s
+                owned.replica_status >= ReplicaStatus.MISSING and owned.retry_after_s <= now_s
             )
-            tags = held.unreported_tags if held.replica_status < ReplicaStatus.MISSING else None
-            if not (held.is_changed or has_news or is_missing or tags):
+            tags = owned.unreported_tags if owned.replica_status < ReplicaStatus.MISSING else None
+            if not (owned.is_changed or has_news or is_missing or tags):
                 continue
-            pair = id(held.reported), id(held.done)  # most sessions share both vectors
+            pair = id(owned.reported), id(owned.done)  # most sessions share both vectors
             if pair not in vector_indexes:
                 vector_indexes[pair] = len(report.vectors)
-                report.vectors.append(dict(held.done.items() - held.reported.items()))
-            session = held.session.client_id
-            state = held.version, held.standing, held.wants_exact, vector_indexes[pair]
-            progress = held.tracker.history.merges, held.tracker.stamps.last_done, tags
+                report.vectors.append(dict(owned.done.items() - owned.reported.items()))
+            session = owned.session.client_id
+            state = owned.version, owned.standing, owned.wants_exact, vector_indexes[pair]
+            progress = owned.tracker.history.merges, owned.tracker.stamps.last_done, tags
             report.sessions.append(SessionProgress(session, name.key, name.line, *state, *progress))
-            held.is_changed, held.tracker.stamps.last_done = False, None
-            due.append((held, held.done))
+            owned.is_changed, owned.tracker.stamps.last_done = False, None
+            due.append((owned, owned.done))
         if not due:
             return
         statuses: list[ReplicaStatus] = await self._channel.call(
             replica_holder, report, list[ReplicaStatus], LAST_ANSWER_S
         )
-        for (held, done), sent, replica_status in zip(due, report.sessions, statuses, strict=False):
-            held.replica_status, held.replicated_version = replica_status, sent.version
+        for (owned, done), sent, replica_status in zip(
+            due, report.sessions, statuses, strict=False
+        ):
+            owned.replica_status, owned.replicated_version = replica_status, sent.version
             if replica_status < ReplicaStatus.MISSING:
-                held.reported_tags = sent.subscription_tags or held.reported_tags
-            held.retry_after_s = now_s + REPLICA_HOLDER_AWAY_S * (
+                owned.reported_tags = sent.subscription_tags or owned.reported_tags
+            owned.retry_after_s = now_s + REPLICA_HOLDER_AWAY_S * (
                 replica_status is ReplicaStatus.NO_ROOM
             )
-            held.reported = (
-                done if replica_status < ReplicaStatus.MISSING and not held.is_changed else {}
+            owned.reported = (
+                done if replica_status < ReplicaStatus.MISSING and not owned.is_changed else {}
             )
-            if replica_status < ReplicaStatus.MISSING and not held.is_changed:
-                held.wants_exact = held.is_replica_late = False
-                rows = self._directory.rows(held.name.key, held.name.line)
-                if (self._host.device, held.row) in rows:  # the session is still owned here
-                    held.on_replicated(replica_holder, self._directory.others(held.name))
+            if replica_status < ReplicaStatus.MISSING and not owned.is_changed:
+                owned.wants_exact = owned.is_replica_late = False
+                rows = self._directory.rows(owned.name.key, owned.name.line)
+                if (self._host.device, owned.row) in rows:  # the session is still owned here
+                    owned.on_replicated(replica_holder, self._directory.others(owned.name))

@@ -218,7 +218,7 @@ class SessionReplica:
             if self.is_closed or self.transfers or not batch.entries:
                 return
             position = batch.position
-            for entry in takewhile(lambda each: each.position < end, batch.entries):
+            for entry in takewhile(lambda entry: entry.position < end, batch.entries):
                 scanned.append(entry)
                 if entry.stamp == stamp:
                     self.reader.advance(scanned)
@@ -256,7 +256,11 @@ class SessionReplica:
     def _share(self, filters: Filters) -> None:
         """Make the stand-in a member of exactly the shared subscriptions among these filters."""
         member, shares = self._member, self._host.router.shares
-        shared = {each: options for each, options in filters.items() if each.startswith(PREFIX)}
+        shared = {
+            topic_filter: options
+            for topic_filter, options in filters.items()
+            if topic_filter.startswith(PREFIX)
+        }
         for name, options in shared.items():
             shares.subscribe(member, name, options)
         for name in sorted(member.subscriptions.keys() - shared.keys()):
@@ -266,7 +270,7 @@ class SessionReplica:
     def _note_loss(self) -> None:
         state, title = self.state, self.record.title
         state.lost, self.reader.lost = state.lost + self.reader.lost, 0
-        if losses := [each for each in self._host.log.losses if each.name == title]:
+        if losses := [loss for loss in self._host.log.losses if loss.name == title]:
             state.lost_ms = state.lost_ms[0] or losses[-1].from_ms, losses[-1].to_ms
 
     def _collect(self, entry: LogEntry) -> LogReader | None:

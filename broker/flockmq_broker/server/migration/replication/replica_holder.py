@@ -123,7 +123,7 @@ class ReplicaHolder:
         """Remove the replicas that a directory notice shows to be outdated."""
         if notice.whole and notice.keeper != self._host.device:
             for replica in [
-                each for each in self.replicas.values() if each.record.holder == sender
+                replica for replica in self.replicas.values() if replica.record.holder == sender
             ]:
                 self.remove(replica)
         for row in notice.sessions:
@@ -132,13 +132,13 @@ class ReplicaHolder:
 
     def on_report(self, holder: str, report: ProgressReport) -> list[ReplicaStatus]:
         """Apply an owner's progress report, and return the replica status of each session in it."""
-        if any(each.vector >= len(report.vectors) for each in report.sessions):
+        if any(progress.vector >= len(report.vectors) for progress in report.sessions):
             raise MigrationError("the report lacks a vector")
         self.note_gaps()
         passed_vector = self._host.passed_vector()
         return [
-            self._on_progress(holder, each, report.vectors[each.vector], passed_vector)
-            for each in report.sessions
+            self._on_progress(holder, progress, report.vectors[progress.vector], passed_vector)
+            for progress in report.sessions
         ]
 
     def _on_progress(

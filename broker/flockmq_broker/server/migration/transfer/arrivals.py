@@ -148,13 +148,13 @@ class Arrivals:
         identity = SessionIdentity(
             request.key, request.line, epoch, state.ahead_ms, others, state.is_duplicate
         )
-        held = OwnedSession(
+        owned = OwnedSession(
             host, session, identity, state.history or SessionHistory(is_partial=True)
         )
-        held.doubtful_ids = doubtful
+        owned.doubtful_ids = doubtful
         for entry in fetched.in_flight:
             if entry.clock in session.window.serials:
-                held.tracker.on_queued(session.window.serials[entry.clock], entry.stamp)
+                owned.tracker.on_queued(session.window.serials[entry.clock], entry.stamp)
         is_ready = False
         try:
             if source.device != host.device:
@@ -164,25 +164,25 @@ class Arrivals:
             is_ready = not session.is_removed and session.output is None
         finally:
             if not is_ready:
-                self._discard(held)
+                self._discard(owned)
         if not is_ready:
             return
         if (replica := self._replica_holder.replicas.get(request.line)) is not None:
             self._replica_holder.remove(replica)
         identity.epoch = self._owner.epoch_for(request.key, state.epoch)
         identity.will_device = "" if name in self._waiting else source.owner
-        self._owner.hold(held)
+        self._owner.hold(owned)
         if source.row.has is RowKind.COPY:
             if not identity.will_device:
                 host.router.wills.announce_resumed(source.owner, name)
             # A replica of release 0.4.0 keeps no jobs of shared subscriptions.
-            has_jobs = any(each.startswith(PREFIX) for each in fetched.filters)
+            has_jobs = any(topic_filter.startswith(PREFIX) for topic_filter in fetched.filters)
             state.is_whole &= self._directory.can_merge(source.device) or not has_jobs
-        record_losses(host, held, fetched, source)
+        record_losses(host, owned, fetched, source)
         logger.info("the session of %s has moved here, with %d messages", name, session.waiting)
 
-    def _discard(self, held: OwnedSession) -> None:
+    def _discard(self, owned: OwnedSession) -> None:
         """Remove a session that has not been claimed, unless a local program has taken it."""
-        held.close()
-        if not held.session.is_removed and held.session.output is None:
-            self._host.router.remove_session(held.session)
+        owned.close()
+        if not owned.session.is_removed and owned.session.output is None:
+            self._host.router.remove_session(owned.session)

@@ -126,7 +126,7 @@ class SessionFetch:
         state, has_gap = snapshot.state, host.gaps() != gaps
         holes = host.holes()
         # The session gets what its source still misses only if this device misses it, too.
-        is_missed_here = all(any(overlaps(each, own) for own in holes) for each in state.holes)
+        is_missed_here = all(any(overlaps(hole, own) for own in holes) for hole in state.holes)
         state.is_whole &= not has_gap and (is_missed_here or is_replica)
         is_seamless = (
             is_caught_up and not (has_gap or holes) and covers(snapshot.vector, cut.vector)

@@ -98,7 +98,7 @@ class SessionTransfer:
             self._end = self._reader.end
         state.is_whole &= has_all and self._host.gaps() == self._gaps
         if (history := state.history) is not None:
-            state.holes = [each for each in self._host.holes() if history.lacks(each)]
+            state.holes = [hole for hole in self._host.holes() if history.lacks(hole)]
         state.unsure = state.unsure | self._host.reconciled.lacking(request.compared)
         response = CutResponse(state, self._host.vector(), bytes(self._seen), self._values)
         if state.incoming and isinstance(source, OwnedSession):
@@ -125,7 +125,7 @@ class SessionTransfer:
             batch = await self._reader.read(self._position, PAGE_MESSAGES, PAGE_BYTES)
             self._check(is_cut=True)
             self._position = batch.position
-            entries = [each for each in batch.entries if each.position < self._end]
+            entries = [entry for entry in batch.entries if entry.position < self._end]
             self._unread -= len(entries)
             for entry in () if isinstance(self._source, SessionReplica) else entries:
                 entry.clock *= bool(entry.origin)  # clear the packet id of an earlier migration
@@ -139,12 +139,12 @@ class SessionTransfer:
             self._source.migrated_as = self._destination, self._revision, time.monotonic()
         if (terms := self._request.merge) is not None and terms.gaps:
             entries = [
-                each for each in entries if each.stamp and is_in_gaps(each.stamp, terms.gaps)
+                entry for entry in entries if entry.stamp and is_in_gaps(entry.stamp, terms.gaps)
             ]
         transferable = [  # messages between amqtt's clients may be too large for the mesh
-            each
-            for each in entries
-            if is_transferable(each.topic) and len(each.payload) <= MESSAGE_BYTES_MAX
+            entry
+            for entry in entries
+            if is_transferable(entry.topic) and len(entry.payload) <= MESSAGE_BYTES_MAX
         ]
         return BacklogPage(
             transferable, is_last, max(0, self._unread) * is_last, len(entries) - len(transferable)
@@ -170,11 +170,11 @@ class SessionTransfer:
         if is_stale or is_changed or self.is_closed or self._is_cut != is_cut:
             raise MigrationError("the session changed during the transfer")
 
-    def _check_replica_is_spare(self, held: OwnedSession, *, has_all: bool) -> None:
+    def _check_replica_is_spare(self, owned: OwnedSession, *, has_all: bool) -> None:
         """Refuse a transfer that would replace a replica which may have messages that the session lacks."""
         is_for_replica = self._request.address is None and self._request.merge is None
         if (is_for_replica and not has_all) or (
-            held.tracker.history.unrepaired and (is_for_replica or self._host.linked)
+            owned.tracker.history.unrepaired and (is_for_replica or self._host.linked)
         ):
             raise MigrationError("the session is being repaired from its replica")
 
@@ -184,19 +184,19 @@ class SessionTransfer:
             if entry.retained:
                 self._values[entry.topic] = entry.clock, entry.origin
 
-    def _cut_session(self, held: OwnedSession) -> SessionState:
-        session, tracker, name = held.session, held.tracker, held.name
+    def _cut_session(self, owned: OwnedSession) -> SessionState:
+        session, tracker, name = owned.session, owned.tracker, owned.name
         self._host.router.pause(session)
-        self._revision = held.revision
+        self._revision = owned.revision
         if self._visit is not None:
             session.queue.drop_expired()  # here they are counted, in case the clock is ahead
         tracker.note_filled()
-        self._head.extend(backlog_head(held))
-        released = [packet_id for packet_id, each in session.window.unfinished() if each is None]
-        is_exact = (session.output is None or self._visit is not None) and not held.doubtful_ids
-        standing = held.standing
-        if held.doubtful_ids:  # the client has not connected here yet
-            standing.packet_id = held.doubtful_ids[0]
+        self._head.extend(backlog_head(owned))
+        released = [packet_id for packet_id, frame in session.window.unfinished() if frame is None]
+        is_exact = (session.output is None or self._visit is not None) and not owned.doubtful_ids
+        standing = owned.standing
+        if owned.doubtful_ids:  # the client has not connected here yet
+            standing.packet_id = owned.doubtful_ids[0]
         return SessionState(
             name.epoch,
             standing,

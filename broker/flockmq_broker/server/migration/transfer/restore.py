@@ -58,18 +58,20 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
 
 
 def record_losses(
-    host: MigrationHost, held: OwnedSession, fetched: FetchedSession, source: Source
+    host: MigrationHost, owned: OwnedSession, fetched: FetchedSession, source: Source
 ) -> None:
     """Record the messages that a fetched session lacks as losses of its client.
 
     What a replica may lack is no loss yet, since its owner may return with it.
     """
-    name, state, since_ms = held.session.client_id, fetched.state, fetched.reader.since_ms
-    may_lack = not state.is_whole and any(each & QOS_MASK for each in fetched.filters.values())
+    name, state, since_ms = owned.session.client_id, fetched.state, fetched.reader.since_ms
+    may_lack = not state.is_whole and any(
+        options & QOS_MASK for options in fetched.filters.values()
+    )
     if may_lack and source.row.has is RowKind.COPY:
-        history = held.tracker.history
+        history = owned.tracker.history
         history.awaited = history.awaited | {source.row.line: source.owner}
-        held.tracker.store()
+        owned.tracker.store()
         may_lack = False
     if state.lost or may_lack:
         from_ms, to_ms = state.lost_ms

@@ -38,12 +38,12 @@ def sources_of(directory: SessionDirectory, key: int) -> list[Source]:
     """Return the sessions with a key that have not ended, highest epoch first, each followed by its replicas."""
     groups: dict[tuple[int, str], list[Source]] = {}
     for rows in directory.lineages(key):
-        for source in (Source(*each) for each in rows if each[1].has is not RowKind.END):
+        for source in (Source(*listing) for listing in rows if listing[1].has is not RowKind.END):
             groups.setdefault((source.row.line, source.owner), []).append(source)
     return [
         source
-        for group in sorted(groups.values(), key=lambda each: each[0].rank, reverse=True)
-        for source in sorted(group, key=lambda each: each.row.has)
+        for group in sorted(groups.values(), key=lambda group: group[0].rank, reverse=True)
+        for source in sorted(group, key=lambda source: source.row.has)
     ]
 
 
@@ -56,7 +56,7 @@ class SourceSearch:
     async def first(self, sources: list[Source]) -> Source | None:
         """Probe all sources at once. Return the first in order that confirms soon, or else any that confirms at all."""
         began_s = time.monotonic()
-        probes = [asyncio.ensure_future(self._probe(each)) for each in sources]
+        probes = [asyncio.ensure_future(self._probe(source)) for source in sources]
         try:
             for source, probe in zip(sources, probes, strict=True):
                 is_lost = source.device in self._host.lost_neighbours
@@ -66,12 +66,12 @@ class SourceSearch:
                 if probe.done() and probe.result() is not None:
                     return source
             while not (
-                found := [each.result() for each in probes if each.done() and each.result()]
+                answers := [probe.result() for probe in probes if probe.done() and probe.result()]
             ):
-                if not (pending := [each for each in probes if not each.done()]):
+                if not (pending := [probe for probe in probes if not probe.done()]):
                     return None
                 await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-            return found[0]
+            return answers[0]
         finally:
             for probe in probes:
                 probe.cancel()

@@ -132,16 +132,18 @@ class TransferSource:
 
     def release(self, request: ReleaseRequest) -> bool:
         """Drop a session or replica that was merged into another session. Return False if it has changed since."""
-        if request.holder == self._host.device and (held := self._owner.lineages.get(request.line)):
-            return self._conflicts.release(held, request.revision)
+        if request.holder == self._host.device and (
+            owned := self._owner.lineages.get(request.line)
+        ):
+            return self._conflicts.release(owned, request.revision)
         replica = self._replica_holder.replicas.get(request.line)
         if replica is not None and replica.record.holder == request.holder:
             self._replica_holder.remove(replica)
         return True
 
-    async def _drain(self, held: OwnedSession) -> None:
+    async def _drain(self, owned: OwnedSession) -> None:
         """Handle what a client has sent before it closed its connection."""
-        if (output := held.session.output) is not None:
+        if (output := owned.session.output) is not None:
             with suppress(TimeoutError):
                 async with time_limit(DRAIN_S):
                     await output.finish()
