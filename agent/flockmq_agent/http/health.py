@@ -45,7 +45,9 @@ class HealthCheck:
         yield gauge(
             "healthy", "1 if /healthz answers 200, 0 if it names a problem", not self._failing()
         )
-        counted = Counter((each.device, each.kind, each.level) for each in self._problems())
+        counted = Counter(
+            (problem.device, problem.kind, problem.level) for problem in self._problems()
+        )
         yield gauges(
             "problems",
             "Problems that need attention anywhere in the fleet, as `flockmq status` lists them",
@@ -56,9 +58,9 @@ class HealthCheck:
     def _failing(self) -> list[str]:
         """Return the texts of the problems that make this device unhealthy."""
         return [
-            each.what
-            for each in self._problems()
-            if each.level == FAILING and each.device == self._device
+            problem.what
+            for problem in self._problems()
+            if problem.level == FAILING and problem.device == self._device
         ]
 
     async def _answer(self, request: web.Request) -> web.Response:
@@ -67,9 +69,9 @@ class HealthCheck:
         body: dict[str, Any] = {"status": "failing" if failing else "ok"}
         if failing:
             body["problems"] = failing
-        own = [each for each in problems if each.device == self._device]
-        if silent := [each.about for each in own if each.kind == "sensor"]:
+        own = [problem for problem in problems if problem.device == self._device]
+        if silent := [problem.about for problem in own if problem.kind == "sensor"]:
             body["silent_sensors"] = silent
         if problems:
-            body["kinds"] = list(dict.fromkeys(each.kind for each in problems))
+            body["kinds"] = list(dict.fromkeys(problem.kind for problem in problems))
         return web.json_response(body, status=503 if failing else 200)

@@ -139,8 +139,8 @@ class HttpServer:
             self._listeners.append(listener)
         else:
             loop, first = asyncio.get_running_loop(), listen_on(host, port)
-            for each in filter(None, (first, listen_on_ipv6_loopback(first))):
-                self._listeners.append(await loop.create_server(new, sock=each))
+            for sock in filter(None, (first, listen_on_ipv6_loopback(first))):
+                self._listeners.append(await loop.create_server(new, sock=sock))
         logger.info("%s: HTTP server on %s", self._node.device, self.report().address)
 
     async def _supervise(self, connections: HttpConnections) -> None:
@@ -195,13 +195,13 @@ class HttpServer:
             web.HTTPException: The client is not admitted.
         """
         credentials = request.headers.get(hdrs.AUTHORIZATION)
-        known = connection.client
+        known_client = connection.client
         if (
-            known is not None
+            known_client is not None
             and connection.credentials == credentials
-            and self._admission.is_valid(known.admitted)
+            and self._admission.is_valid(known_client.admitted)
         ):
-            return known
+            return known_client
         name, password = name_and_password(credentials, self._admission.users)
         if connection.transport is None:
             raise web.HTTPBadRequest  # the client has disconnected

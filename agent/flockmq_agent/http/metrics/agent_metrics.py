@@ -107,9 +107,9 @@ def _command_metrics(commands: Sequence[Mapping[str, Any]]) -> Families:
     yield gauges(
         "command_age_seconds", "Age of the oldest evidence behind a command", "topic", ages_s
     )
-    active = {each["topic"]: bool(each["why"]) for each in commands}
+    active = {command["topic"]: bool(command["why"]) for command in commands}
     yield gauges("command_fallback_active", "1 while a command has its fallback", "topic", active)
-    fallbacks = {each["topic"]: each["fallbacks"] for each in commands}
+    fallbacks = {command["topic"]: command["fallbacks"] for command in commands}
     yield counts("command_fallbacks", "Switches from a result to the fallback", "topic", fallbacks)
 
 

@@ -64,7 +64,7 @@ def node_metrics(node: NodeStatistics) -> Families:
         "bridge_events",
         "What a bridge has counted, by kind",
         "bridge event",
-        {(each.name, event): n for each in bridges for event, n in each.counters.items()},
+        {(bridge.name, event): n for bridge in bridges for event, n in bridge.counters.items()},
     )
     yield gauges(
         "hub_connected",
@@ -76,7 +76,7 @@ def node_metrics(node: NodeStatistics) -> Families:
         "hub_events",
         "What a hub's connection has counted, by kind",
         "hub event",
-        {(each.name, event): n for each in hubs for event, n in each.counters.items()},
+        {(hub.name, event): n for hub in hubs for event, n in hub.counters.items()},
     )
 
 

@@ -29,9 +29,13 @@ def command_records(
     """
     return {
         device: [
-            {"topic": each.topic, "value": _value(each, live_payload), "why": each.why}
-            | ({} if each.age_ms is None else {"age": f"{each.oldest}, {each.age_ms} ms old"})
-            for each in heard.message.commands
+            {"topic": command.topic, "value": _value(command, live_payload), "why": command.why}
+            | (
+                {}
+                if command.age_ms is None
+                else {"age": f"{command.oldest}, {command.age_ms} ms old"}
+            )
+            for command in heard.message.commands
         ]
         for device, heard in world.resources.items()
         if heard.message.commands

@@ -47,7 +47,9 @@ class PageFiles:
         contents = {
             path.name: path.read_bytes() for path in FILES.iterdir() if path.suffix in _TYPES
         }
-        for path in sorted(path for each in FEATURES for path in each.path.glob("browser/*.js")):
+        for path in sorted(
+            path for feature in FEATURES for path in feature.path.glob("browser/*.js")
+        ):
             contents[path.name] = path.read_bytes().replace(b'"../../../http/page/browser/', b'"./')
             tag = _MAIN_SCRIPT.replace(b"main.js", path.name.encode())
             contents[_INDEX] = contents[_INDEX].replace(_MAIN_SCRIPT, tag + _MAIN_SCRIPT)

@@ -77,9 +77,9 @@ class ViewSection(Generic[KeyT, ValueT]):
             if before.get(key) is value and not readmits:
                 continue
             name, record = self._describe(key, value)
-            known = records.get(name)
-            is_full = known is None and len(records) == self._records_max
-            if known != record and not is_full:
+            previous = records.get(name)
+            is_full = previous is None and len(records) == self._records_max
+            if previous != record and not is_full:
                 records[name] = changed[name] = record
             yield
         return changed
@@ -152,14 +152,16 @@ class FleetView:
         changed = self._update_states(world.states(now_ns))
         changes: Changes = {"states": changed, "since": self._update_since(world, changed)}
         recent = {
-            key: each
-            for key, each in world.inferences.items()
-            if now_ns - each.heard_ns < QUIET_S * 1e9
+            key: inference
+            for key, inference in world.inferences.items()
+            if now_ns - inference.heard_ns < QUIET_S * 1e9
         }
         sources: dict[str, Mapping[Any, Any]] = {
             "resources": world.resources,
             "links": world.links,
-            "obstacles": {(each.device, each.obstacle): each for each in world.unplaced()},
+            "obstacles": {
+                (sighting.device, sighting.obstacle): sighting for sighting in world.unplaced()
+            },
             **(yield from self._floors.update(world)),
             "agreement": self._agreement.update(world, now_ns) if world.device else {},
             "captions": {"demo": caption} if (caption := self._caption()) else {},
@@ -183,7 +185,7 @@ class FleetView:
     def everything(self) -> Changes:
         """Return all records."""
         records = {name: section.records for name, section in self._sections.items()}
-        records["shared"] = dict(ChainMap(*(each.records for each in self._shared.values())))
+        records["shared"] = dict(ChainMap(*(section.records for section in self._shared.values())))
         return {"states": self._states, "since": self._since, **records}
 
     def _update_states(self, states: dict[str, str]) -> dict[str, str | None]:

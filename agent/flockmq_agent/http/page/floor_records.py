@@ -43,7 +43,9 @@ class FloorSources:
 
     def update(self, world: Snapshot) -> Steps[dict[str, Mapping[_Key, Any]]]:
         """Return the values by section and key."""
-        fixed = {(each.frame, device) for (device, _), each in world.layouts.items() if each.pose}
+        fixed = {
+            (layout.frame, device) for (device, _), layout in world.layouts.items() if layout.pose
+        }
         floors, zones = world.floors.items(), {}
         for at, floor in floors:
             for name in floor.outlines:
@@ -52,7 +54,9 @@ class FloorSources:
         return {
             "objects": (yield from self._objects(world)),
             "observers": {
-                (at, each.name): each for at, floor in floors for each in floor.observers
+                (at, observer.name): observer
+                for at, floor in floors
+                for observer in floor.observers
             },
             "zones": zones,
             "halls": {(at, "hall"): floor.hall for at, floor in floors if not floor.hall.is_open},
@@ -75,31 +79,35 @@ class FloorSources:
             # A robot is drawn once: as a place, with its name and heading.
             for device in floor.poses:
                 seen.pop((at, body_id(device)), None)
-            for key, each in seen.items():
-                all_seen[key] = self._reported.named(each)
+            for key, floor_object in seen.items():
+                all_seen[key] = self._reported.named(floor_object)
                 yield
             all_remembered |= remembered
-        people = {key: each for key, each in all_seen.items() if each.kind == "person"}
+        people = {
+            key: floor_object
+            for key, floor_object in all_seen.items()
+            if floor_object.kind == "person"
+        }
         objects = people | all_seen | all_remembered
         self.left_out = max(len(objects) - OBJECTS_MAX, 0)
         return dict(islice(objects.items(), OBJECTS_MAX)) if self.left_out else objects
 
 
-def object_record(key: _Key, found: FloorObject) -> tuple[str, Any]:
+def object_record(key: _Key, floor_object: FloorObject) -> tuple[str, Any]:
     """Return the page's key and record of an object.
 
     `at` is the time from which the browser predicts its place. `label` is the id that agents have given it, if any.
     """
-    velocity = _rounded(found.vx_mps, found.vy_mps)
+    velocity = _rounded(floor_object.vx_mps, floor_object.vy_mps)
     return _record(
         key,
-        **({} if found.id == key[1] else {"label": found.id}),
-        kind=found.kind,
-        position=_rounded(found.x_m, found.y_m),
+        **({} if floor_object.id == key[1] else {"label": floor_object.id}),
+        kind=floor_object.kind,
+        position=_rounded(floor_object.x_m, floor_object.y_m),
         velocity=velocity,
-        error=round(found.error_m, 2),
-        observers=found.observers,
-        at=found.at_ns // 1_000_000 if any(velocity) else 0,
+        error=round(floor_object.error_m, 2),
+        observers=floor_object.observers,
+        at=floor_object.at_ns // 1_000_000 if any(velocity) else 0,
     )
 
 
@@ -113,7 +121,7 @@ def observer_record(key: _Key, observer: Observing) -> tuple[str, Any]:
         key,
         pose=pose and _rounded(*pose),
         outline=_flat(covers.outline) if covers else [],
-        blind=[_flat(each) for each in covers.blind] if covers else [],
+        blind=[_flat(polygon) for polygon in covers.blind] if covers else [],
         doubted=unplaced and _flat(unplaced.ground or ()),
     )
 
@@ -128,7 +136,7 @@ def hall_record(key: _Key, hall: Hall) -> tuple[str, Any]:
     return _record(
         key,
         walls=_flat(hall.walls or ()),
-        shelves=[_flat(each.outline) for each in hall.shelves],
+        shelves=[_flat(shelf.outline) for shelf in hall.shelves],
     )
 
 
@@ -148,9 +156,9 @@ def _record(key: _Key, **fields: Any) -> tuple[str, Any]:
 
 
 def _rounded(*numbers: float) -> list[float]:
-    return [round(each, 2) for each in numbers]
+    return [round(number, 2) for number in numbers]
 
 
 def _flat(polygon: Polygon) -> list[float]:
     """Return x and y of all points in one list."""
-    return [round(each, 2) for point in polygon for each in point]
+    return [round(coordinate, 2) for point in polygon for coordinate in point]

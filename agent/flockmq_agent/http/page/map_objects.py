@@ -47,9 +47,9 @@ class MapObjects:
             yield from self._follow(floor.landmarks)
         frame, seen, remembered = self._frame, {}, self._remembered.copy()
         for object_id, members in floor.tracks.items():
-            for each in fused_objects(object_id, frame, members).values():
-                seen[frame, each.id] = each
-                for same in (each, *self._at_place_of(each)):
+            for fused in fused_objects(object_id, frame, members).values():
+                seen[frame, fused.id] = fused
+                for same in (fused, *self._at_place_of(fused)):
                     remembered.pop((frame, same.id), None)
             yield
         for object_id in sorted(self._crowded, key=seniority):
@@ -61,14 +61,14 @@ class MapObjects:
 
     def _follow(self, landmarks: Mapping[str, tuple[Landmark, int]]) -> Steps[None]:
         before, self._landmarks = self._landmarks, landmarks
-        for object_id in [key for key, each in before.items() if landmarks.get(key) is not each]:
+        for object_id in [key for key, entry in before.items() if landmarks.get(key) is not entry]:
             gone = self._remembered.pop((self._frame, object_id))
             self._crowded.discard(object_id)
             self._cells[cell := (gone.x_m // 1, gone.y_m // 1)].remove(gone)
             if not self._cells[cell]:
                 del self._cells[cell]
             yield
-        for object_id in [key for key, each in landmarks.items() if before.get(key) is not each]:
+        for object_id in [key for key, entry in landmarks.items() if before.get(key) is not entry]:
             landmark, at_ns = landmarks[object_id]
             x, y = landmark.position
             new = FloorObject(
@@ -80,14 +80,16 @@ class MapObjects:
             self._cells.setdefault((x // 1, y // 1), []).append(new)
             yield
 
-    def _at_place_of(self, found: FloorObject) -> Iterator[FloorObject]:
+    def _at_place_of(self, floor_object: FloorObject) -> Iterator[FloorObject]:
         """Yield the landmarks that are an object under another id."""
-        place = found.x_m, found.y_m
-        columns, rows = ({(each - SAME_PLACE_M) // 1, (each + SAME_PLACE_M) // 1} for each in place)
-        for each in (each for i in columns for j in rows for each in self._cells.get((i, j), ())):
-            is_alike = each.kind == found.kind and each.id != found.id
-            if is_alike and math.dist(place, (each.x_m, each.y_m)) <= SAME_PLACE_M:
-                yield each
+        place = floor_object.x_m, floor_object.y_m
+        columns, rows = ({(at_m - SAME_PLACE_M) // 1, (at_m + SAME_PLACE_M) // 1} for at_m in place)
+        for other in (
+            other for i in columns for j in rows for other in self._cells.get((i, j), ())
+        ):
+            is_alike = other.kind == floor_object.kind and other.id != floor_object.id
+            if is_alike and math.dist(place, (other.x_m, other.y_m)) <= SAME_PLACE_M:
+                yield other
 
 
 class ReportedObjects:
@@ -110,9 +112,9 @@ class ReportedObjects:
                 yield
         self._obstacles, self._reports = obstacles, reports
 
-    def named(self, found: FloorObject) -> FloorObject:
+    def named(self, floor_object: FloorObject) -> FloorObject:
         """Return an object under the id that its agents gave it, with all their devices among its observers."""
-        if (reports := self._reports.get(found.id)) is None:
-            return found
-        observers = {*found.observers, *(each.device for each in reports)}
-        return replace(found, id=reports[0].name, observers=tuple(sorted(observers)))
+        if (reports := self._reports.get(floor_object.id)) is None:
+            return floor_object
+        observers = {*floor_object.observers, *(report.device for report in reports)}
+        return replace(floor_object, id=reports[0].name, observers=tuple(sorted(observers)))

@@ -36,26 +36,33 @@ def read_map(text: bytes, folder: Path) -> tuple[bytes, tuple[float, float, floa
         ValueError: The map is unusable. The message continues a sentence about the YAML file.
     """
     try:
-        found = msgspec.convert(yaml.safe_load(text), _Map, strict=False)
+        nav2_map = msgspec.convert(yaml.safe_load(text), _Map, strict=False)
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise ValueError(f"is not a valid Nav2 map: {' '.join(str(error).split()):.120}") from None
-    left, bottom, yaw = found.origin
+    left, bottom, yaw = nav2_map.origin
     if yaw or not math.isfinite(left + bottom):
         raise ValueError("needs a finite origin with the yaw 0, since a plan cannot be rotated")
     try:
-        with (folder / found.image).open("rb") as file:
+        with (folder / nav2_map.image).open("rb") as file:
             image = file.read(IMAGE_BYTES_MAX + 1)
     except OSError as error:
-        raise ValueError(f"names {found.image}, which cannot be read: {error.strerror}") from None
+        raise ValueError(
+            f"names {nav2_map.image}, which cannot be read: {error.strerror}"
+        ) from None
     if len(image) > IMAGE_BYTES_MAX:
-        raise ValueError(f"names {found.image}, which has over {IMAGE_BYTES_MAX // MIB} MiB")
-    png = image if image.startswith(_PNG) else _png_of(image, negate=found.negate)
+        raise ValueError(f"names {nav2_map.image}, which has over {IMAGE_BYTES_MAX // MIB} MiB")
+    png = image if image.startswith(_PNG) else _png_of(image, negate=nav2_map.negate)
     if len(png) < 24:
         raise ValueError(
-            f"names {found.image}, which is neither a PNG nor a complete 8-bit binary PGM"
+            f"names {nav2_map.image}, which is neither a PNG nor a complete 8-bit binary PGM"
         )
     width, height = struct.unpack_from(">II", png, 16)
-    return png, (left, bottom, left + width * found.resolution, bottom + height * found.resolution)
+    return png, (
+        left,
+        bottom,
+        left + width * nav2_map.resolution,
+        bottom + height * nav2_map.resolution,
+    )
 
 
 def _png_of(pgm: bytes, *, negate: bool) -> bytes:
@@ -66,7 +73,7 @@ def _png_of(pgm: bytes, *, negate: bool) -> bytes:
     end = header.end() + width * height
     if white > 255 or len(pgm) < end:
         return b""
-    shades = bytes(abs(255 * negate - min(each * 255 // white, 255)) for each in range(256))
+    shades = bytes(abs(255 * negate - min(shade * 255 // white, 255)) for shade in range(256))
     packer = zlib.compressobj(1)
     rows = (
         b"\0" + pgm[at : at + width].translate(shades) for at in range(header.end(), end, width)
@@ -77,5 +84,5 @@ def _png_of(pgm: bytes, *, negate: bool) -> bytes:
         b"IEND",
     )
     return _PNG + b"".join(
-        (len(each) - 4).to_bytes(4) + each + zlib.crc32(each).to_bytes(4) for each in chunks
+        (len(chunk) - 4).to_bytes(4) + chunk + zlib.crc32(chunk).to_bytes(4) for chunk in chunks
     )

@@ -46,8 +46,8 @@ def _first(values: Iterator[Any], count: int) -> list[Any]:
 
 def _flattened(value: Any) -> Iterator[Any]:
     if isinstance(value, dict | list | tuple):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _flattened(each)
+        for member in value.values() if isinstance(value, dict) else value:
+            yield from _flattened(member)
     elif isinstance(value, float):
         yield value
     else:

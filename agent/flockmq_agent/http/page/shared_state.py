@@ -16,5 +16,5 @@ def shared_record(kind: str, name: str, value: Any) -> tuple[str, Any]:
         first = heapq.nsmallest(ELEMENTS_SHOWN, value)
         return key, [len(value), [shown_value(element) for element in first]]
     if kind == "table":
-        return key, [value.size, [shown_value(each) for each, _ in value.first]]
+        return key, [value.size, [shown_value(element) for element, _ in value.first]]
     return key, shown_value(value)
