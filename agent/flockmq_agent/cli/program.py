@@ -36,12 +36,14 @@ _ALIASES: Final = {
 }
 """The spellings of earlier releases, which `--help` hides: the folder and the command of each, or "" for a group."""
 _OPTIONAL: Final = {
-    (each.parent, each.name): (feature, each) for feature in FEATURES for each in feature.commands
+    (command.parent, command.name): (feature, command)
+    for feature in FEATURES
+    for command in feature.commands
 }
 
 
-def _show_version(wanted: bool) -> None:  # noqa: FBT001 - as typer calls it
-    if wanted:
+def _show_version(is_requested: bool) -> None:  # noqa: FBT001 - as typer calls it
+    if is_requested:
         from flockmq.version import version
 
         typer.echo(f"flockmq {version()}")
@@ -79,9 +81,9 @@ def program(name: str = "", subcommand: str = "") -> typer.Typer:
     if name in names:
         _add(app, name, subcommand)
     else:
-        for each in names:
-            if _is_installed(*_ALIASES.get(each, ("", each))):
-                _add(app, each)
+        for command_name in names:
+            if _is_installed(*_ALIASES.get(command_name, ("", command_name))):
+                _add(app, command_name)
     return app
 
 
@@ -95,17 +97,19 @@ def _add(app: typer.Typer, name: str, subcommand: str = "") -> None:
         app.registered_commands.append(added)
         return
     group = copy(_declared(folder))
-    names = _with_optional(folder, [_name(each) for each in group.registered_commands], subcommand)
+    names = _with_optional(folder, [_name(info) for info in group.registered_commands], subcommand)
     called = [subcommand] if subcommand in names else names
-    group.registered_commands = [_command(folder, each) for each in called]
+    group.registered_commands = [_command(folder, command_name) for command_name in called]
     app.add_typer(group, name=name, hidden=name in _ALIASES)
 
 
 def _with_optional(parent: str, names: list[str], called: str) -> list[str]:
     """Add the commands of the installed features. The called one is added anyway, so that it says what is missing."""
-    after = {each.name: each.after for _, each in _OPTIONAL.values() if each.parent == parent}
+    after = {
+        command.name: command.after for _, command in _OPTIONAL.values() if command.parent == parent
+    }
     return [
-        each for each in in_order(names, after) if each == called or _is_installed(parent, each)
+        name for name in in_order(names, after) if name == called or _is_installed(parent, name)
     ]
 
 
@@ -116,8 +120,8 @@ def _is_installed(parent: str, name: str) -> bool:
 def _declared(folder: str, command: str = "") -> typer.Typer:
     """Import the app that declares a command or group. Raises `ConfigError` if its feature is not installed."""
     module = f"flockmq_agent.cli.commands.{folder}.app"
-    if found := _OPTIONAL.get((folder, command)) or _OPTIONAL.get(("", folder)):
-        feature, optional = found
+    if entry := _OPTIONAL.get((folder, command)) or _OPTIONAL.get(("", folder)):
+        feature, optional = entry
         feature.require(f"the command `{optional.name}`")
         module = feature.full_name(optional.module)
     app: typer.Typer = import_module(module).app
@@ -125,7 +129,9 @@ def _declared(folder: str, command: str = "") -> typer.Typer:
 
 
 def _command(folder: str, name: str) -> CommandInfo:
-    return next(each for each in _declared(folder, name).registered_commands if _name(each) == name)
+    return next(
+        command for command in _declared(folder, name).registered_commands if _name(command) == name
+    )
 
 
 def _name(command: CommandInfo) -> str:

@@ -90,7 +90,7 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
     is_only_misfit = bool(problems) and problems == _model_findings()
     if problems and not (force and is_only_misfit):
         NEXT_CONFIG.unlink()
-        lines = "\n".join(f"{each.what}; {each.advice}".rstrip("; ") for each in problems)
+        lines = "\n".join(f"{problem.what}; {problem.advice}".rstrip("; ") for problem in problems)
         if is_only_misfit:
             lines += "\nIf these settings are for a version that you will publish next, add --force"
         raise ConfigError(lines.replace(NEXT_CONFIG.name, str(CONFIG.absolute())))

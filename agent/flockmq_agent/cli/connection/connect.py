@@ -255,7 +255,7 @@ async def _connected(
     """
     login = target.login
     mqtt5 = mqtt5 or bool(mqtt5_for)
-    passwords = [None] if login is None else [each.decode() for each in login.passwords]
+    passwords = [None] if login is None else [password.decode() for password in login.passwords]
     while True:
         connected = False
         progress_line = ExitStack()

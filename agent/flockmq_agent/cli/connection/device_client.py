@@ -223,7 +223,7 @@ class DeviceClient(PacketConnection):
             ConnectionEndedError: The connection has closed.
             NoDevice: The broker does not answer.
         """
-        packet_id, filters = self._free_id(), [(each, 1) for each in topic_filters]
+        packet_id, filters = self._free_id(), [(topic_filter, 1) for topic_filter in topic_filters]
         self.write(packets.encode_subscribe(packet_id, filters, mqtt5=self._mqtt5))
         if await self._answer(packet_id, ACKNOWLEDGED_S) >= FAILURE:
             raise NotAcceptedError(
@@ -249,7 +249,7 @@ class DeviceClient(PacketConnection):
         return message
 
     def _free_id(self) -> int:
-        return next(each for each in self._ids if each not in self._answers)
+        return next(packet_id for packet_id in self._ids if packet_id not in self._answers)
 
     async def _answer(self, packet_id: int, timeout_s: float) -> int:
         """Return the reason code with which the broker answers a packet."""

@@ -89,7 +89,7 @@ def with_options(
         for name, parameter in signature.parameters.items():
             parameters += options[name].values() if name in options else [parameter]
         # Keyword-only parameters need no particular order of defaults, so the order for `--help` can be preserved.
-        parameters = [each.replace(kind=each.KEYWORD_ONLY) for each in parameters]
+        parameters = [parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in parameters]
 
         @functools.wraps(command)
         def run(**values: Any) -> None:

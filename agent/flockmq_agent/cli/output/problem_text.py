@@ -19,7 +19,7 @@ def health_verdict(problems: Sequence[Problem]) -> Text:
     """Return the overall verdict: "All is well", or the number of problems."""
     if not problems:
         return Text("All is well", "bold green")
-    colour = "yellow" if all(each.level == NOTE for each in problems) else "red"
+    colour = "yellow" if all(problem.level == NOTE for problem in problems) else "red"
     return Text(count_of(len(problems), "problem"), f"bold {colour}")
 
 

@@ -92,7 +92,7 @@ def _report(results: list[Finding], verdict: str, *, as_json: bool) -> int:
     console = console_for_tables()
     colours = {"ok": "green", "warn": "yellow", "missing": "red"}
     console.print(_summary(results, verdict))
-    for finding in sorted(results, key=lambda each: _WORST_FIRST.index(each.state)):
+    for finding in sorted(results, key=lambda finding: _WORST_FIRST.index(finding.state)):
         colour = colours[finding.state]
         console.print(f"[{colour}]{finding.state:>7}[/{colour}]  {escape(finding.what)}")
         if finding.advice:

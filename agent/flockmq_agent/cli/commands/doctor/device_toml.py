@@ -155,7 +155,7 @@ def _check_edge_tpu_use(report: DeviceReport) -> Iterator[Finding]:
     """Say where the running device's models run, if this machine has an Edge TPU."""
     if not find_accelerators():
         return
-    places = {title: each.runs_on for title, each in report.titled_sensors() if each.runs_on}
+    places = {title: sensor.runs_on for title, sensor in report.titled_sensors() if sensor.runs_on}
     if report.runtime:
         why_not = f", no Edge TPU: {report.edge_tpu}" if report.edge_tpu else ""
         places["this device"] = report.runtime + why_not
@@ -306,17 +306,17 @@ def _check_neighbourhood(config: Config) -> Iterator[Finding]:
     sources = f"{configured} configured, {seeds} seeds, mDNS {'on' if mdns else 'off'}"
     yield Finding("ok", f"topology {config.kind}: {sources}")
     own = {port: key for key, (_, port) in config.listeners().items()}
-    for each in config.neighbour:
-        if is_loopback(each.host) and (each.port or config.links_port) in own:
-            key = own[each.port or config.links_port]
+    for neighbour in config.neighbour:
+        if is_loopback(neighbour.host) and (neighbour.port or config.links_port) in own:
+            key = own[neighbour.port or config.links_port]
             yield Finding(
                 "warn",
-                f"[[neighbour]] {each.name} is this device itself ({key})",
+                f"[[neighbour]] {neighbour.name} is this device itself ({key})",
                 "correct its port",
             )
     host = config.broker.host if config.tls is None else config.tls.host
-    hosts = [each.host for each in config.neighbour]
-    hosts += [parse_address(each).host for each in config.discovery.seeds]
+    hosts = [neighbour.host for neighbour in config.neighbour]
+    hosts += [parse_address(seed).host for seed in config.discovery.seeds]
     if host == "0.0.0.0" and needs_ipv6(hosts):  # noqa: S104 - the address is compared, not bound
         yield Finding(
             "warn", "the network uses IPv6, but links are accepted only over IPv4", IPV6_REMEDY

@@ -72,7 +72,7 @@ def _mount_of(folder: Path) -> tuple[str, str]:
     mounts = {}
     for line in lines:  # a later mount hides an earlier one at the same place
         _, place, file_system, options, *_ = (
-            each.replace(r"\040", " ") for each in line.split(" ")
+            field.replace(r"\040", " ") for field in line.split(" ")
         )
         mounts[Path(place)] = file_system, options
-    return next((mounts[each] for each in (folder, *folder.parents) if each in mounts), ("", ""))
+    return next((mounts[path] for path in (folder, *folder.parents) if path in mounts), ("", ""))

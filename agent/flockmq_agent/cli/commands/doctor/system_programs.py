@@ -15,12 +15,12 @@ TIMEOUT_S: Final = 10.0
 
 def output_of(program: str, *arguments: str) -> str:
     """Return what a program prints, even if it fails; empty if it is not installed, or hangs."""
-    found = shutil.which(program, path=os.pathsep.join((*os.get_exec_path(), *ADMIN_FOLDERS)))
-    if found is None:
+    executable = shutil.which(program, path=os.pathsep.join((*os.get_exec_path(), *ADMIN_FOLDERS)))
+    if executable is None:
         return ""
     try:
         return subprocess.run(  # noqa: S603 - callers name the program
-            [found, *arguments], capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+            [executable, *arguments], capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         ).stdout
     except (OSError, subprocess.TimeoutExpired):
         return ""

@@ -189,7 +189,7 @@ def invite(
     if context.parent is not None and context.parent.info_name == "ca":
         # As up to release 0.3.0, `ca invite` ignores the local device's site.
         site = site or default_site(directory)
-    hosts = [host_of("--host", each) for each in host or []]
+    hosts = [host_of("--host", address) for address in host or []]
     invited = Invitee(name, Role(role), site, hosts, seed or [], days, backbone)
     do_invite(directory, invited, host_of("--listen", listen, port), port, minutes, as_json=json)
 
@@ -241,7 +241,7 @@ def issue(
     from flockmq_agent.cli.commands.fleet import authority as ca
     from flockmq_broker.api.security import Role
 
-    hosts = [host_of("--host", each) for each in host or []]
+    hosts = [host_of("--host", address) for address in host or []]
     ca.issue(directory, name, Role(role), out, hosts, days, site)
 
 

@@ -201,8 +201,8 @@ def renew_members(
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
         authority.renew_own_certificate_if_due(now_ms)
-        members = [each for each in authority.members(now_ms) if each.due(now_ms)]
-        due = [each.full_name for each in members if each.role is Role.DEVICE]
+        members = [member for member in authority.members(now_ms) if member.due(now_ms)]
+        due = [member.full_name for member in members if member.role is Role.DEVICE]
         renewed = authority.renew_all(names or due, now_ms, site, days)
         for member in renewed:
             print_line(f"renewed {member.full_name} for {member.days:g} days")
@@ -307,7 +307,7 @@ def revoke(
 
 def _member(authority: Authority, name: str) -> IssuedCertificate | None:
     members = authority.members(wall_ms())
-    return next((each for each in members if name in {each.name, each.full_name}), None)
+    return next((member for member in members if name in {member.name, member.full_name}), None)
 
 
 async def _settings_report(directory: Path, host: str, port: int) -> bytes | None:
@@ -393,7 +393,7 @@ async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
         for topic, payload in values_for(directory, [site], now_ms).items():
             await client.publish(topic, payload, retained=True)
     with Authority.at(directory, now_ms) as authority:
-        return site, any(each.site not in {"", site} for each in authority.members(now_ms))
+        return site, any(member.site not in {"", site} for member in authority.members(now_ms))
 
 
 async def _retained(client: DeviceClient, *filters: str) -> dict[str, bytes]:

@@ -66,11 +66,11 @@ def _create(config: Path, text: str) -> None:
 
 def _tables(name: str, site: str, seeds: Sequence[str], identity: Path) -> dict[str, str]:
     """Return the tables of this device's device.toml; JSON strings and lists of strings are valid TOML."""
-    known = f"seeds = {json.dumps(seeds)}\n" if seeds else ""
+    seeds_line = f"seeds = {json.dumps(seeds)}\n" if seeds else ""
     return {
         "": f"device = {json.dumps(name)}\nsite = {json.dumps(site)}\n",
         "tls": f"[tls]\nidentity = {json.dumps(str(identity))}\n",
-        "discovery": f"[discovery]\nmdns = true\n{known}",
+        "discovery": f"[discovery]\nmdns = true\n{seeds_line}",
     }
 
 

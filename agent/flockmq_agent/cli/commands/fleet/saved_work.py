@@ -29,14 +29,14 @@ def _lines(operator: str, report: bytes | None) -> Iterator[str]:
             f"count as unwatched until {confirm}; `flockmq status` then lists them"
         )
         return
-    known = msgspec.json.decode(report, type=dict[str, KnownSetting]).items()
-    last = {key: each.history[-1] for key, each in known if each.history}
+    settings = msgspec.json.decode(report, type=dict[str, KnownSetting]).items()
+    last = {key: setting.history[-1] for key, setting in settings if setting.history}
     saved = [key for key, version in last.items() if version.operator == operator]
-    kept = [key for key in saved if is_saved_work(key.rpartition("/")[2])]
-    ended = [key for key in saved if key not in kept]
+    work_keys = [key for key in saved if is_saved_work(key.rpartition("/")[2])]
+    ended = [key for key in saved if key not in work_keys]
     for keys, heading in (
         (
-            kept,
+            work_keys,
             f"these settings of {operator} remain in force, but their areas count as unwatched until {confirm}:",
         ),
         (

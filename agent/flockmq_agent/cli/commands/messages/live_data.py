@@ -33,7 +33,7 @@ def command_topics(payload: bytes | str) -> set[str]:
         named = msgspec.json.decode(payload, type=_CommandList)
     except (ValueError, RecursionError):
         return set()
-    return {*named.exclusive, *(each.topic for each in named.commands)}
+    return {*named.exclusive, *(command.topic for command in named.commands)}
 
 
 class LiveData:

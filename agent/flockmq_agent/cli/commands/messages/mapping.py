@@ -39,25 +39,29 @@ def try_mappings(path: Path, words: Sequence[str]) -> bool:
         AgentError: The configuration is invalid, or no mapping reads the messages.
     """
     config = load(path)
-    tables = tuple(each for each in config.sensors if each.factory == MQTT_FACTORY)
-    made = make_sensors(msgspec.structs.replace(config, sensor=tables), None)
-    sensors = {n or UNNAMED: each for n, each in made.items() if isinstance(each, PositionSensor)}
+    tables = tuple(table for table in config.sensors if table.factory == MQTT_FACTORY)
+    all_sensors = make_sensors(msgspec.structs.replace(config, sensor=tables), None)
+    sensors = {
+        n or UNNAMED: sensor
+        for n, sensor in all_sensors.items()
+        if isinstance(sensor, PositionSensor)
+    }
     if not sensors:
         raise ConfigError(f"{path} has no sensor with scan or pose; see docs/features/mappings.md")
     problems = _feed(sensors, _messages(words))
     floor = config.floor or FloorConfig()
     poses = PoseHistory(floor)
     observations = {name: sensors[name].observation() for name in problems}
-    for name, each in observations.items():
-        if each and each.reading:
-            poses.add(each.reading, each.captured_ns)
+    for name, observation in observations.items():
+        if observation and observation.reading:
+            poses.add(observation.reading, observation.captured_ns)
             problems[name].append(sensors[name].problem or poses.problem)
-    for name, each in observations.items():
-        found = problems[name]
-        found.append(sensors[name].problem)
-        lines = list(_lines(each, name, floor, poses, found))
-        lines += [f"refused: {problem}" for problem in dict.fromkeys(found) if problem]
-        for line in lines or ["nothing is in view" if each else "jq gives no result"]:
+    for name, observation in observations.items():
+        sensor_problems = problems[name]
+        sensor_problems.append(sensors[name].problem)
+        lines = list(_lines(observation, name, floor, poses, sensor_problems))
+        lines += [f"refused: {problem}" for problem in dict.fromkeys(sensor_problems) if problem]
+        for line in lines or ["nothing is in view" if observation else "jq gives no result"]:
             print_line(printable(f"{name}: {line}"))
     return not any(map(any, problems.values()))
 
@@ -86,8 +90,10 @@ def _feed(
                     sensor.map_waiting()
                     problems.setdefault(name, []).append(sensor.problem)
     if not problems:
-        known = ", ".join(each for sensor in sensors.values() for each in sensor.client_filters)
-        raise ConfigError(f"no mapping reads these messages; use a topic that matches {known}")
+        filters = ", ".join(
+            topic_filter for sensor in sensors.values() for topic_filter in sensor.client_filters
+        )
+        raise ConfigError(f"no mapping reads these messages; use a topic that matches {filters}")
     return problems
 
 
@@ -100,5 +106,8 @@ def _lines(
     if seen and seen.sightings is not None:
         observer = floor.observers.get(name, ObserverConfig())
         placer = ScanPlacer(floor, observer, poses, lambda _, why: problems.append(why))
-        for each in placer.place(seen.sightings, seen.floor, seen.captured_ns).detections:
-            yield f"{each.kind} {each.id}".rstrip() + f" at ({each.x_m:.2f}, {each.y_m:.2f})"
+        for detection in placer.place(seen.sightings, seen.floor, seen.captured_ns).detections:
+            yield (
+                f"{detection.kind} {detection.id}".rstrip()
+                + f" at ({detection.x_m:.2f}, {detection.y_m:.2f})"
+            )

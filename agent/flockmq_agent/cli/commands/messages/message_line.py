@@ -62,8 +62,8 @@ _NAMES: Final = {
 def encoded(properties: MessageProperties | None) -> bytes:
     """Encode a message's properties as the property block of a PUBLISH packet."""
     properties = properties or MessageProperties()
-    given = [(number, getattr(properties, field)) for field, (number, _) in _NAMES.items()]
-    single = [(number, value) for number, value in given[:-1] if value is not None]
+    pairs = [(number, getattr(properties, field)) for field, (number, _) in _NAMES.items()]
+    single = [(number, value) for number, value in pairs[:-1] if value is not None]
     block, _ = of_mqtt.take_block(of_mqtt.encode_properties(single), 0)
     for name, value in properties.user:
         block += bytes((of_mqtt.USER_PROPERTY,)) + string_field(name) + string_field(value)

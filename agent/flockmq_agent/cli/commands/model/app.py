@@ -439,7 +439,7 @@ def verify(
         *options: str,
     ) -> bool:  # given on the command line, not by environment or flockmq.toml
         sources = map(context.get_parameter_source, options)
-        return any(each is not None and each.name == "COMMANDLINE" for each in sources)
+        return any(source is not None and source.name == "COMMANDLINE" for source in sources)
 
     target = None
     if is_typed("host", "port"):

@@ -86,8 +86,8 @@ class Comparison(msgspec.Struct):
 
     def largest(self, count: int) -> list[Difference]:
         """Return the largest differences, in the order of time."""
-        by_size = sorted(self.differences, key=lambda each: -each.by)
-        return sorted(by_size[:count], key=lambda each: each.from_s)
+        by_size = sorted(self.differences, key=lambda difference: -difference.by)
+        return sorted(by_size[:count], key=lambda difference: difference.from_s)
 
     def add(self, moment: Moment) -> None:
         """Compare the decisions of one moment."""

@@ -41,30 +41,30 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
 
 
 def print_history(
-    known: Mapping[str, Sequence[PastVersion]], name: str | None, titles: tuple[str, str]
+    histories: Mapping[str, Sequence[PastVersion]], name: str | None, titles: tuple[str, str]
 ) -> None:
     """Print a table of signed versions and their signers, newest last.
 
     Args:
-        known: The versions, by name of the model or setting.
+        histories: The versions, by name of the model or setting.
         name: Show only this name; None shows all.
         titles: Headings of the name column and the version column.
     """
     title, version = titles
     table = Table(title, "counter", version, "signed by", "at", "", box=None, pad_edge=False)
-    for subject, versions in sorted(known.items()):
+    for subject, versions in sorted(histories.items()):
         before: PastVersion | None = None
-        for each in versions if name in {None, subject} else []:
-            signed_at = time.strftime("%Y-%m-%d %H:%M", time.localtime(each.made_ms / 1000))
+        for past_version in versions if name in {None, subject} else []:
+            signed_at = time.strftime("%Y-%m-%d %H:%M", time.localtime(past_version.made_ms / 1000))
             table.add_row(
                 escaped(subject),
-                str(each.counter),
-                escaped(_label(each, versions)),
-                escaped(each.operator) or "(unsigned)",
+                str(past_version.counter),
+                escaped(_label(past_version, versions)),
+                escaped(past_version.operator) or "(unsigned)",
                 signed_at,
-                escaped(_conflict(before, each)),
+                escaped(_conflict(before, past_version)),
             )
-            before = each
+            before = past_version
     if table.row_count:
         console_for_tables().print(table)
     else:

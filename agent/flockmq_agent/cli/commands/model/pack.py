@@ -149,8 +149,8 @@ def pack(
         print_line(
             f"{variant.kind}: {content.size_bytes:,} bytes, chunks: {content.count}, {trials[variant.kind]}"
         )
-    for each in tried:
-        print_line(str(each))
+    for trial in tried:
+        print_line(str(trial))
     if parts is not None:
         print_stages(parts)
     if labels is not None:
@@ -208,8 +208,12 @@ def _other_version(folder: Path, draft: Draft) -> Draft | None:
 
 def _described_files(variants: Iterable[Variant]) -> list[dict[str, Any]]:
     return [
-        {"kind": each.kind, "sha256": each.content.sha256, "size_bytes": each.content.size_bytes}
-        for each in variants
+        {
+            "kind": variant.kind,
+            "sha256": variant.content.sha256,
+            "size_bytes": variant.content.size_bytes,
+        }
+        for variant in variants
     ]
 
 
@@ -218,20 +222,22 @@ def _print_created(draft: Draft, out: Path, onnx: bytes, notes: Iterable[str]) -
     for what, name, tensor in zip(
         ("input", "output"), names, (*draft.inputs, *draft.outputs), strict=False
     ):
-        known = _categories_text(name, tensor.shape, onnx) if what == "input" else ""
-        print_line(f"{f'{what} {name}'.strip()}: {tensor.shape} {tensor.dtype}{known}")
+        categories = _categories_text(name, tensor.shape, onnx) if what == "input" else ""
+        print_line(f"{f'{what} {name}'.strip()}: {tensor.shape} {tensor.dtype}{categories}")
     if draft.tensors is not None:
         for what, tensors in (("input", draft.tensors.inputs), ("output", draft.tensors.outputs)):
-            for each in tensors:
-                shape = ["any" if at in each.open else str(n) for at, n in enumerate(each.shape)]
-                kind = "text" if each.dtype == "str" else each.dtype
-                known = _categories_text(each.name, each.shape, onnx) if what == "input" else ""
-                print_line(f"{what} {each.name}: ({', '.join(shape)}) {kind}{known}")
+            for named in tensors:
+                shape = ["any" if at in named.open else str(n) for at, n in enumerate(named.shape)]
+                kind = "text" if named.dtype == "str" else named.dtype
+                categories = (
+                    _categories_text(named.name, named.shape, onnx) if what == "input" else ""
+                )
+                print_line(f"{what} {named.name}: ({', '.join(shape)}) {kind}{categories}")
     for note in notes:
         print_line(note)
     described = draft.tensors or draft
     both = (*described.inputs, *described.outputs)
-    rows = {each.shape[0] for each in both if len(each.shape) > 1}
+    rows = {named.shape[0] for named in both if len(named.shape) > 1}
     if len(rows) == 1 and rows != {1}:
         print_line(
             f"the model takes {rows.pop()} rows at once, as in its training; to run it on single readings, export "
@@ -256,12 +262,12 @@ def _categories_text(name: str, shape: tuple[int, ...], onnx: bytes) -> str:
     length = math.prod(shape[1:] or shape)
     if length > VALUES_MAX:
         return ""
-    known = known_categories(onnx, {name: length})[name]
+    columns = known_categories(onnx, {name: length})[name]
     prefixes = [f"value {at}: " if length > 1 else "" for at in range(1, length + 1)]
     shown = [
-        f"{prefix}{format_categories(each.categories)}"
-        for prefix, each in zip(prefixes, known, strict=True)
-        if each.categories
+        f"{prefix}{format_categories(column.categories)}"
+        for prefix, column in zip(prefixes, columns, strict=True)
+        if column.categories
     ]
     return f", such as {'; '.join(shown)}" if shown else ""
 

@@ -149,8 +149,8 @@ def _publish_to_sites(package: Package, target: Target, settings: PublishSetting
             replace_cases=settings.replace_cases,
         )
     )
-    for each in published:
-        print_line(each.describe(settings.days))
+    for publication in published:
+        print_line(publication.describe(settings.days))
     return published[0]
 
 
@@ -199,13 +199,13 @@ def rollback(
 
 def _check_options(settings: PublishSettings) -> None:
     """Raise `ModelUnusable` if options are given that work only on a single site."""
-    given = {
+    options = {
         "--counter": settings.counter is not None,
         "--first": settings.first,
         "--no-upload": not settings.upload,
         "--wait-for": settings.devices > 0,
     }
-    if wrong := [name for name, is_given in given.items() if is_given]:
+    if wrong := [name for name, is_given in options.items() if is_given]:
         raise ModelUnusable(
             f"{' and '.join(wrong)} cannot be used with --site; connect to a device of the site instead"
         )

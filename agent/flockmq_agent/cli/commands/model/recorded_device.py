@@ -112,7 +112,7 @@ class RecordedDevice:
             for name, backend in backends
         ]
         fields = self._versions[0][0]
-        streams = any(each and each.state is StateKind.KEPT for _, each in backends)
+        streams = any(backend and backend.state is StateKind.KEPT for _, backend in backends)
         self._in_order = bool(streams or fields.has_step or config.model.queue)
         """Whether each reading runs the model, even if several have the same time."""
         self._continued: set[ValueFields] = set()
@@ -157,7 +157,7 @@ class RecordedDevice:
                 yield self._decide(self._run_ns + FLOOR_PERIOD_NS)
             self._now_ns, self._run_ns = at_ns, max(self._run_ns, at_ns - FLOOR_PERIOD_NS)
             messages = [self._delivered(line) for line in batch]
-            for together in [[each] for each in messages] if self._in_order else [messages]:
+            for together in [[message] for message in messages] if self._in_order else [messages]:
                 runs = self._hear(together)
                 while runs:
                     yield self._decide(at_ns)
@@ -188,9 +188,9 @@ class RecordedDevice:
                 frames_with_agents(world.snapshot(), self._now_ns)
             )
         applied = [
-            each
-            for each, outcome in zip(batch, outcomes, strict=True)
-            if is_new_reading(each, outcome)
+            message
+            for message, outcome in zip(batch, outcomes, strict=True)
+            if is_new_reading(message, outcome)
         ]
         for message, outcome in zip(batch, outcomes, strict=True):
             if outcome in {Outcome.APPLIED, Outcome.FAILED}:
@@ -206,7 +206,7 @@ class RecordedDevice:
             if self._now_ns - self._heard_ns > self._model.state_age_max_ms * 1_000_000:
                 self._continued.clear()
             self._heard_ns = self._now_ns
-        runs = any(each.topic != self._results_topic for each in values)
+        runs = any(message.topic != self._results_topic for message in values)
         are_due = [
             fields.hear(messages, world.snapshot(), self._now_ns)
             if messages and isinstance(fields, WindowFields)
@@ -262,16 +262,16 @@ class RecordedDevice:
         if fields.state_age_ns() > age_max_ms * 1_000_000:
             raise InputRefused(f"{fields.oldest} is older than state_age_max_ms, {age_max_ms} ms")
         if backend is None:
-            return ReplayedResult({name: np.ravel(each) for name, each in inputs.items()}, {})
+            return ReplayedResult({name: np.ravel(array) for name, array in inputs.items()}, {})
         arrays = arrays_of(inputs, backend.inputs)
         outputs = backend.step(arrays) if fields in self._continued else backend.run(arrays)
         if backend.state is StateKind.KEPT:
             self._continued.add(fields)
-        if not all(np.isfinite(each).all() for each in outputs if each.dtype.kind == "f"):
+        if not all(np.isfinite(array).all() for array in outputs if array.dtype.kind == "f"):
             raise OutputNotFinite("the output contains NaN or infinity")
         return ReplayedResult(
-            {tensor.name: each for tensor, each in zip(backend.inputs, arrays, strict=True)},
-            {tensor.name: each for tensor, each in zip(backend.outputs, outputs, strict=True)},
+            {tensor.name: array for tensor, array in zip(backend.inputs, arrays, strict=True)},
+            {tensor.name: array for tensor, array in zip(backend.outputs, outputs, strict=True)},
         )
 
 

@@ -96,12 +96,12 @@ class RolloutView:
         """The status of each device. Of one with several stages, it is that of a stage which is not running yet."""
         stages = self.manifest.stages if self.manifest is not None else ()
         names = {self._name, *(status_name(self._name, stage.name) for stage in stages)}
-        found: dict[str, ModelStatus] = {}
+        statuses: dict[str, ModelStatus] = {}
         for (device, name), status in list(self._statuses.items()):
             runs = (status.state, status.manifest) == ("active", self.digest)
-            if name in names and not (runs and device in found):
-                found[device] = status
-        return found
+            if name in names and not (runs and device in statuses):
+                statuses[device] = status
+        return statuses
 
     def running(self) -> set[str]:
         """Return the devices that run the published version."""
@@ -113,7 +113,9 @@ class RolloutView:
         """Return the devices that read the model's results, and have not yet judged the published version."""
         counter = self.manifest.counter if self.manifest is not None else 0
         readers = sorted(self._readers.items())
-        return [device for device, each in readers if each.reads.get(self._name, counter) < counter]
+        return [
+            device for device, reader in readers if reader.reads.get(self._name, counter) < counter
+        ]
 
     def warnings(self) -> Iterator[str]:
         """Describe each reader that the published version does not serve."""
@@ -122,9 +124,9 @@ class RolloutView:
             if device in unchecked:
                 yield f"{device} reads this model, and has not checked this version yet; see `flockmq status`"
                 continue
-            for each in resources.problems:
-                if each.kind == READER and each.about.partition("/")[0] in {self._name, "+"}:
-                    yield printable(f"{device}: {each.what}: {each.why}; {each.do}")
+            for problem in resources.problems:
+                if problem.kind == READER and problem.about.partition("/")[0] in {self._name, "+"}:
+                    yield printable(f"{device}: {problem.what}: {problem.why}; {problem.do}")
 
     def check_manifest(self, digest: str) -> None:
         """Raise `ModelUnusable` if the published manifest has another digest. An empty `digest` matches any."""

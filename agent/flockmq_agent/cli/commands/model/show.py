@@ -155,16 +155,16 @@ def status(
         print_json({"devices": statuses, "models": models})
         return
     table = Table("device", "model", "running", "version", "state", "reason", box=None)
-    for each in statuses:
-        refused = ", ".join(f"{reason} ({count})" for reason, count in each.refused.items())
-        unused = ", ".join(f"inputs.{key}" for key in each.unused_inputs)
-        notes = each.reason, unused and f"unused: {unused}", refused and f"refused: {refused}"
+    for status in statuses:
+        refused = ", ".join(f"{reason} ({count})" for reason, count in status.refused.items())
+        unused = ", ".join(f"inputs.{key}" for key in status.unused_inputs)
+        notes = status.reason, unused and f"unused: {unused}", refused and f"refused: {refused}"
         table.add_row(
-            escaped(each.device),
-            each.model,
-            escaped(each.running or ("unknown" if each.state == "lost" else "none")),
-            escaped(each.version),
-            each.state if each.state == "active" else f"[yellow]{each.state}[/yellow]",
+            escaped(status.device),
+            status.model,
+            escaped(status.running or ("unknown" if status.state == "lost" else "none")),
+            escaped(status.version),
+            status.state if status.state == "active" else f"[yellow]{status.state}[/yellow]",
             escaped("; ".join(filter(None, notes))),
         )
     which = "a model" if name is None else f"model {name}; `flockmq model list` shows all"
@@ -180,15 +180,15 @@ def _read_statuses(
     statuses = []
     for topic, payload in sorted(fleet.retained.items()):
         try:
-            each = decode("model-status", payload)
+            status = decode("model-status", payload)
         except PayloadInvalid:
             continue
-        if not isinstance(each, ModelStatus) or each.manifest in others:
+        if not isinstance(status, ModelStatus) or status.manifest in others:
             continue
-        if names is None or each.name in names:
+        if names is None or status.name in names:
             device = parse(topic)["device"]
             absence = absence_in(fleet.retained.get(f"flock/v1/{fleet.site}/status/{device}", b""))
-            statuses.append(_device_model(device, each, absence))
+            statuses.append(_device_model(device, status, absence))
     return statuses
 
 

@@ -79,13 +79,15 @@ def try_recording(
     """
     config, packages = load_config(config_path), [find_package(name) for name in names]
     if tolerance is None:
-        tolerance = max(each.draft.sample.tolerance for each in packages)
+        tolerance = max(package.draft.sample.tolerance for package in packages)
     report = TrialReport(
-        [VersionSummary(str(each.folder), each.draft.version) for each in packages],
+        [VersionSummary(str(package.folder), package.draft.version) for package in packages],
         Comparison(tolerance) if len(packages) > 1 else None,
     )
     with without_info_lines() as errors, open_recording(path) as recording:
-        device = RecordedDevice(config, [(str(each.folder), _load(each)) for each in packages])
+        device = RecordedDevice(
+            config, [(str(package.folder), _load(package)) for package in packages]
+        )
         with (
             _writer(out) as write,
             progress(lambda: (count_of(report.runs, "run"), recording.share), errors),
@@ -93,7 +95,7 @@ def try_recording(
             for moment in device.run(recording):
                 report.add(moment)
                 write(moment)
-    if not any(each.results for each in report.versions):
+    if not any(summary.results for summary in report.versions):
         raise RecordingError(f"{path} gives no result: {_why_no_result(report, device, config)}")
     report.seconds = device.seconds
     print_line(
@@ -163,9 +165,11 @@ def _line_of(moment: Moment) -> bytes:
     line = {
         "at_s": moment.at_s,
         "at_ms": moment.at_ms,
-        "inputs": plain_values(next((each.inputs for each in moment.decisions if each.inputs), {})),
-        "outputs": [plain_values(each.outputs) for each in moment.decisions],
-        "problems": [each.problem for each in moment.decisions],
+        "inputs": plain_values(
+            next((decision.inputs for decision in moment.decisions if decision.inputs), {})
+        ),
+        "outputs": [plain_values(decision.outputs) for decision in moment.decisions],
+        "problems": [decision.problem for decision in moment.decisions],
     }
     return msgspec.json.encode(line) + b"\n"
 
@@ -214,8 +218,10 @@ def _print_difference(difference: Difference, versions: Sequence[VersionSummary]
     for name, values in difference.inputs.items():
         print_line(f"  inputs.{printable(name)} = {_shown(values)}")
     for summary, outputs in zip(versions, difference.outputs, strict=True):
-        given = ", ".join(f"{printable(name)} = {_shown(each)}" for name, each in outputs.items())
-        print_line(f"  version {printable(summary.version)}: {given or 'no result'}")
+        outputs_text = ", ".join(
+            f"{printable(name)} = {_shown(values)}" for name, values in outputs.items()
+        )
+        print_line(f"  version {printable(summary.version)}: {outputs_text or 'no result'}")
 
 
 def _shown(values: Any) -> str:

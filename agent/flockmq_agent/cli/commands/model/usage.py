@@ -35,8 +35,8 @@ def parse_usage(
     states: Sequence[str], constants: Sequence[str], mean: str, deviation: str
 ) -> Usage:
     """Parse the values of --state, --constant, --mean and --deviation. Raises ModelUnusable."""
-    fed = [_pair("--state", each, f"OUTPUT=INPUT, or {KEEP}") for each in states if each != KEEP]
-    fixed = [_pair("--constant", each, "INPUT=VALUE") for each in constants]
+    fed = [_pair("--state", state, f"OUTPUT=INPUT, or {KEEP}") for state in states if state != KEEP]
+    fixed = [_pair("--constant", constant, "INPUT=VALUE") for constant in constants]
     names = [name for _, name in fed] + [name for name, _ in fixed]
     if twice := [name for name in names if names.count(name) > 1]:
         raise ModelUnusable(f"--state and --constant fill the input {twice[0]} twice; remove one")
@@ -87,7 +87,7 @@ def check_pixels(usage: Usage, inputs: Sequence[TensorInfo]) -> None:
     if usage.pixels is None:
         return
     colours = max(map(len, usage.pixels))
-    if not any(each and colours <= each.channels for each in map(picture_layout, inputs)):
+    if not any(layout and colours <= layout.channels for layout in map(picture_layout, inputs)):
         raise ModelUnusable(
             f"--mean and --deviation are for {'colour ' if colours > 1 else ''}pictures of a fixed size, but the model "
             f"takes {describe_tensors(inputs)}; add --size, or remove them"
@@ -144,24 +144,27 @@ def softmax_position(usage: Usage, backend: Backend) -> int:
 def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
     """Yield what an operator must know about a version's inputs, state and results."""
     if draft.detection.format:
-        for each in published_tensors(backend.outputs)[1]:
+        for tensor in published_tensors(backend.outputs)[1]:
             yield (
-                f"this model is for cameras, as `detector` in [sensor]; for [model], the output {each.name} is too "
-                f"large to be published, with {math.prod(each.shape):,} values"
+                f"this model is for cameras, as `detector` in [sensor]; for [model], the output {tensor.name} is too "
+                f"large to be published, with {math.prod(tensor.shape):,} values"
             )
         return
     usage = draft.usage
-    for each in backend.inputs:
-        if each.scale:
-            low, high = real_range(each)
+    for tensor in backend.inputs:
+        if tensor.scale:
+            low, high = real_range(tensor)
             yield (
-                f"{each.name} is quantised: give it real numbers from {low:.3g} to {high:.3g}; only an array of "
-                f"{each.dtype} from a program is used without conversion"
+                f"{tensor.name} is quantised: give it real numbers from {low:.3g} to {high:.3g}; only an array of "
+                f"{tensor.dtype} from a program is used without conversion"
             )
-    for each in backend.outputs:
-        if each.is_wide_quantised:
-            low, high = real_range(each)
-            yield f"{each.name} is quantised: results have real numbers from {low:.3g} to {high:.3g}, not {each.dtype}"
+    for tensor in backend.outputs:
+        if tensor.is_wide_quantised:
+            low, high = real_range(tensor)
+            yield (
+                f"{tensor.name} is quantised: "
+                f"results have real numbers from {low:.3g} to {high:.3g}, not {tensor.dtype}"
+            )
     if usage.state is StateKind.CLEARED:
         yield f"the model's state is cleared before each inference; for a streaming model, add --state {KEEP}"
     if usage.state is StateKind.KEPT:
@@ -173,22 +176,23 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
     if draft.why_not_shared:
         yield f"helpers and fleet.infer do not run the whole model: {draft.why_not_shared}"
     outputs = usage.describe_outputs(backend.outputs)
-    for at, each in enumerate(outputs):
-        if each.softmax:
-            yield f"a softmax turns the logits in {each.name} into probabilities"
-        if not each.classes:
+    for at, tensor in enumerate(outputs):
+        if tensor.softmax:
+            yield f"a softmax turns the logits in {tensor.name} into probabilities"
+        if not tensor.classes:
             continue
-        if len(each.classes) == 1:
-            yield f"results have {each.classes[0]} as best from a score of 0.5, and an empty best below that"
+        if len(tensor.classes) == 1:
+            yield f"results have {tensor.classes[0]} as best from a score of 0.5, and an empty best below that"
         else:
-            yield f"results name the best of the {len(each.classes):,} classes in {each.name}"
+            yield f"results name the best of the {len(tensor.classes):,} classes in {tensor.name}"
         if (scores := probe_scores(backend, at)) is not None and not scores.are_probabilities:
             yield (
-                f"warning: the scores in {each.name} are not probabilities, since they range from {scores.low:.3g} to "
-                f"{scores.high:.3g}; if they are logits, add --softmax, so that a limit such as above = 0.5 works"
+                f"warning: the scores in {tensor.name} are not probabilities, since they range from "
+                f"{scores.low:.3g} to {scores.high:.3g}; if they are logits, add --softmax, "
+                "so that a limit such as above = 0.5 works"
             )
-    for each in published_tensors(outputs)[1]:
+    for tensor in published_tensors(outputs)[1]:
         yield (
-            f"the output {each.name} is too large to be published: it has {math.prod(each.shape):,} values, and "
+            f"the output {tensor.name} is too large to be published: it has {math.prod(tensor.shape):,} values, and "
             f"{TOO_LARGE}; {TOO_LARGE_REMEDY}"
         )

@@ -87,8 +87,8 @@ def pub(
     topic = topic_option if topic is None else topic
     if topic is None:
         raise ConfigError("give a TOPIC, such as home/lamp")
-    given = [value is not None for value in (message, message_option, file)]
-    if [*given, stdin, lines, delete].count(True) != 1:
+    sources = [value is not None for value in (message, message_option, file)]
+    if [*sources, stdin, lines, delete].count(True) != 1:
         raise ConfigError("give one of MESSAGE, --file, --stdin, --lines and --delete")
     if lines and repeat > 1:
         raise ConfigError("--lines and --repeat contradict each other; leave one of them out")

@@ -43,7 +43,7 @@ class PropertyOptions(NamedTuple):
             correlation_data=None
             if self.correlation_data is None
             else os.fsencode(self.correlation_data),
-            user=[_name_and_value(each) for each in self.user_property],
+            user=[_name_and_value(pair) for pair in self.user_property],
         )
 
     def _check(self) -> None:

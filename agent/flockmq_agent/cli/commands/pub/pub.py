@@ -103,9 +103,9 @@ async def pub(
     sent = encoded(properties)
     async with connect(target, mqtt5_for=mqtt5_for, client_id=client_id) as client:
         number = 0
-        async for each in _lines() if payload is None else _repeated(payload, repetition):
+        async for next_payload in _lines() if payload is None else _repeated(payload, repetition):
             number += 1
-            code = await client.send(topic, each, qos, retained=retained, properties=sent)
+            code = await client.send(topic, next_payload, qos, retained=retained, properties=sent)
             if code >= FAILURE:
                 which = f"line {number}" if payload is None else "the message"
                 why = one_line(client.refusal) or reason_text(code)

@@ -58,22 +58,23 @@ def restore(target: Target, name: str, device: str, counter: int) -> list[Settin
     """
     from flockmq_agent.fleet.settings.publishing import SettingChange  # noqa: PLC0415 - the signing code takes 0.1 s to import
 
-    known, key = known_settings(target), f"{device}/{name}" if device else name
-    if key not in known:
-        others = [format_key(each) for each in known if each.rpartition("/")[2] == name]
+    settings, key = known_settings(target), f"{device}/{name}" if device else name
+    if key not in settings:
+        others = [format_key(other) for other in settings if other.rpartition("/")[2] == name]
         hint = (
             f"choose among {', '.join(others)} with --device"
             if others
             else "see `flockmq setting history`"
         )
         raise SettingError(f"{format_key(key)} has no history; {hint}")
-    versions = {each.counter: each for each in known[key].history}  # a conflict's winner is last
+    # A conflict's winner is last.
+    versions = {version.counter: version for version in settings[key].history}
     if counter not in versions:
         counters = ", ".join(map(str, versions))
         raise SettingError(
             f"{format_key(key)} has no version with the counter {counter}; its counters are {counters}"
         )
-    if (value := known[key].whole_value(versions[counter])) is None:
+    if (value := settings[key].whole_value(versions[counter])) is None:
         raise SettingError(
             f"the device on {target} has stored only the beginning of that value; try another device with --host"
         )
@@ -88,15 +89,15 @@ def confirm(target: Target, operator: str) -> list[SettingResult]:
     """
     from flockmq_agent.fleet.settings.publishing import SettingChange  # noqa: PLC0415 - the signing code takes 0.1 s to import
 
-    known = known_settings(target)
-    waiting = {key: each.unconfirmed for key, each in known.items() if each.unconfirmed}
+    settings = known_settings(target)
+    waiting = {key: setting.unconfirmed for key, setting in settings.items() if setting.unconfirmed}
     done = []
     for key, version in waiting.items():
         if version.operator == operator:
-            (device, _, name), value = key.rpartition("/"), bytes(known[key].value).decode()
+            (device, _, name), value = key.rpartition("/"), bytes(settings[key].value).decode()
             done += _publish(target, SettingChange(name, value, version.counter, device))
     if not done:
-        others = ", ".join(sorted({each.operator for each in waiting.values()}))
+        others = ", ".join(sorted({change.operator for change in waiting.values()}))
         hint = f"; those of {others} do" if others else ""
         raise SettingError(f"no settings of {operator} await confirmation on {target}{hint}")
     return done
@@ -111,9 +112,11 @@ def _publish(
         done = asyncio.run(publishing.publish_setting_to_sites(target.at_backbone(), change, sites))
     else:
         done = [asyncio.run(publishing.publish_setting(target, change))]
-    for each in done:
-        device = f" for device {each.device}" if each.device else ""
-        print_line(f"{each.name} is set{device} at site {each.site}, counter {each.counter}")
+    for publication in done:
+        device = f" for device {publication.device}" if publication.device else ""
+        print_line(
+            f"{publication.name} is set{device} at site {publication.site}, counter {publication.counter}"
+        )
     return done
 
 
@@ -124,22 +127,22 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
         NoDevice: No device answers.
         SettingError: The named setting is not set.
     """
-    known = known_settings(target)
-    chosen = {each: known[each] for each in known if name in {None, each.rpartition("/")[2]}}
+    settings = known_settings(target)
+    chosen = {key: settings[key] for key in settings if name in {None, key.rpartition("/")[2]}}
     if name is not None and not chosen:
-        names = ", ".join(sorted({each.rpartition("/")[2] for each in known}))
+        names = ", ".join(sorted({key.rpartition("/")[2] for key in settings}))
         raise SettingError(f"{name} is not set; these settings are: {names or 'none'}")
     if as_json:
-        values = {each: setting.value for each, setting in chosen.items()}
+        values = {key: setting.value for key, setting in chosen.items()}
         print_json(values)
         return
     if not chosen:
         print_line("nothing is set")
         return
     table = Table("setting", "device", "counter", "value", box=None, pad_edge=False)
-    for each, setting in chosen.items():
+    for key, setting in chosen.items():
         counter = setting.counter or (setting.history[-1].counter if setting.history else "")
-        device, _, about = each.rpartition("/")
+        device, _, about = key.rpartition("/")
         value = bytes(setting.value).decode()
         if is_hall(about) and value != "null":
             value = "see `flockmq hall show`"
@@ -153,23 +156,24 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
     Raises:
         NoDevice: No device answers.
     """
-    known = {
-        each: setting
-        for each, setting in known_settings(target).items()
-        if name in {None, each.rpartition("/")[2]}
+    settings = {
+        key: setting
+        for key, setting in known_settings(target).items()
+        if name in {None, key.rpartition("/")[2]}
     }
     if as_json:
-        print_json({key: _with_values(setting) for key, setting in known.items()})
+        print_json({key: _with_values(setting) for key, setting in settings.items()})
         return
     print_history(
-        {format_key(key): known[key].history for key in known}, None, ("setting", "value")
+        {format_key(key): settings[key].history for key in settings}, None, ("setting", "value")
     )
 
 
 def _with_values(setting: KnownSetting) -> list[dict[str, object]]:
     """Return the entries of a history, each with its `value` if the device still has all of it."""
     entries = [
-        (msgspec.structs.asdict(each), setting.whole_value(each)) for each in setting.history
+        (msgspec.structs.asdict(version), setting.whole_value(version))
+        for version in setting.history
     ]
     return [entry | ({} if value is None else {"value": value}) for entry, value in entries]
 

@@ -16,10 +16,11 @@ if TYPE_CHECKING:
 
 def render_backlogs(log: LogStatistics, console: Console) -> None:
     """Print backlogs, losses and the sessions that can migrate; nothing if there are none."""
-    for each in log.waiting:
-        title = "kept for" if each.kind == ReaderKind.PAST else "waiting for"
+    for backlog in log.waiting:
+        title = "kept for" if backlog.kind == ReaderKind.PAST else "waiting for"
         console.print(
-            f"{title} {_who(each)}: {_messages(each)}, {each.size_bytes / 1e6:,.1f} MB, since {_time(each.since_ms)}"
+            f"{title} {_who(backlog)}: {_messages(backlog)}, {backlog.size_bytes / 1e6:,.1f} MB, "
+            f"since {_time(backlog.since_ms)}"
         )
     for loss in log.lost:
         console.print(
@@ -37,16 +38,16 @@ def render_backlogs(log: LogStatistics, console: Console) -> None:
         console.print(f"delivery log: {log.size_bytes / 1e6:,.1f} of {log.bytes_max / 1e6:,.0f} MB")
 
 
-def _who(each: ReaderBacklog | Loss) -> str:
-    if each.kind == ReaderKind.PAST:
-        return escaped(each.name or "late subscribers")
-    return escaped(f"{each.kind} {each.name}")
+def _who(backlog: ReaderBacklog | Loss) -> str:
+    if backlog.kind == ReaderKind.PAST:
+        return escaped(backlog.name or "late subscribers")
+    return escaped(f"{backlog.kind} {backlog.name}")
 
 
-def _messages(each: ReaderBacklog | Loss) -> str:
-    if not each.messages:
+def _messages(backlog: ReaderBacklog | Loss) -> str:
+    if not backlog.messages:
         return "an unknown number of messages"
-    return "1 message" if each.messages == 1 else f"{each.messages:,} messages"
+    return "1 message" if backlog.messages == 1 else f"{backlog.messages:,} messages"
 
 
 def _time(at_ms: int) -> str:

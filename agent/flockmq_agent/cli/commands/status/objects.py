@@ -21,17 +21,17 @@ def render_objects(view: WorldView, console: Console) -> None:
     for frame, floor in view.floors.items():
         _render_floor(frame, floor, console)
     table = Table("object", "seen by", "where", "distance", box=None, pad_edge=False)
-    for each in view.obstacles:
-        has_place = each.x_m is not None and each.y_m is not None
+    for obstacle in view.obstacles:
+        has_place = obstacle.x_m is not None and obstacle.y_m is not None
         # A device of an earlier release reports no floors, so all its obstacles are listed here.
-        if not (has_place and view.floors) or each.frame in {"", OWN_FRAME}:
-            place = f"{each.x_m:.1f}, {each.y_m:.1f} {each.frame}" if has_place else ""
-            where = escaped(f"{each.approach} {place}".strip())
+        if not (has_place and view.floors) or obstacle.frame in {"", OWN_FRAME}:
+            place = f"{obstacle.x_m:.1f}, {obstacle.y_m:.1f} {obstacle.frame}" if has_place else ""
+            where = escaped(f"{obstacle.approach} {place}".strip())
             table.add_row(
-                escaped(f"{each.kind} {each.id}"),
-                escaped(each.device),
+                escaped(f"{obstacle.kind} {obstacle.id}"),
+                escaped(obstacle.device),
                 where,
-                f"{each.distance_m:.0f} m",
+                f"{obstacle.distance_m:.0f} m",
             )
     if table.row_count:
         console.print(table)
@@ -43,15 +43,19 @@ def _render_floor(frame: str, floor: FloorView, console: Console) -> None:
     console.print(f"floor [bold]{escaped(frame)}[/bold]")
     columns = "object", "x, y", "speed", "distance", "age", "seen by"
     table = Table(*columns, box=None, pad_edge=False)
-    for each in floor.objects:
-        name = f"{each.obstacle} ({each.id})" if each.obstacle else each.id
+    for floor_object in floor.objects:
+        name = (
+            f"{floor_object.obstacle} ({floor_object.id})"
+            if floor_object.obstacle
+            else floor_object.id
+        )
         table.add_row(
-            escaped(f"{each.kind} {name}"),
-            f"{each.x_m:.1f}, {each.y_m:.1f} ± {each.error_m:.1f} m",
-            f"{math.hypot(each.vx_mps, each.vy_mps):.1f} m/s",
-            "" if each.distance_m is None else f"{each.distance_m:.1f} m",
-            f"{each.age_ms / 1000:.1f} s" if each.observers else "",
-            escaped(", ".join(each.observers)) or "remembered",
+            escaped(f"{floor_object.kind} {name}"),
+            f"{floor_object.x_m:.1f}, {floor_object.y_m:.1f} ± {floor_object.error_m:.1f} m",
+            f"{math.hypot(floor_object.vx_mps, floor_object.vy_mps):.1f} m/s",
+            "" if floor_object.distance_m is None else f"{floor_object.distance_m:.1f} m",
+            f"{floor_object.age_ms / 1000:.1f} s" if floor_object.observers else "",
+            escaped(", ".join(floor_object.observers)) or "remembered",
         )
     if table.row_count:
         console.print(table)

@@ -62,15 +62,15 @@ def render_problems(report: DeviceReport, console: Console) -> None:
     """Print the device's name, whether everything is fine, and each problem with its cause and remedy."""
     problems = report_problems(report)
     verdict = health_verdict(problems)
-    if not problems and (fallen := sum(bool(each.why) for each in report.commands)):
+    if not problems and (fallen := sum(bool(command.why) for command in report.commands)):
         # A fallback becomes a problem only after some seconds.
         verdict = Text(
             f"{count_of(fallen, 'command')} with {'its' if fallen == 1 else 'their'} fallback",
             "bold yellow",
         )
     console.print(f"{escaped(report.device)} reports:", verdict)
-    for each in problems:
-        console.print(in_full(each))
+    for problem in problems:
+        console.print(in_full(problem))
 
 
 def _render_commands(report: DeviceReport, console: Console) -> None:
@@ -280,11 +280,11 @@ def _render_neighbourhood(report: DeviceReport, console: Console) -> None:
     topology, discovery = report.topology, report.discovery
     size = f", {topology.near} near and {topology.far} far" if topology.kind == "nearest" else ""
     console.print(f"topology: {escaped(topology.kind)}{size}")
-    for source in sorted({known.source for known in report.known.values()}):
+    for source in sorted({peer.source for peer in report.known.values()}):
         names = sorted(
-            escaped(name) + ("" if known.dialled else " (not linked)")
-            for name, known in report.known.items()
-            if known.source == source
+            escaped(name) + ("" if peer.dialled else " (not linked)")
+            for name, peer in report.known.items()
+            if peer.source == source
         )
         console.print(
             f"devices known from {SOURCES.get(source, escaped(source))}: {', '.join(names)}"

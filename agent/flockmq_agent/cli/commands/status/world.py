@@ -75,7 +75,9 @@ def render(view: WorldView, console: Console) -> None:
     for name, device in view.devices.items():
         down_state = escaped(device.state) or "lost"
         state = "[green]up[/green]" if device.alive else f"[red]{down_state}[/red]"
-        running = (f"{model} {each.running or each.state}" for model, each in device.models.items())
+        running = (
+            f"{model} {status.running or status.state}" for model, status in device.models.items()
+        )
         devices.add_row(
             escaped(name),
             state,

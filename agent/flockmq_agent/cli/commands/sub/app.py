@@ -84,11 +84,11 @@ def _past_filters(topic_filters: list[str], since: str) -> list[str]:
         parse_duration(since)
     except ValueError as error:
         raise ConfigError(f"--since: {error}") from None
-    if special := [each for each in topic_filters if each.startswith("$")]:
+    if special := [topic_filter for topic_filter in topic_filters if topic_filter.startswith("$")]:
         raise ConfigError(
             f"--since cannot be used with filters that begin with $, such as {special[0]}"
         )
-    return [f"$past/{''.join(since.split())}/{each}" for each in topic_filters]
+    return [f"$past/{''.join(since.split())}/{topic_filter}" for topic_filter in topic_filters]
 
 
 @app.command()

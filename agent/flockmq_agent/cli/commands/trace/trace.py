@@ -101,7 +101,7 @@ class _Tracer:
         await self._client.subscribe(f"flock/v1/+/reply/{self._device}/+/+")
         await self._ask(self._device)
         for device in [
-            each for each in self._results if self._results[each].state is TraceState.SILENT
+            device for device in self._results if self._results[device].state is TraceState.SILENT
         ]:
             await self._ask(device)
         with suppress(TimeoutError):
@@ -113,7 +113,7 @@ class _Tracer:
             await self._check_rights()
         self._explain_silence()
         others = sorted(self._results.keys() - {self._device})
-        return [self._results[each] for each in (self._device, *others)]
+        return [self._results[device] for device in (self._device, *others)]
 
     async def _ask(self, device: str) -> None:
         if any(device == asked for asked, _ in self._calls.values()):
@@ -136,8 +136,8 @@ class _Tracer:
             return
         if isinstance(status, Status) and names:
             device = names["device"]
-            known = self._results.get(device)
-            if known is not None and (known.since_ms or 0) > status.at_ms:
+            previous = self._results.get(device)
+            if previous is not None and (previous.since_ms or 0) > status.at_ms:
                 return  # the device's status at its former site
             self._sites[device] = names["site"]
             state = TraceState.SILENT if status.state == "up" else TraceState(status.state)
@@ -180,9 +180,9 @@ class _Tracer:
 
     def _explain_silence(self) -> None:
         """Classify the devices that did not answer: either they run an earlier release, or they are unreachable."""
-        answers = [each.answer for each in self._results.values() if each.answer is not None]
+        answers = [result.answer for result in self._results.values() if result.answer is not None]
         reachable = {self._device, *(name for answer in answers for name in answer.links)}
-        for device, why in (each for answer in answers for each in answer.not_linked.items()):
+        for device, why in (pair for answer in answers for pair in answer.not_linked.items()):
             if device not in reachable:
                 self._results.setdefault(device, DeviceTraceResult(device)).why = why
         for result in self._results.values():

@@ -52,35 +52,37 @@ _STATES: Final = {
 
 def lines_of(topic: str, results: list[DeviceTraceResult], now_ms: int) -> Iterator[str]:
     """Yield the text, line by line."""
-    answers = [each.answer for each in results if each.answer is not None]
-    count = sum(len(each.gets) for each in answers)
+    answers = [result.answer for result in results if result.answer is not None]
+    count = sum(len(answer.gets) for answer in answers)
     if count:
         yield f"{topic}: {count_of(count, 'subscriber')} {'gets' if count == 1 else 'get'} it"
-    elif any(each.state in {TraceState.SILENT, TraceState.UNSUPPORTED} for each in results):
+    elif any(result.state in {TraceState.SILENT, TraceState.UNSUPPORTED} for result in results):
         yield f"{topic}: nobody gets it on the devices that answer"
-    elif any(reason.client for each in answers for reason in each.reasons):
+    elif any(reason.client for answer in answers for reason in answer.reasons):
         yield f"{topic}: nobody gets it"
     else:
         yield f"{topic}: nobody gets it, since nobody has subscribed"
-    last = max((each.last for each in answers if each.last), key=lambda e: e.at_ms, default=None)
+    last = max(
+        (answer.last for answer in answers if answer.last), key=lambda e: e.at_ms, default=None
+    )
     if last is None:
         yield "no device remembers a message on this topic"
     else:
         ago_s = max(0, now_ms - last.at_ms) / 1000
         yield f"the last message was published on {last.origin}, {duration(ago_s)} ago"
     reason_counts = Counter(
-        reason.text for each in answers for reason in each.reasons if not reason.client
+        reason.text for answer in answers for reason in answer.reasons if not reason.client
     )
     common = [text for text, times in reason_counts.items() if times > 1 or len(answers) == 1]
     yield from map(printable, common)
-    width = max(len(each.device) for each in results)
+    width = max(len(result.device) for result in results)
     quiet = 0
-    for each in results:
-        lines = _device_lines(each, common)
+    for result in results:
+        lines = _device_lines(result, common)
         quiet += not lines
-        time = "" if each.ms is None else f"{each.ms:.1f} ms"
+        time = "" if result.ms is None else f"{result.ms:.1f} ms"
         for number, text in enumerate(lines):
-            head = (each.device, time) if not number else ("", "")
+            head = (result.device, time) if not number else ("", "")
             yield f"  {head[0]:{width}}  {head[1]:>9}  {printable(text)}"
     if quiet:
         yield f"  {count_of(quiet, 'device')} without a subscriber"
@@ -92,9 +94,9 @@ def _device_lines(result: DeviceTraceResult, common: list[str]) -> list[str]:
     if answer is None:
         return [_STATES[result.state] + (f": {result.why}" if result.why else "")]
     about = {
-        each.client
-        for each in answer.reasons
-        if each.why in {ReasonKind.NO_LOCAL, ReasonKind.SHARED}
+        reason.client
+        for reason in answer.reasons
+        if reason.why in {ReasonKind.NO_LOCAL, ReasonKind.SHARED}
     }
     return [
         *(f"{client} gets it" for client in answer.gets if client not in about),

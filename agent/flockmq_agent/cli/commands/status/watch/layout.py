@@ -53,7 +53,9 @@ def on_screen(
     columns, lines = size
     wrapping = Console(width=columns)
     problems = [
-        line for each in overview.problems for line in in_one_line(each).wrap(wrapping, columns)
+        line
+        for fleet_problem in overview.problems
+        for line in in_one_line(fleet_problem).wrap(wrapping, columns)
     ]
     del problems[int(lines * PROBLEM_LINES_SHARE) :]
     free_lines = max(0, lines - HEADER_LINES - len(problems) - 1)

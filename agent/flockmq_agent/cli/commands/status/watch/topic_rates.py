@@ -54,9 +54,9 @@ class TopicRates:
         total: dict[str, list[int]] = {}
         for _, topics in self._intervals:
             for topic, (messages, size_bytes) in topics.items():
-                known = total.setdefault(topic, [0, 0])
-                known[0] += messages
-                known[1] += size_bytes
+                sums = total.setdefault(topic, [0, 0])
+                sums[0] += messages
+                sums[1] += size_bytes
         self._intervals.append((now_s, {}))
         busiest = sorted(total, key=lambda topic: (-total[topic][0], topic))[:ROWS_MAX]
         return tuple(

@@ -106,10 +106,10 @@ def build_overview(
     """
     devices = {} if world is None else world.devices
     decisions_ms = (
-        each.latency_ms
+        inference.latency_ms
         for device in devices.values()
-        for each in device.inferences.values()
-        if each.age_ms < passed_ms
+        for inference in device.inferences.values()
+        if inference.age_ms < passed_ms
     )
     rtts_ms = (link.rtt_ms for link in report.links if link.established)
     _, *latencies = second_of(0, decisions_ms, rtts_ms)
@@ -135,7 +135,9 @@ def _device_row(name: str, device: DeviceView) -> DeviceRow:
         return DeviceRow(name, state)
     resources = device.resources
     decisions_ms = [
-        each.latency_ms for each in device.inferences.values() if each.age_ms < DECISION_MS_MAX
+        inference.latency_ms
+        for inference in device.inferences.values()
+        if inference.age_ms < DECISION_MS_MAX
     ]
     return DeviceRow(
         name,
@@ -143,7 +145,7 @@ def _device_row(name: str, device: DeviceView) -> DeviceRow:
         _rounded(resources.cpu_percent),
         _rounded(resources.rss_mb),
         _rounded(max(decisions_ms, default=None)),
-        {model: each.running for model, each in device.models.items() if each.running},
+        {model: status.running for model, status in device.models.items() if status.running},
         resources.runtime,
         resources.release,
     )
