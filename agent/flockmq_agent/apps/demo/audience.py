@@ -35,7 +35,7 @@ class Audience:
     def __init__(self, fleet: OperatedFleet, own_clients: Mapping[str, int]) -> None:
         self._fleet = fleet
         self._own_clients = own_clients
-        self.has_terminal = all(each and each.isatty() for each in (sys.stdin, sys.stdout))
+        self.has_terminal = all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout))
         """Whether somebody can read the captions and press Enter."""
 
     async def wait_for_arrival(self, page: str) -> None:

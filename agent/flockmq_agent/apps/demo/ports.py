@@ -31,7 +31,7 @@ class PortUnavailableError(FlockmqError):
 
 
 def first_port(
-    devices: Sequence[str], wanted: int | None, page_offset: int = HTTP_PORT_OFFSET
+    devices: Sequence[str], requested_port: int | None, page_offset: int = HTTP_PORT_OFFSET
 ) -> int:
     """Return the plain port of the first device: the wanted one, or else the first from PORT on with enough room.
 
@@ -39,7 +39,11 @@ def first_port(
         PortUnavailableError: A port is invalid or in use.
     """
     errors = []
-    for port in range(PORT, PORT + TLS_PORT_OFFSET, PORTS_APART) if wanted is None else (wanted,):
+    for port in (
+        range(PORT, PORT + TLS_PORT_OFFSET, PORTS_APART)
+        if requested_port is None
+        else (requested_port,)
+    ):
         try:
             for index, name in enumerate(devices):
                 for offset in (0, TLS_PORT_OFFSET, page_offset):

@@ -34,7 +34,7 @@ async def run_until_one_ends(
     work: Coroutine[None, None, None], *background: Coroutine[None, None, None]
 ) -> None:
     """Run the work and its background tasks until one ends. A background task's error outranks that of the work."""
-    tasks = [asyncio.create_task(each) for each in (work, *background)]
+    tasks = [asyncio.create_task(coroutine) for coroutine in (work, *background)]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in sorted(done, key=lambda task: task is tasks[0]):

@@ -59,17 +59,17 @@ def dials(rovers: Sequence[str]) -> dict[str, tuple[str, ...]]:
     return neighbours | {gateway: (*west, *east)}
 
 
-def choose_ports(rovers: Sequence[str], wanted: int | None) -> dict[str, Ports]:
+def choose_ports(rovers: Sequence[str], requested_port: int | None) -> dict[str, Ports]:
     """Return each rover's ports: the usual ones if they are free and no others are wanted, or else as in other demos.
 
     Raises:
         PortUnavailableError: A port is invalid or in use.
     """
     page_offset = max(HTTP_PORT_OFFSET, len(rovers))
-    first = first_port(rovers, wanted, page_offset)
+    first = first_port(rovers, requested_port, page_offset)
     amqtt, page = AMQTT_PORT, PAGE_PORT
     usual = (port + index for port in (amqtt, page) for index in range(len(rovers)))
-    if wanted is not None or not all(map(is_free, usual)):
+    if requested_port is not None or not all(map(is_free, usual)):
         amqtt, page = first, first + page_offset
     return {
         rover: Ports(amqtt + index, page + index, first + TLS_PORT_OFFSET + index)

@@ -336,7 +336,7 @@ class Story:
 
     def _find_drivers(self) -> bool:
         """Note each rover's agent, and return whether all have one. Of several, it has the most common name."""
-        agents = [each.split("/") for each in self._living_agents(FIRST)]
+        agents = [agent.split("/") for agent in self._living_agents(FIRST)]
         uses = Counter(name for _, name in agents)
         agents.sort(key=lambda agent: uses[agent[1]])
         self._driver_of = {rover: f"{rover}/{name}" for rover, name in agents if rover in ROVERS}
@@ -348,8 +348,8 @@ class Story:
 
     def _know_drivers(self, rovers: tuple[str, ...]) -> bool:
         """Return whether these rovers know each other's agents to be alive, and no others."""
-        wanted = {self._driver_of[rover] for rover in rovers}
-        return all(self._drivers(rover) == wanted for rover in rovers)
+        expected_drivers = {self._driver_of[rover] for rover in rovers}
+        return all(self._drivers(rover) == expected_drivers for rover in rovers)
 
     def _have(self, rovers: Iterable[str], samples: int, *tasks: str) -> bool:
         """Return whether these rovers have this count, and exactly these of the story's two tasks."""
