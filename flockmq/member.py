@@ -84,13 +84,13 @@ class FleetClient:
         node: The node.
         site: The node's site.
         device: The device that the node links to.
-        held: Holds the node's name, and is closed when the node has stopped.
+        resources: Holds the node's name, and is closed when the node has stopped.
     """
 
-    def __init__(self, node: Node, site: str, device: str, held: ExitStack) -> None:
+    def __init__(self, node: Node, site: str, device: str, resources: ExitStack) -> None:
         self.node = node
         self._device = device
-        self._held = held
+        self._held = resources
         self.has_failed = False
         """Whether the program is exiting with an exception, in which case its work queue jobs are not done."""
         self._inner = inner = cast("broker_node.BrokerNode", node)
@@ -219,8 +219,8 @@ async def join(
     deadline_s = time.monotonic() + timeout_s
     report, port = await _fetch_world_report(host, port, trust, deadline_s)
     site, neighbour = report["site"], Neighbour(report["device"], host, port)
-    held = ExitStack()
-    own = own or held.enter_context(borrowed_name(site, neighbour.name))
+    resources = ExitStack()
+    own = own or resources.enter_context(borrowed_name(site, neighbour.name))
     try:
         node = Node(
             own,
@@ -232,7 +232,7 @@ async def join(
             tls_port=0,
             plain_listen=plain,
         )
-        member = FleetClient(node, site, neighbour.name, held)
+        member = FleetClient(node, site, neighbour.name, resources)
         try:
             await node.start()
             await _wait_for(cast("broker_node.BrokerNode", node), neighbour, deadline_s)
@@ -240,7 +240,7 @@ async def join(
             await node.stop()
             raise
     except BaseException:
-        held.close()
+        resources.close()
         raise
     member.learn(report)
     return member
@@ -308,19 +308,19 @@ def _values(report: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the topic and fields of each track report, reading and `Resources` message in a world report."""
     site = report["site"]
     for floor in report.get("floors", {}).values():
-        for each in floor["observers"]:
+        for observer in floor["observers"]:
             topic = topic_names.tracks_topic(
-                site=site, device=each["device"], sensor=each["sensor"] or UNNAMED
+                site=site, device=observer["device"], sensor=observer["sensor"] or UNNAMED
             )
-            yield topic, {**each["report"], "age_ms": each["age_ms"]}
-    for device, known in report["devices"].items():
-        if "resources" in known:
-            yield resources_topic(site=site, device=device), known["resources"]
-        readings = known.get("readings", {}) | {
+            yield topic, {**observer["report"], "age_ms": observer["age_ms"]}
+    for device, device_status in report["devices"].items():
+        if "resources" in device_status:
+            yield resources_topic(site=site, device=device), device_status["resources"]
+        readings = device_status.get("readings", {}) | {
             name: {**shown["values"], "age_ms": shown["age_ms"]}
-            for name, shown in known.get("measurements", {}).items()
+            for name, shown in device_status.get("measurements", {}).items()
         }
-        for name, typed in known.get("reading_names", {}).items():
+        for name, typed in device_status.get("reading_names", {}).items():
             readings[name][READING_NAME_KEY] = typed
         for name, fields in readings.items():
             yield sensor_topic(site=site, device=device, name=name), fields

@@ -143,7 +143,7 @@ class Node(_Base, Startable):
         neighbours = _checked_neighbours(neighbours, name)
         self._will = None if will is None else _checked_will(will)
         node = self._node = cast("broker_node.BrokerNode", self)
-        dialled = [] if identity is not None else [each.host for each in neighbours]
+        dialled = [] if identity is not None else [neighbour.host for neighbour in neighbours]
         for address in (host, *dialled):
             if not (plain_listen or is_loopback(address)):
                 raise ConfigError(
@@ -191,7 +191,7 @@ class Node(_Base, Startable):
         """The will, once the node has started."""
 
     def __dir__(self) -> list[str]:
-        return [each for each in super().__dir__() if each.startswith("_") or each in _PUBLIC_NAMES]
+        return [name for name in super().__dir__() if name.startswith("_") or name in _PUBLIC_NAMES]
 
     async def start(self) -> None:
         """Open the listeners and dial the neighbours. Idempotent.
@@ -355,8 +355,8 @@ def _checked_will(will: Will) -> mqtt.Will:
         ValueError: The topic or the QoS is invalid, or the payload is too long.
         TypeError: The payload is None, or cannot be written as JSON.
     """
-    given: object = will
-    if not isinstance(given, Will):
+    argument: object = will
+    if not isinstance(argument, Will):
         raise TypeError(f"will is {will!r:.80}; write flockmq.Will(topic, payload)")
     check_text(will.topic, "the will's topic")
     check_topic_name(will.topic)
@@ -396,6 +396,6 @@ def _checked_neighbours(neighbours: object, device: str) -> list[Neighbour]:
             f"neighbours is {neighbours!r}; write a list: [flockmq.Neighbour(name, host, port)]"
         )
     listed = list(neighbours)
-    for each in listed:
-        check_neighbour(each, device, "neighbours has")
+    for neighbour in listed:
+        check_neighbour(neighbour, device, "neighbours has")
     return listed

@@ -32,11 +32,11 @@ _NAME_BYTES: Final = 4
 @contextmanager
 def borrowed_name(site: str, device: str) -> Iterator[str]:
     """Hold a name for a program that links to a device. The name is random on systems other than Linux."""
-    with ExitStack() as held:
+    with ExitStack() as stack:
         name = None
         with suppress(OSError):
             scope = f"{_machine()} {site} {device}"
-            name = _take_free_name(held.enter_context(socket.socket(socket.AF_UNIX)), scope)
+            name = _take_free_name(stack.enter_context(socket.socket(socket.AF_UNIX)), scope)
         yield name or PROGRAM_PREFIX + os.urandom(_NAME_BYTES).hex()
 
 

@@ -32,7 +32,7 @@ VARIANTS_MAX = 256
 def read_code(text: str) -> tuple[bytes, bytes]:
     """Return the fingerprint and the secret in a code, whose look-alike characters may be confused."""
     compact = re.sub(r"[\W_]", "", text).upper().translate(str.maketrans("018", "OIB"))
-    choices = ({"I": "IL", "L": "LI"}.get(each, each) for each in compact)
+    choices = ({"I": "IL", "L": "LI"}.get(char, char) for char in compact)
     for letters in itertools.islice(itertools.product(*choices), VARIANTS_MAX):
         with contextlib.suppress(ValueError):
             data = base64.b32decode("".join(letters) + "===")

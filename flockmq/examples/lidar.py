@@ -27,9 +27,11 @@ class Lidar:
         while True:
             scan = await asyncio.to_thread(read_scan)  # drivers block
             ranges_m = [
-                each if math.isfinite(each) else None for each in scan
+                range_m if math.isfinite(range_m) else None for range_m in scan
             ]  # JSON has no infinity
-            nearest_m = min((each for each in ranges_m if each is not None), default=math.inf)
+            nearest_m = min(
+                (range_m for range_m in ranges_m if range_m is not None), default=math.inf
+            )
             near = (
                 (flockmq.Sighting("nearest", "thing", "", nearest_m),) if nearest_m < NEAR_M else ()
             )

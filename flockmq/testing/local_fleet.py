@@ -84,7 +84,7 @@ class LocalFleet(Startable):
     def __init__(
         self, *names: str, links: Iterable[tuple[str, str]] | None = None, site: str = "home"
     ) -> None:
-        self._links = None if links is None else [_pair(each) for each in links]
+        self._links = None if links is None else [_pair(link) for link in links]
         self._site = site
         self._members: dict[str, _Member] = {}
         self._network = Network()
@@ -117,7 +117,9 @@ class LocalFleet(Startable):
         if self._linking is None or self._folder is None:
             return
         folder, self._folder = self._folder, None
-        await _cancel([self._linking, *(t for each in self._members.values() for t in each.tasks)])
+        await _cancel(
+            [self._linking, *(t for member in self._members.values() for t in member.tasks)]
+        )
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(shutil.rmtree, folder)
             for member in self._members.values():
@@ -151,11 +153,11 @@ class LocalFleet(Startable):
         from flockmq_agent.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
 
         self._check_runs()
-        given = config if isinstance(config, Config) else load(config)
-        if given.model is not None and isinstance(asyncio.get_running_loop(), VirtualLoop):
+        loaded_config = config if isinstance(config, Config) else load(config)
+        if loaded_config.model is not None and isinstance(asyncio.get_running_loop(), VirtualLoop):
             raise ConfigError("a model runs in another process, on real time; use asyncio.run")
-        name = given.device
-        local = _local(given, self._state(name))
+        name = loaded_config.device
+        local = _local(loaded_config, self._state(name))
         await self._join(name, self._add(name, lambda: Device(local, sensor=sensor)))
         return self.device(name)
 
@@ -174,8 +176,8 @@ class LocalFleet(Startable):
             program: An async function that receives the `Node` or `Device`. An exception in it is re-raised at the end
                 of the fleet's `async with` block.
         """
-        if asyncio.iscoroutine(given := cast("object", program)):
-            given.close()
+        if asyncio.iscoroutine(argument := cast("object", program)):
+            argument.close()
             raise TypeError("pass the function itself, so that it can start again: run(name, work)")
         running, member = self._running(name), self._members[name]
         member.programs.append(program)
@@ -252,7 +254,7 @@ class LocalFleet(Startable):
         """Return whether no linked device says that it is catching up."""
         linked = {name for pair in self._pairs() for name in pair}
         entries = (self._network.nodes[name].retained_entry(CATCH_UP_TOPIC) for name in linked)
-        return all(json.loads(each.payload)["state"] != CATCHING_UP for each in entries if each)
+        return all(json.loads(entry.payload)["state"] != CATCHING_UP for entry in entries if entry)
 
     def _add_node(self, name: str, will: Will | None) -> _Member:
         site = self._site
@@ -289,8 +291,8 @@ class LocalFleet(Startable):
             await self.agreed()  # so that the others get its first readings
         await running.start()
         member.tasks = [
-            start_task(self._watch(each, running), f"a program on {name}")
-            for each in member.programs
+            start_task(self._watch(program, running), f"a program on {name}")
+            for program in member.programs
         ]
 
     async def _watch(
@@ -312,7 +314,7 @@ class LocalFleet(Startable):
         network = self._network
         pairs = combinations(self._members, 2) if self._links is None else self._links
         return [
-            each for each in pairs if {*each} <= network.nodes.keys() and network.reaches(*each)
+            pair for pair in pairs if {*pair} <= network.nodes.keys() and network.reaches(*pair)
         ]
 
     def _state(self, name: str) -> Path:
@@ -378,8 +380,8 @@ def _groups(pairs: Iterable[tuple[str, str]]) -> list[set[str]]:
     """Return the sets of devices that these links connect."""
     groups: list[set[str]] = []
     for pair in pairs:
-        joined = {*pair}.union(*(each for each in groups if not each.isdisjoint(pair)))
-        groups = [joined, *(each for each in groups if each.isdisjoint(pair))]
+        joined = {*pair}.union(*(group for group in groups if not group.isdisjoint(pair)))
+        groups = [joined, *(group for group in groups if group.isdisjoint(pair))]
     return groups
 
 

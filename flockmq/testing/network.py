@@ -111,7 +111,7 @@ class _End:
     def die(self, *, is_silent: bool) -> None:
         """Hang up or, with `is_silent`, only fall silent. Frames that a partition is delaying are lost."""
         if not self._network.reaches(self._device, self._peer):
-            self._sent = deque(None if each is None else [] for each in self._sent)
+            self._sent = deque(None if frames is None else [] for frames in self._sent)
         if is_silent:
             self.is_open = False
         self.hang_up()

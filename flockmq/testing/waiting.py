@@ -33,8 +33,8 @@ async def until(
     Raises:
         AssertionError: The condition does not hold in time.
     """
-    given: object = condition
-    if not callable(given) or inspect.iscoroutinefunction(given):
+    argument: object = condition
+    if not callable(argument) or inspect.iscoroutinefunction(argument):
         raise TypeError(f"the condition is {condition!r}; pass a plain function: `lambda: ...`")
     try:
         async with time_limit(timeout):

@@ -60,8 +60,10 @@ class Departures:
 
     def is_news(self, header: Header) -> bool:
         """Return whether a bundle advances its origin's recorded activity, so that `note` must be called."""
-        known = self.activity.get(header.origin)
-        return header.origin not in self._undated if known is None else header.clock > known[0]
+        activity = self.activity.get(header.origin)
+        return (
+            header.origin not in self._undated if activity is None else header.clock > activity[0]
+        )
 
     def note(self, origin: str, stamp: int, clock: int) -> None:
         """Record an origin's activity as an upper bound of its stamps, with a margin so that it is seldom rewritten."""

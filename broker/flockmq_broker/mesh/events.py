@@ -309,8 +309,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         self.retained_expiries = {topic: at + step for topic, at in self.retained_expiries.items()}
         self.own_expiries = {key: at + step for key, at in self.own_expiries.items()}
         self.relayed = [
-            each._replace(expires=each.expires + step) if each.expires else each
-            for each in self.relayed
+            bundle._replace(expires=bundle.expires + step) if bundle.expires else bundle
+            for bundle in self.relayed
         ]
 
     def forget(self, origins: list[str], forgotten: Forgotten) -> None:
@@ -363,10 +363,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.own_replaced, self.own = True, []
         self.own += newer.own
         if newer.own_held:
-            held = self.own_held
+            held_upto = self.own_held
             for lane, upto in newer.own_held.items():
-                held[lane] = max(upto, held.get(lane, upto))
-            self.own = [own for own in self.own if own.position > held.get(own.lane, START)]
+                held_upto[lane] = max(upto, held_upto.get(lane, upto))
+            self.own = [own for own in self.own if own.position > held_upto.get(own.lane, START)]
         self.passed.update(newer.passed)
         self.tallies.update(newer.tallies)
         if newer.holes or newer.shortfalls or newer.forks:

@@ -56,7 +56,9 @@ def known_start(state: MeshState, peer: Peer) -> int:
 def held_positions(state: MeshState, origin: str) -> list[tuple[int, int, int]]:
     """Return lane and position of a neighbour's streams, for the hello to that neighbour."""
     streams = [(lane, state.kept.get((origin, lane))) for lane in _CONTINUED_LANES]
-    return [(lane, *kept.position_to_store) for lane, kept in streams if kept is not None]
+    return [
+        (lane, *reliable.position_to_store) for lane, reliable in streams if reliable is not None
+    ]
 
 
 def check_incarnation(state: MeshState, hello: Hello) -> None:
@@ -69,10 +71,10 @@ def check_incarnation(state: MeshState, hello: Hello) -> None:
         state.changes.incarnation = state.origin.incarnation
 
 
-def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) -> None:
+def on_lost_start(state: MeshState, lost_incarnation: int, positions: dict[int, Position]) -> None:
     """Resume this device's streams after an earlier run that its disk has no record of, but that a neighbour knows.
 
-    `known` is the incarnation of that run, and `positions` has its last position in some lanes.
+    `lost_incarnation` is the incarnation of that run, and `positions` has its last position in some lanes.
     """
     present, after = state.origin.incarnation, state.provisional_after
     provisional = {stream: _provisional(state, stream) for stream in _own_streams(state)}
@@ -81,46 +83,50 @@ def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) 
         state.counters["messages_stranded"] += _count_messages(provisional) - _count_messages(
             moving
         )
-        state.provisional_after = known
-        _move(state, moving, _above(known, present))
+        state.provisional_after = lost_incarnation
+        _move(state, moving, _above(lost_incarnation, present))
         return
     first = min([present, *(rows[0].position[0] for rows in provisional.values() if rows)])
-    must_move = known >= first
+    must_move = lost_incarnation >= first
     for lane, last in positions.items():
-        if lane in _CONTINUED_LANES and after < last[0] <= known:
+        if lane in _CONTINUED_LANES and after < last[0] <= lost_incarnation:
             stream = (state.device, lane)
             bundles = provisional.get(stream)
-            if (kept := state.kept.get(stream)) is not None:
-                end = bundles[0].header.previous if bundles else kept.position_to_store
+            if (reliable := state.kept.get(stream)) is not None:
+                end = bundles[0].header.previous if bundles else reliable.position_to_store
                 leave_branch(state, stream, end, last[0])
             state.start_stream(stream, last)
             state.tallies.forget(stream)
             if bundles:
                 must_move = True
                 bundles[0].header = bundles[0].header._replace(sequence=1, closes=last)
-    state.provisional_after = max(known, present) if must_move else known
+    state.provisional_after = max(lost_incarnation, present) if must_move else lost_incarnation
     if must_move:
-        _move(state, provisional, _above(known, present))
+        _move(state, provisional, _above(lost_incarnation, present))
 
 
-def _above(known: int, present: int) -> int:
-    """Return an incarnation above `known` and `present`, which keeps the random part of `present`.
+def _above(lost_incarnation: int, present: int) -> int:
+    """Return an incarnation above `lost_incarnation` and `present`, which keeps the random part of `present`.
 
-    A lost start that this neighbour has missed may have gone above `known` too. With the same number, each would take
-    the positions of the other.
+    A lost start that this neighbour has missed may have gone above `lost_incarnation` too. With the same number,
+    each would take the positions of the other.
     """
-    return present + 1 if known < present else known + 1 + present % INCARNATION_JITTER
+    return (
+        present + 1
+        if lost_incarnation < present
+        else lost_incarnation + 1 + present % INCARNATION_JITTER
+    )
 
 
 def _provisional(state: MeshState, stream: Stream) -> list[EncodedBundle]:
     """Return this device's bundles that may still be renumbered, except lost ones that it has fetched back."""
     after, upto = (state.provisional_after + 1, 0), (state.origin.incarnation + 1, 0)
     bundles = state.log.between(stream, after, upto)
-    return [each for each in bundles if state.kept[stream].branch_at(each.position) is None]
+    return [stored for stored in bundles if state.kept[stream].branch_at(stored.position) is None]
 
 
 def _count_messages(bundles: dict[Stream, list[EncodedBundle]]) -> int:
-    return sum([counted_messages(each.header) for rows in bundles.values() for each in rows])
+    return sum([counted_messages(stored.header) for rows in bundles.values() for stored in rows])
 
 
 def _not_held(state: MeshState, stream: Stream) -> list[EncodedBundle]:

@@ -62,9 +62,9 @@ class DigestInterval:
         """Neighbours that are sent a digest in each round."""
         self._found = 0
 
-    def adapt(self, found: int, backlog_bytes: int) -> None:
-        """Update interval and fan-out; `found` counts all gaps found by digests so far."""
-        lost, self._found = found > self._found, found
+    def adapt(self, gap_count: int, backlog_bytes: int) -> None:
+        """Update interval and fan-out; `gap_count` counts all gaps found by digests so far."""
+        lost, self._found = gap_count > self._found, gap_count
         if backlog_bytes > CONGESTED_BYTES // 4:
             self.interval_ms, self.fanout = DIGEST_INTERVAL_MAX_MS, 1
         elif lost:

@@ -112,7 +112,7 @@ class HeldMessages(Generic[T]):
         if written == self._written:
             return []
         free = [message for turn, message in self.messages if turn <= written]
-        self.messages = [each for each in self.messages if each[0] > written]
+        self.messages = [entry for entry in self.messages if entry[0] > written]
         self._turns = {topic: turn for topic, turn in self._turns.items() if turn > written}
         self._written = written
         return free

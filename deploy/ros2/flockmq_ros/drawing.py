@@ -21,8 +21,8 @@ def cloud_of(objects: list[dict[str, Any]], radius_m: float, header: Header) -> 
     for step in range(RING_POINTS):
         angle = step * math.tau / RING_POINTS
         dx, dy = radius_m * math.cos(angle), radius_m * math.sin(angle)
-        for each in objects:
-            numbers.extend((each["x_m"] + dx, each["y_m"] + dy, HEIGHT_M))
+        for obstacle in objects:
+            numbers.extend((obstacle["x_m"] + dx, obstacle["y_m"] + dy, HEIGHT_M))
     fields = [
         PointField(name=name, offset=4 * index, datatype=PointField.FLOAT32, count=1)
         for index, name in enumerate("xyz")
@@ -37,10 +37,10 @@ def cloud_of(objects: list[dict[str, Any]], radius_m: float, header: Header) -> 
 def markers_of(objects: list[dict[str, Any]], radius_m: float, header: Header) -> MarkerArray:
     """Return a cylinder for each object, in the namespace of its kind. It vanishes if the node falls silent."""
     markers = [Marker(header=header, action=Marker.DELETEALL)]
-    for number, each in enumerate(objects, 1):
-        marker = Marker(header=header, id=number, ns=each["kind"], type=Marker.CYLINDER)
+    for number, obstacle in enumerate(objects, 1):
+        marker = Marker(header=header, id=number, ns=obstacle["kind"], type=Marker.CYLINDER)
         position = marker.pose.position
-        position.x, position.y, position.z = float(each["x_m"]), float(each["y_m"]), 0.5
+        position.x, position.y, position.z = float(obstacle["x_m"]), float(obstacle["y_m"]), 0.5
         marker.scale.x = marker.scale.y = 2 * radius_m
         marker.scale.z = marker.color.r = marker.color.a = 1.0
         marker.lifetime.sec = 1

@@ -92,5 +92,8 @@ class Limiter:
     def _scale(self, wish: Velocity, limit_mps: float) -> Velocity:
         speed_mps = max(math.hypot(*wish[:3]), math.hypot(*wish[3:]) * self._radius_m)
         share = limit_mps / speed_mps if speed_mps > limit_mps else 1.0
-        self._sent, self._sent_mps = tuple(each * share for each in wish), min(speed_mps, limit_mps)
+        self._sent, self._sent_mps = (
+            tuple(component * share for component in wish),
+            min(speed_mps, limit_mps),
+        )
         return self._sent

@@ -57,8 +57,8 @@ class Robot:
         defaults = dataclasses.asdict(Settings()).items()
         self._settings = settings = Settings(
             *(
-                node.declare_parameter(*each, ParameterDescriptor(dynamic_typing=True)).value
-                for each in defaults
+                node.declare_parameter(*default, ParameterDescriptor(dynamic_typing=True)).value
+                for default in defaults
             )
         )
         if node.resolve_topic_name("cmd_vel_in") == node.resolve_topic_name("cmd_vel"):
@@ -175,9 +175,9 @@ class Robot:
             self._warn(
                 "the limit is bypassed", f"others publish on {drive}; remap them to {wishes}"
             )
-        for each in self._node.get_publishers_info_by_topic(wishes):
-            if each.topic_type.endswith("Stamped") != self._settings.stamped:
-                self._warn(f"{wishes} is ignored", f"it has {each.topic_type}; change stamped")
+        for publisher in self._node.get_publishers_info_by_topic(wishes):
+            if publisher.topic_type.endswith("Stamped") != self._settings.stamped:
+                self._warn(f"{wishes} is ignored", f"it has {publisher.topic_type}; change stamped")
 
     def _ros_time_s(self) -> float:
         return float(self._node.get_clock().now().nanoseconds / 1e9)

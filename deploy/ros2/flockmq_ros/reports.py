@@ -53,11 +53,11 @@ class Reporter:
         tree = self._shared if is_shared else self._own
         if not (is_static or self.has_own_tree):
             self._tree, self.has_own_tree = tree, not is_shared
-        for each in message.transforms:
-            rotation = each.transform.rotation
-            transform = Transform(xyz(each.transform.translation), (*xyz(rotation), rotation.w))
-            stamp_s = math.inf if is_static else _seconds(each.header.stamp)
-            tree.add(each.header.frame_id, each.child_frame_id, stamp_s, transform)
+        for stamped in message.transforms:
+            rotation = stamped.transform.rotation
+            transform = Transform(xyz(stamped.transform.translation), (*xyz(rotation), rotation.w))
+            stamp_s = math.inf if is_static else _seconds(stamped.header.stamp)
+            tree.add(stamped.header.frame_id, stamped.child_frame_id, stamp_s, transform)
 
     def pose(self, now_s: float) -> dict[str, Any] | None:
         """Return the robot's pose as a reading; None if tf has no newer one."""
@@ -75,49 +75,49 @@ class Reporter:
 
     def scan_of_poses(self, message: Any, now_s: float) -> dict[str, Any]:
         """Return the scan for a `PoseArray`."""
-        found = [
-            _Found(self._kind, message.header.frame_id, xyz(each.position))
-            for each in message.poses
+        objects = [
+            _Found(self._kind, message.header.frame_id, xyz(pose.position))
+            for pose in message.poses
         ]
-        return self._scan(message.header, found, now_s)
+        return self._scan(message.header, objects, now_s)
 
     def scan_of_detections(self, message: Any, now_s: float) -> dict[str, Any]:
         """Return the scan for a `Detection3DArray`. Ids are left out, since some detectors put the class there."""
-        found = []
-        for each in message.detections:
+        objects = []
+        for detection in message.detections:
             kind, point = self._kind, None
-            if each.results:
-                best = max(each.results, key=lambda result: result.hypothesis.score)
+            if detection.results:
+                best = max(detection.results, key=lambda result: result.hypothesis.score)
                 kind, stated = best.hypothesis.class_id or kind, xyz(best.pose.pose.position)
                 point = stated if any(stated) else None
-            frame = each.header.frame_id or message.header.frame_id
-            found.append(_Found(kind, frame, point or _centre(each.bbox)))
-        return self._scan(message.header, found, now_s)
+            frame = detection.header.frame_id or message.header.frame_id
+            objects.append(_Found(kind, frame, point or _centre(detection.bbox)))
+        return self._scan(message.header, objects, now_s)
 
-    def _scan(self, header: Any, found: list[_Found], now_s: float) -> dict[str, Any]:
+    def _scan(self, header: Any, objects: list[_Found], now_s: float) -> dict[str, Any]:
         at_s, self.problem = _seconds(header.stamp), ""
         try:
             scan: dict[str, Any] = _dated("the message", at_s, now_s)
         except PlacementError as error:
-            if not found:
+            if not objects:
                 raise
             self.problem = str(error)
-            return {"objects": [{"kind": each.kind} for each in found]}
-        if not found:
+            return {"objects": [{"kind": detected.kind} for detected in objects]}
+        if not objects:
             self._place(header.frame_id, at_s, (0, 0, 0))  # an unknown sensor shows no free ground
         with suppress(PlacementError):  # the device then uses the poses that it has
             scan["pose"] = self._tree.pose(self._base, at_s)
-        return {"objects": [self._sighting(each, at_s) for each in found], **scan}
+        return {"objects": [self._sighting(detected, at_s) for detected in objects], **scan}
 
-    def _sighting(self, found: _Found, at_s: float) -> dict[str, Any]:
-        if found.point is None or not math.isfinite(sum(found.point)):
+    def _sighting(self, detected: _Found, at_s: float) -> dict[str, Any]:
+        if detected.point is None or not math.isfinite(sum(detected.point)):
             self.problem = "a detection has no position in metres; fill in its pose or bbox.center"
-            return {"kind": found.kind}
+            return {"kind": detected.kind}
         try:
-            return {"kind": found.kind, **self._place(found.frame, at_s, found.point)}
+            return {"kind": detected.kind, **self._place(detected.frame, at_s, detected.point)}
         except PlacementError as error:
             self.problem = str(error)
-            return {"kind": found.kind}
+            return {"kind": detected.kind}
 
     def _place(self, frame: str, at_s: float, point: Sequence[float]) -> dict[str, Any]:
         """Return a point on the map, or relative to the robot if the localisation has not reached its time."""

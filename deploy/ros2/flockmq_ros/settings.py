@@ -20,12 +20,12 @@ class Settings:
     port: int = 1883
 
     def __post_init__(self) -> None:
-        for each in fields(self):  # ROS reads 1 as a whole number, whatever the parameter's type
-            value, kind = getattr(self, each.name), type(each.default)
+        for field in fields(self):  # ROS reads 1 as a whole number, whatever the parameter's type
+            value, kind = getattr(self, field.name), type(field.default)
             if type(value) is int and kind in (float, str):
-                object.__setattr__(self, each.name, kind(value))
+                object.__setattr__(self, field.name, kind(value))
             elif type(value) is not kind:
-                raise ValueError(f"{each.name} is {value!r}; give a value like {each.default!r}")
+                raise ValueError(f"{field.name} is {value!r}; give a value like {field.default!r}")
         for name in ("robot_radius_m", "object_radius_m", "acceleration_mps2"):
             if not 0 < getattr(self, name) < math.inf:
                 raise ValueError(f"{name} must be a number above 0")

@@ -37,7 +37,7 @@ class Transform(NamedTuple):
     def apply(self, point: Sequence[float]) -> list[float]:
         """Return a point of the frame in the parent's coordinates."""
         norm = math.hypot(*self.rotation)
-        *axis, w = (each / norm for each in self.rotation)
+        *axis, w = (component / norm for component in self.rotation)
         once = _cross(axis, point)
         parts = zip(point, once, _cross(axis, once), self.translation, strict=True)
         return [start + 2 * (w * first + second) + shift for start, first, second, shift in parts]
@@ -45,7 +45,7 @@ class Transform(NamedTuple):
     def towards(self, other: Transform, share: float) -> Transform:
         """Interpolate, turning the shorter way."""
         alignment = sum(a * b for a, b in zip(self.rotation, other.rotation, strict=True))
-        rotation = [each if alignment >= 0 else -each for each in other.rotation]
+        rotation = [component if alignment >= 0 else -component for component in other.rotation]
         return Transform(
             _between(self.translation, other.translation, share),
             _between(self.rotation, rotation, share),
@@ -96,13 +96,13 @@ class TransformTree:
         elif stamp_s > link.newest_s:
             link.samples.append((stamp_s, transform))
         if len(self._links) > FRAMES_MAX:
-            del self._links[min(self._links.values(), key=lambda each: each.newest_s).child]
+            del self._links[min(self._links.values(), key=lambda link: link.newest_s).child]
 
     def newest(self, frame: str) -> tuple[float, str]:
         """Return the last time for which a frame's place is known, and the transform that ends then."""
         return min(
-            (each.newest_s, f"{each.parent} to {each.child}")
-            for each in self._path(frame, self._root)
+            (link.newest_s, f"{link.parent} to {link.child}")
+            for link in self._path(frame, self._root)
         )
 
     def place(
@@ -134,7 +134,7 @@ class TransformTree:
             path = self._path(self._base, self._root)
         except PlacementError:
             return None
-        moving = [each for each in path if each.newest_s < math.inf]
+        moving = [link for link in path if link.newest_s < math.inf]
         return moving[-1] if len(moving) > 1 else None
 
     def _path(self, frame: str, target: str) -> list[_Link]:

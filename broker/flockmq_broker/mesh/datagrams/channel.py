@@ -123,5 +123,5 @@ def decode_wish(plain: bytes) -> Wish:
         raise InvalidFrameError("datagram request with an invalid size or stamp")
     stamp, resets = _WISH.unpack_from(plain)
     hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _WISH.size))
-    topics = [each for each in hashes if each != _TAKES_PARTS]
+    topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_PARTS]
     return Wish(stamp, resets, topics, len(topics) < count)

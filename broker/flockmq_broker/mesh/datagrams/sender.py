@@ -75,8 +75,8 @@ class DatagramSender:
     def add(self, channel: Channel, now_ns: int) -> None:
         """Add a channel. The device's old one stays until the new one is used, since the new keys may never arrive."""
         receivers = self.receivers
-        for number, each in list(receivers.items()):
-            if each.channel.device == channel.device and each.clock is None:
+        for number, other in list(receivers.items()):
+            if other.channel.device == channel.device and other.clock is None:
                 del receivers[number]
         if len(receivers) >= CHANNELS_MAX:
             del receivers[min(receivers, key=lambda number: receivers[number].wished_ns)]
@@ -99,9 +99,9 @@ class DatagramSender:
             self.refused += 1
             return None
         if receiver.clock is None:
-            for each in list(self.receivers.values()):
-                if each.channel.device == channel.device and each is not receiver:
-                    self.remove(each.channel)
+            for other in list(self.receivers.values()):
+                if other.channel.device == channel.device and other is not receiver:
+                    self.remove(other.channel)
         if receiver.clock is None or wish.resets:
             receiver.clock = PeerClock(wish.stamp, now_ns)
         receiver.clock.hear(wish.stamp, now_ns)
@@ -114,20 +114,22 @@ class DatagramSender:
         remaining_ms, topics = stored.remaining_ms(now_ns), stored.header.topics
         if not (topics and 0 < remaining_ms < frame.NO_EXPIRY):
             return
-        for each in self.receivers.values():
-            has_ended = now_ns - each.wished_ns > WISH_MS * MS
-            if has_ended or each.clock is None or each.topics.isdisjoint(topics):
+        for receiver in self.receivers.values():
+            has_ended = now_ns - receiver.wished_ns > WISH_MS * MS
+            if has_ended or receiver.clock is None or receiver.topics.isdisjoint(topics):
                 continue
-            sent_ns = each.clock.at_least_ns(stored.counted_from_ns(remaining_ms))
+            sent_ns = receiver.clock.at_least_ns(stored.counted_from_ns(remaining_ms))
             record = frame.encode_timed(_record(stored, remaining_ms), sent_ns, is_untimed=False)
             size_bytes = len(record) + OVERHEAD_BYTES
-            if size_bytes > DATAGRAM_BYTES_MAX or each.busy_until_ns - now_ns > BURST_MS * MS:
+            if size_bytes > DATAGRAM_BYTES_MAX or receiver.busy_until_ns - now_ns > BURST_MS * MS:
                 self.left_out += 1
-                each.channel.skip()  # the receiver then takes the topic from its links again
+                receiver.channel.skip()  # the receiver then takes the topic from its links again
             else:
-                each.busy_until_ns = max(each.busy_until_ns, now_ns) + size_bytes * NS_PER_BYTE
-                each.value_ns = now_ns
-                self.outgoing += each.seal(record)
+                receiver.busy_until_ns = (
+                    max(receiver.busy_until_ns, now_ns) + size_bytes * NS_PER_BYTE
+                )
+                receiver.value_ns = now_ns
+                self.outgoing += receiver.seal(record)
 
 
 def _record(stored: EncodedBundle, remaining_ms: int) -> bytes:

@@ -72,11 +72,11 @@ class Muting:
     def has_only_sample(self, topic: str, now_ns: int) -> bool:
         """Return whether an origin may have published newer values on a topic than this device has."""
         return any(
-            now_ns - each.heard_ns < SAMPLE_AGE_MS_MAX * MS
+            now_ns - record.heard_ns < SAMPLE_AGE_MS_MAX * MS
             and (key in self.muted or key in self._repeats)
             and not self.arrivals.needs_no_link(key)
-            for key, each in self._topics.items()
-            if each.name == topic
+            for key, record in self._topics.items()
+            if record.name == topic
         )
 
     def hear(self, header: Header, now_ns: int) -> bool:
@@ -84,11 +84,11 @@ class Muting:
         has_unknown = not self._topics
         if self._topics:
             for topic_hash in header.topics:
-                known = self._topics.get(mute_key(header.origin, topic_hash))
-                if known is None:
+                record = self._topics.get(mute_key(header.origin, topic_hash))
+                if record is None:
                     has_unknown = True
                 else:
-                    known.heard_ns = now_ns
+                    record.heard_ns = now_ns
         return has_unknown and is_narrow(header)
 
     def on_datagram(self, origin: str, topic: str, now_ns: int, *, follows_loss: bool) -> None:
@@ -153,9 +153,9 @@ class Muting:
         if not (self._topics or self._repeats):
             return
         self._topics = {
-            key: each
-            for key, each in self._topics.items()
-            if now_ns - each.heard_ns < FORGET_MS * MS
+            key: record
+            for key, record in self._topics.items()
+            if now_ns - record.heard_ns < FORGET_MS * MS
         }
         before, self.muted = (
             self.muted,

@@ -48,10 +48,10 @@ class Sampler:
         """Set the longest time between two samples of a topic. With 0, every message is a sample."""
         if interval_ms > 0 and topic not in self._topics and len(self._topics) < TOPICS_MAX:
             self._topics[topic] = _Topic()
-        if (known := self._topics.get(topic)) is not None:
-            if interval_ms < known.interval_ms:
+        if (sampled := self._topics.get(topic)) is not None:
+            if interval_ms < sampled.interval_ms:
                 self.hurry(topic)
-            known.interval_ms = interval_ms
+            sampled.interval_ms = interval_ms
 
     def hurry(self, topic: str) -> None:
         """Schedule a topic's newest message to be sent to all devices, unless it already was."""
@@ -87,12 +87,12 @@ class Sampler:
 
     def next_ns(self) -> int | None:
         """Return when the next skipped message is due to be sent to all devices; None if there is none."""
-        return min([each.due_ns for each in self.skipped.values()]) if self.skipped else None
+        return min([sample.due_ns for sample in self.skipped.values()]) if self.skipped else None
 
     def take_due(self, now_ns: int) -> list[Skipped]:
         """Remove and return the skipped messages that are now due to be sent to all devices."""
-        due = [each for each in self.skipped.values() if each.due_ns <= now_ns]
-        for each in due:
-            del self.skipped[each.message.topic]
-            self._topics[each.message.topic].sampled_ns = each.published_ns
+        due = [sample for sample in self.skipped.values() if sample.due_ns <= now_ns]
+        for sample in due:
+            del self.skipped[sample.message.topic]
+            self._topics[sample.message.topic].sampled_ns = sample.published_ns
         return due

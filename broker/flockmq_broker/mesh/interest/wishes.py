@@ -31,13 +31,17 @@ class Wishes:
         """
         origins = self._until_ns
         if origin not in origins and len(origins) >= ORIGINS_MAX:
-            ends_ns, stalest = min([(max(each.values()), name) for name, each in origins.items()])
+            ends_ns, stalest = min(
+                [(max(wishes.values()), name) for name, wishes in origins.items()]
+            )
             if until_ns - ends_ns < STALE_MS * MS:
                 return False
             del origins[stalest]
         topics, key = origins.setdefault(origin, {}), text_hash(topic)
         if key not in topics and len(topics) >= TOPICS_MAX:
-            ends_ns, stalest_key = min([(end_ns, each) for each, end_ns in topics.items()])
+            ends_ns, stalest_key = min(
+                [(end_ns, topic_hash) for topic_hash, end_ns in topics.items()]
+            )
             if until_ns - ends_ns < STALE_MS * MS:
                 return False
             del topics[stalest_key]
@@ -55,7 +59,7 @@ class Wishes:
                 del topics[key]
             if not topics:
                 del self._until_ns[origin]
-        self._twice = {each for each in self._twice if self.has(each[0], each[1])}
+        self._twice = {wish for wish in self._twice if self.has(wish[0], wish[1])}
 
     def has(self, origin: str, topic_hash: int) -> bool:
         """Return whether this device subscribes to an origin's topic."""

@@ -35,7 +35,7 @@ def near_names(device: str, peers: list[Peer]) -> list[str]:
 
 def candidates_for(name: str, near: list[str]) -> tuple[str, ...]:
     """Return the devices in `near` that may offer a two-hop path to the neighbour `name`; none if there are too few."""
-    names = [each for each in near[:DETOURS_MAX] if each < name]
+    names = [other for other in near[:DETOURS_MAX] if other < name]
     return tuple(names) if len(names) >= DETOURS_NEEDED else ()
 
 

@@ -74,14 +74,16 @@ def plan_wireless(peers: list[Peer]) -> Plan:
     for members in _backbones(peers):
         uplink = _best_uplink(members)
         distance_ms = _distance_over_ms(uplink)
-        spares = [each for each in members if each is not uplink and _may_rest(each, distance_ms)]
+        spares = [
+            member for member in members if member is not uplink and _may_rest(member, distance_ms)
+        ]
         if not spares and len(peers) > 1:
             continue
         plan.uplinks.append(uplink)
-        plan.uses.update({each.name: SPARE for each in spares})
+        plan.uses.update({spare.name: SPARE for spare in spares})
         plan.uses[uplink.name] = UPLINK
         # The uplink answers if any member does, so a spare that answers is a second path.
-        if plan.distance_ms is None and any(not each.role.is_overdue for each in spares):
+        if plan.distance_ms is None and any(not spare.role.is_overdue for spare in spares):
             plan.distance_ms = distance_ms
             _rest_links_to_leaves(plan, measured, uplink)
     return plan
@@ -99,7 +101,7 @@ def _rest_links_to_leaves(plan: Plan, peers: list[Peer], uplink: Peer) -> None:
 
 def _backbones(peers: list[Peer]) -> list[list[Peer]]:
     """Group the wired neighbours by backbone, the largest first. Omit those much slower to reach than the nearest."""
-    nearest_ms = min([_rtt_ms(each) for each in peers if each.role.rtt_ms is not None], default=0)
+    nearest_ms = min([_rtt_ms(peer) for peer in peers if peer.role.rtt_ms is not None], default=0)
     by_root: dict[str, list[Peer]] = {}
     for peer in _measured(peers):
         if peer.role.received.hops < HOPS_MAX and _rtt_ms(peer) <= nearest_ms + DETOUR_MS:

@@ -47,7 +47,7 @@ def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) ->
 
 def are_periodic(messages: list[Message]) -> bool:
     """Return whether all messages are heartbeats or reports of resource usage."""
-    return all(_PERIODIC.fullmatch(each.topic) for each in messages)
+    return all(_PERIODIC.fullmatch(message.topic) for message in messages)
 
 
 def is_bookkeeping(stored: EncodedBundle) -> bool:
@@ -60,7 +60,9 @@ def is_bookkeeping(stored: EncodedBundle) -> bool:
         return not is_narrow(header)
     if priority != NORMAL_PRIORITY or not header.lane & KEPT or not stored.messages:
         return False
-    return all(each.retained and each.topic.startswith("flock/v1/") for each in stored.messages)
+    return all(
+        message.retained and message.topic.startswith("flock/v1/") for message in stored.messages
+    )
 
 
 class SharedFrame:

@@ -54,7 +54,9 @@ _DROP_ORDER: Final = [
     URGENT,
     CONTROL,
 ]
-_DROPPABLE_ORDER: Final = [each for each in _DROP_ORDER if each in DROPPABLE]
+_DROPPABLE_ORDER: Final = [
+    traffic_class for traffic_class in _DROP_ORDER if traffic_class in DROPPABLE
+]
 LONE_BYTES_MAX: Final = 16 * 1024
 """The largest bundle that may skip the queues: a large track report, and far less than any limit of the outbox."""
 _BYTES_PER_BUNDLE: Final = CONGESTED_BYTES // CONGESTED_BUNDLES
@@ -149,7 +151,7 @@ class Outbox:
         self._queue_lone()
         if self.count and len(self._queues[self._last_class]) == self.count:
             return [self._last_class]
-        return [each for each, queue in enumerate(self._queues) if queue]
+        return [traffic_class for traffic_class, queue in enumerate(self._queues) if queue]
 
     def add(self, stored: EncodedBundle) -> None:
         """Queue a bundle, unless it is reliable and queued already."""
@@ -212,22 +214,22 @@ class Outbox:
         """Set whether the neighbour is behind. When it falls behind, best-effort bundles move to a droppable queue."""
         if is_behind and not self._is_behind:
             self._queue_lone()
-            for each in (NORMAL, TELEMETRY, BULK):
-                self._move(each, SURPLUS, lambda stored: not stored.header.lane & KEPT)
+            for traffic_class in (NORMAL, TELEMETRY, BULK):
+                self._move(traffic_class, SURPLUS, lambda stored: not stored.header.lane & KEPT)
         self._is_behind = is_behind
 
     def let_streams_lag(self) -> None:
         """Move the reliable streams with at least an average backlog to a separate queue, until they have caught up."""
         self._queue_lone()
         sizes: dict[Stream, int] = {}
-        for each in (NORMAL, TELEMETRY, BULK):
-            for (stored,) in self._queues[each]:
+        for traffic_class in (NORMAL, TELEMETRY, BULK):
+            for (stored,) in self._queues[traffic_class]:
                 if stored.header.lane & KEPT and not stored.header.to:
                     sizes[stored.stream] = sizes.get(stored.stream, 0) + stored.weight_bytes
         least_bytes = sum(sizes.values()) // max(len(sizes), 1)
         self._lagging.update([stream for stream, size in sizes.items() if size >= least_bytes])
-        for each in (NORMAL, TELEMETRY, BULK):
-            self._move(each, LAGGING, self._lags)
+        for traffic_class in (NORMAL, TELEMETRY, BULK):
+            self._move(traffic_class, LAGGING, self._lags)
 
     def clear(self) -> None:
         """Drop all queued bundles."""
@@ -287,7 +289,9 @@ class Outbox:
             # Timely bundles go before reliable ones only if they are the cause.
             is_flood = 4 * self._droppable_bytes > size_bytes or 4 * self._droppable_count > count
             order = _DROPPABLE_ORDER if is_flood else _DROP_ORDER
-            self._remove_first(next(each for each in order if self._queues[each]))
+            self._remove_first(
+                next(traffic_class for traffic_class in order if self._queues[traffic_class])
+            )
             self.dropped += 1
 
     def _supersedes(self, newer: EncodedBundle, older: EncodedBundle) -> bool:

@@ -34,7 +34,7 @@ class PreviewQueue:
 
     def keep_origins(self, origins: set[str]) -> None:
         """Forget the sent previews and the last requests of all origins that are not in `origins`."""
-        for origin in [each for each in self.sent if each not in origins]:
+        for origin in [origin for origin in self.sent if origin not in origins]:
             del self.sent[origin]
-        for origin in [each for each in self.last_request if each not in origins]:
+        for origin in [origin for origin in self.last_request if origin not in origins]:
             del self.last_request[origin]

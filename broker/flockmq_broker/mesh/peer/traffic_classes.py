@@ -91,12 +91,19 @@ class Scheduler:
     def choose(self, ready: list[int]) -> int:
         """Return one of the classes that have something to send, which are given in rising order."""
         left_bytes = self._left_bytes
-        for each in ready:
-            if left_bytes[each] > 0:
-                return each
-        rounds = min([-left_bytes[each] // _SHARES_BYTES[each] + 1 for each in ready])
-        for each, share_bytes in enumerate(_SHARES_BYTES):
-            left_bytes[each] = min(left_bytes[each] + rounds * share_bytes, share_bytes)
+        for traffic_class in ready:
+            if left_bytes[traffic_class] > 0:
+                return traffic_class
+        rounds = min(
+            [
+                -left_bytes[traffic_class] // _SHARES_BYTES[traffic_class] + 1
+                for traffic_class in ready
+            ]
+        )
+        for traffic_class, share_bytes in enumerate(_SHARES_BYTES):
+            left_bytes[traffic_class] = min(
+                left_bytes[traffic_class] + rounds * share_bytes, share_bytes
+            )
         return self.choose(ready)
 
     def charge(self, traffic_class: int, size_bytes: int) -> None:

@@ -87,8 +87,8 @@ class GapSearch:
         for name, peer in peers.items():
             reached = peer.progress.position(stream)
             if reached > self.position:
-                known = peer.progress.entries.get(stream)
-                self.ahead[name] = (reached, known[1] if known is not None else START)
+                entry = peer.progress.entries.get(stream)
+                self.ahead[name] = (reached, entry[1] if entry is not None else START)
 
     def holders(self) -> list[str]:
         """Return the neighbours that claim to hold the missing bundles, without those that failed too often.
@@ -131,7 +131,7 @@ class GapSearch:
         """
         waiting = self.mine.waiting.values() if self.mine else ()
         return name == self.stream[0] and all(
-            each.header.previous > self.position for each in waiting
+            stored.header.previous > self.position for stored in waiting
         )
 
     def fallbacks(self) -> list[str]:

@@ -71,12 +71,12 @@ class HoleSearch:
     def __init__(
         self,
         holes: Holes,
-        kept: dict[Stream, ReliableStream],
+        streams: dict[Stream, ReliableStream],
         log: BundleLog,
         peers: dict[str, Peer],
         repair: GapRepair,
     ) -> None:
-        self._holes, self._kept, self._log = holes, kept, log
+        self._holes, self._kept, self._log = holes, streams, log
         self._peers, self._repair = peers, repair
         self._pause_ms = SEARCH_PAUSE_MS
         self._due_ns = 0
@@ -127,10 +127,10 @@ class HoleSearch:
         rows: list[BundleRange] = []
         for origin, lane, *numbers in request.ranges:
             stream = (origin, lane)
-            if (kept := self._kept.get(stream)) is None:
+            if (reliable := self._kept.get(stream)) is None:
                 continue
-            wanted = (numbers[0], numbers[1]), min((numbers[2], numbers[3]), kept.position)
-            for gap in self._log.gaps(stream, *wanted):
+            requested = (numbers[0], numbers[1]), min((numbers[2], numbers[3]), reliable.position)
+            for gap in self._log.gaps(stream, *requested):
                 for after, upto in self._join(stream, gap, asker, now_ns)[: room - len(rows)]:
                     forwarded = _Forwarded(after, upto, asker.name, now_ns)
                     self.forwarded.setdefault(stream, []).append(forwarded)
@@ -140,25 +140,27 @@ class HoleSearch:
 
     def _join(self, stream: Stream, gap: Span, asker: Peer, now_ns: int) -> list[Span]:
         """Add a neighbour to the pending searches that overlap a gap. Return the parts of the gap that none covers."""
-        known = self.forwarded.get(stream, [])
-        asker.work_budget.charge(1 + len(known), "searches", now_ns)
+        searches = self.forwarded.get(stream, [])
+        asker.work_budget.charge(1 + len(searches), "searches", now_ns)
         after, upto = gap
-        overlapping = [each for each in known if each.after < upto and after < each.upto]
-        for each in overlapping:
-            each.askers[asker.name] = None
-        return gaps_between(sorted((each.after, each.upto) for each in overlapping), after, upto)
+        overlapping = [search for search in searches if search.after < upto and after < search.upto]
+        for search in overlapping:
+            search.askers[asker.name] = None
+        return gaps_between(
+            sorted((search.after, search.upto) for search in overlapping), after, upto
+        )
 
     def awaits(self, stored: EncodedBundle) -> bool:
         """Return whether a bundle answers a search that this device has forwarded."""
         ranges = self.forwarded.get(stored.stream, ())
-        return any(each.awaits(stored) for each in ranges)
+        return any(search.awaits(stored) for search in ranges)
 
     def pass_back(self, sender: Peer, stored: EncodedBundle, now_ns: int) -> None:
         """Relay a verified bundle that answers a forwarded search to the neighbours that have asked for it."""
-        for each in self.forwarded[stored.stream]:
-            if each.awaits(stored):
-                each.answered, each.until_ns = stored.position, now_ns + SEARCH_MS * MS
-                for name in each.askers:
+        for search in self.forwarded[stored.stream]:
+            if search.awaits(stored):
+                search.answered, search.until_ns = stored.position, now_ns + SEARCH_MS * MS
+                for name in search.askers:
                     peer = self._peers.get(name)
                     if peer is None or peer is sender or not peer.accepts_bundles:
                         continue
@@ -170,5 +172,5 @@ class HoleSearch:
         self.forwarded = {
             stream: recent
             for stream, ranges in self.forwarded.items()
-            if (recent := [each for each in ranges if each.until_ns > now_ns])
+            if (recent := [search for search in ranges if search.until_ns > now_ns])
         }

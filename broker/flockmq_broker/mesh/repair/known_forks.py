@@ -22,7 +22,7 @@ class KnownForks:
     __slots__ = ("_entered_from", "ends", "unstored")
 
     def __init__(self, restored: RestoredState) -> None:
-        self.ends = {stream: each.ends for stream, each in restored.forks.items() if each.ends}
+        self.ends = {stream: forks.ends for stream, forks in restored.forks.items() if forks.ends}
         self._entered_from: dict[Stream, dict[int, Position]] = {}
         self.unstored: dict[Stream, None] = {}
         """The streams that have changed since the last commit."""
@@ -74,8 +74,8 @@ class KnownForks:
         """Return all that is known of the streams that have changed."""
         streams, self.unstored = self.unstored, {}
         return {
-            each: StreamForks(self.ends.get(each, {}), self._entered_from.get(each, {}))
-            for each in streams
+            stream: StreamForks(self.ends.get(stream, {}), self._entered_from.get(stream, {}))
+            for stream in streams
         }
 
     def _raise(

@@ -67,14 +67,14 @@ def on_revoked(state: MeshState, header: Header) -> None:
 
 def _incarnations(state: MeshState, stream: Stream) -> list[int]:
     """Return a stream's latest incarnations, as far back as the log has their first bundles."""
-    found: list[int] = []
+    incarnations: list[int] = []
     incarnation = state.kept[stream].position[0]
-    while len(found) < FORK_INCARNATIONS_MAX:
+    while len(incarnations) < FORK_INCARNATIONS_MAX:
         if (first := state.log.get(stream, (incarnation, 1))) is None:
             break
-        found.append(incarnation)
+        incarnations.append(incarnation)
         incarnation = first.header.previous[0]
-    return found
+    return incarnations
 
 
 def _admit(state: MeshState, first: Header) -> Position:

@@ -74,7 +74,7 @@ def on_request(
     # A neighbour that asks for the start of the log also lacks what has left the log.
     before = (first[0], first[1] - oldest.skip.bundles) if oldest.skip else oldest.header.previous
     if before > state.log.low_water_marks.get(stream, START):
-        bundles = [each for each in bundles if each.position >= first]
+        bundles = [bundle for bundle in bundles if bundle.position >= first]
     if before <= peer.progress.position(stream) and _is_short_and_gapless(peer, backlog):
         bundles = [
             bundle
@@ -114,7 +114,9 @@ def run_housekeeping(state: MeshState, now_ns: int) -> None:
         if queue.sent or queue.last_request:
             queue.keep_origins(origins)
         if queue.review_ns and peer.progress.digests_received and _takes_previews(peer):
-            for origin in [each for each, due_ns in queue.review_ns.items() if due_ns <= now_ns]:
+            for origin in [
+                origin for origin, due_ns in queue.review_ns.items() if due_ns <= now_ns
+            ]:
                 del queue.review_ns[origin]
                 _review(state, peer, origin)
 
@@ -125,9 +127,9 @@ def _review(state: MeshState, peer: Peer, origin: str) -> None:
     passed, low_water = peer.progress.entries.get(stream, (START, START))
     own_low_water = state.log.low_water_marks.get(stream, START)
     lacking = [
-        each
-        for each in state.newest_events.bundles(origin)
-        if each.position <= low_water or passed < each.position <= own_low_water
+        bundle
+        for bundle in state.newest_events.bundles(origin)
+        if bundle.position <= low_water or passed < bundle.position <= own_low_water
     ]
     _queue(state, peer, origin, lacking)
 
@@ -139,9 +141,11 @@ def _takes_previews(peer: Peer) -> bool:
 def _queue(state: MeshState, peer: Peer, origin: str, bundles: list[EventBundle]) -> None:
     """Queue previews of the bundles not yet sent on this link: present obstacles first, then removals."""
     queue, authenticator = peer.frame_builder.previews, state.authenticator
-    current = {each.position for each in state.newest_events.bundles(origin)}
+    current = {bundle.position for bundle in state.newest_events.bundles(origin)}
     sent = queue.sent[origin] = queue.sent.get(origin, set()) & current
-    unsent = sorted([each for each in bundles if each.position not in sent], key=has_only_removals)
+    unsent = sorted(
+        [bundle for bundle in bundles if bundle.position not in sent], key=has_only_removals
+    )
     for bundle in unsent[: LOG_BUNDLES_MAX - len(queue.waiting)]:
         sent.add(bundle.position)
         header, head = bundle.header, bundle.head
@@ -176,7 +180,9 @@ def receive(
     except InvalidBundleError as error:
         raise InvalidFrameError(str(error)) from None
     stored = EncodedBundle(header, head, body, sent_ns + remaining_ms * MS, RESENT)
-    if accept(state, stored, [each for each in events if text_hash(each.topic) in topics], now_ns):
+    if accept(
+        state, stored, [event for event in events if text_hash(event.topic) in topics], now_ns
+    ):
         for other in state.peers.values():
             if other is not peer:
                 schedule_review(other, [header.origin], now_ns)
@@ -207,6 +213,6 @@ def _show(
     stream = state.kept.get(header.stream)
     is_passed = stream is not None and header.position <= stream.position
     is_history = is_passed or header.origin == state.device
-    if alive := [each for each in events if made_ns + each.lifetime_ms * MS > now_ns]:
+    if alive := [event for event in events if made_ns + event.lifetime_ms * MS > now_ns]:
         delivery = DeliveryEvent(header.origin, header.incarnation, alive, is_history, made_ns)
         state.events.append(PreviewEvent(delivery))

@@ -100,8 +100,8 @@ class _Mover:
         self._changes = changes
         self._device = device
         self._authenticator = authenticator
-        known = [at[0] for stream, at in restored.passed.items() if stream[0] == device]
-        self.incarnation = max(restored.incarnation, max(known, default=0) + 1)
+        incarnations = [at[0] for stream, at in restored.passed.items() if stream[0] == device]
+        self.incarnation = max(restored.incarnation, max(incarnations, default=0) + 1)
 
     def move(self, old: Header, old_body: bytes) -> None:
         """Republish a bundle of the former name, with only those messages that the new name may publish."""

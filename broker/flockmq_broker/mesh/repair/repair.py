@@ -162,8 +162,8 @@ class GapRepair:
         return [
             stream
             for stream in self._gaps
-            if (known := peer.progress.entries.get(stream)) is not None
-            and known[0] > (self._streams[stream].position if stream in self._streams else START)
+            if (entry := peer.progress.entries.get(stream)) is not None
+            and entry[0] > (self._streams[stream].position if stream in self._streams else START)
         ]
 
     def forget_peer(self, name: str) -> None:

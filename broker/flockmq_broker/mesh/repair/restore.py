@@ -221,7 +221,11 @@ def _restore_events(
     decoded = _decode_own(state, guard, events.head, events.body, events.expires, step_ms, now_ns)
     if decoded is not None:
         (stored, messages), topics = decoded, set(events.topics)
-        newest = [each for each in guard.permitted(stored.header, messages) if each.topic in topics]
+        newest = [
+            message
+            for message in guard.permitted(stored.header, messages)
+            if message.topic in topics
+        ]
         state.newest_events.add(stored, newest)
 
 

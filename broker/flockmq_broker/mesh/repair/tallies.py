@@ -85,12 +85,12 @@ class Tallies:
 
     def __init__(
         self,
-        kept: dict[Stream, ReliableStream],
+        streams: dict[Stream, ReliableStream],
         log: BundleLog,
         holes: Holes,
         restored: RestoredState,
     ) -> None:
-        self._kept, self._log, self._holes = kept, log, holes
+        self._kept, self._log, self._holes = streams, log, holes
         self._tallies = {
             stream: _Tally(*stored)
             for stream, stored in restored.tallies.items()
@@ -177,8 +177,8 @@ class Tallies:
 
     def is_incomplete(self, stream: Stream) -> bool:
         """Return whether a stream has begun here, and its total number of messages is unknown."""
-        kept = self._kept.get(stream)
-        return kept is not None and kept.position > START and self.total(stream) is None
+        reliable = self._kept.get(stream)
+        return reliable is not None and reliable.position > START and self.total(stream) is None
 
     def is_comparable(self, stream: Stream, total: Total) -> bool:
         """Return whether a neighbour's message count starts at the same position as this device's, if this has one."""
@@ -211,22 +211,22 @@ class Tallies:
     def add_shortfall(self, stream: Stream, new: Shortfall) -> None:
         """Record how many messages are missing in a range, and merge that with adjacent or overlapping records."""
         others = []
-        for each in self._shortfalls.get(stream, ()):
-            if each.upto < new.after or new.upto < each.after:
-                others.append(each)
+        for shortfall in self._shortfalls.get(stream, ()):
+            if shortfall.upto < new.after or new.upto < shortfall.after:
+                others.append(shortfall)
             else:
-                after, upto = min(each.after, new.after), max(each.upto, new.upto)
-                new = Shortfall(after, upto, *_count_of(each).plus(_count_of(new)))
+                after, upto = min(shortfall.after, new.after), max(shortfall.upto, new.upto)
+                new = Shortfall(after, upto, *_count_of(shortfall).plus(_count_of(new)))
         self._replace(stream, sorted([*others, new])[-HOLES_MAX:])
         self._drop_closed(stream)
 
     def on_filled(self, stream: Stream, position: Position, messages: int) -> None:
         """Count messages that have arrived late. Call it after their range is removed from the holes."""
         shortfalls = self._shortfalls.get(stream, [])
-        for at, each in enumerate(shortfalls):
-            if each.after < position <= each.upto:
-                left = each._replace(messages=max(0, each.messages - messages))
-                is_open = self._holes.overlaps(stream, each.after, each.upto)
+        for at, shortfall in enumerate(shortfalls):
+            if shortfall.after < position <= shortfall.upto:
+                left = shortfall._replace(messages=max(0, shortfall.messages - messages))
+                is_open = self._holes.overlaps(stream, shortfall.after, shortfall.upto)
                 still_open = [left] if is_open and _is_plausible(left) else []
                 self._replace(stream, [*shortfalls[:at], *still_open, *shortfalls[at + 1 :]])
                 return
@@ -238,7 +238,11 @@ class Tallies:
     def on_filled_uncounted(self, stream: Stream, after: Position, upto: Position) -> None:
         """Discard the message counts for a missing range that held an unknown number of obsolete messages."""
         shortfalls = self._shortfalls.get(stream, [])
-        others = [each for each in shortfalls if each.upto <= after or upto <= each.after]
+        others = [
+            shortfall
+            for shortfall in shortfalls
+            if shortfall.upto <= after or upto <= shortfall.after
+        ]
         if len(others) < len(shortfalls):
             self._replace(stream, others)
         tally = self._tallies.get(stream)
@@ -258,14 +262,16 @@ class Tallies:
         counts: dict[str, MessageCount] = {}
         for stream in sorted(self._holes.by_stream):
             count = self._uncounted(stream, self._holes.spans(stream))
-            for each in self._shortfalls.get(stream, ()):
-                count = count.plus(_count_of(each))
+            for shortfall in self._shortfalls.get(stream, ()):
+                count = count.plus(_count_of(shortfall))
             counts[stream[0]] = counts.get(stream[0], MessageCount()).plus(count)
         return {origin: count for origin, count in counts.items() if count.messages}
 
     def _uncounted(self, stream: Stream, holes: list[Span]) -> MessageCount:
         """Return a lower bound of the missing messages, one per bundle, in the parts of `holes` that have no count."""
-        counted = [(each.after, each.upto) for each in self._shortfalls.get(stream, ())]
+        counted = [
+            (shortfall.after, shortfall.upto) for shortfall in self._shortfalls.get(stream, ())
+        ]
         bundles = 0
         for after, upto in holes:
             inside = [span for span in counted if span[0] < upto and after < span[1]]
@@ -276,11 +282,11 @@ class Tallies:
         """Drop a stream's records of missing messages whose holes are filled; return how many messages they counted."""
         still_open, count = [], MessageCount()
         shortfalls = self._shortfalls.get(stream, [])
-        for each in shortfalls:
-            if self._holes.overlaps(stream, each.after, each.upto):
-                still_open.append(each)
+        for shortfall in shortfalls:
+            if self._holes.overlaps(stream, shortfall.after, shortfall.upto):
+                still_open.append(shortfall)
             else:
-                count = count.plus(_count_of(each))
+                count = count.plus(_count_of(shortfall))
         if len(still_open) < len(shortfalls):
             self._replace(stream, still_open)
         return count

@@ -37,11 +37,11 @@ class TallyExchange:
     def __init__(
         self,
         tallies: Tallies,
-        kept: dict[Stream, ReliableStream],
+        streams: dict[Stream, ReliableStream],
         log: BundleLog,
         peers: dict[str, Peer],
     ) -> None:
-        self._tallies, self._kept, self._log, self._peers = tallies, kept, log, peers
+        self._tallies, self._kept, self._log, self._peers = tallies, streams, log, peers
         self.asks = True
         """Whether this device asks neighbours for message counts. A node that joins the mesh only briefly does not."""
         self.deferred: dict[Stream, Total] = {}

@@ -78,8 +78,8 @@ class VersionVector:
                 entry_hash(stream, position, low_water_marks[stream]) - self._hashes[stream]
             )
         raised: list[DigestEntry] = []
-        for origin, lane, incarnation, sequence, *held in rows:
-            low_water = low_water_marks.get((origin, lane), (held[0], held[1]))
+        for origin, lane, incarnation, sequence, *row_low_water in rows:
+            low_water = low_water_marks.get((origin, lane), (row_low_water[0], row_low_water[1]))
             raised.append((origin, lane, incarnation, sequence, low_water[0], low_water[1]))
         return vector_hash & HASH_MASK, raised
 

@@ -76,7 +76,7 @@ def _insert(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
         bucket = bucket[:at] + bucket[at + TOMBSTONE_BYTES :]
     row, offsets = _ROW.pack(clock, key, rank), range(0, len(bucket), TOMBSTONE_BYTES)
     at = TOMBSTONE_BYTES * bisect_left(
-        offsets, row, key=lambda each: bucket[each : each + TOMBSTONE_BYTES]
+        offsets, row, key=lambda offset: bucket[offset : offset + TOMBSTONE_BYTES]
     )
     return b"".join((bucket[:at], row, bucket[at:]))
 
@@ -100,10 +100,10 @@ def _first_to_evict(bucket: bytes, transient_min: int) -> int:
 
 def _offset_of(bucket: bytes, key: int) -> int:
     """Return the offset of a topic's tombstone in a bucket; negative if it has none."""
-    wanted = key.to_bytes(8, "big")
-    at = bucket.find(wanted)
+    key_bytes = key.to_bytes(8, "big")
+    at = bucket.find(key_bytes)
     while at >= 0 and at % TOMBSTONE_BYTES != _KEY_AT:
-        at = bucket.find(wanted, at + 1)
+        at = bucket.find(key_bytes, at + 1)
     return at - _KEY_AT
 
 
@@ -176,9 +176,7 @@ class CompactedTombstones:
 
     def of_days(self, number: int, days: set[int]) -> list[CompactedTombstone]:
         """Return the tombstones in a bucket that are of the given days, which are numbered as in `sums`."""
-        return [
-            each for each in _ROW.iter_unpack(self._buckets[number]) if _day_of(each[0]) in days
-        ]
+        return [row for row in _ROW.iter_unpack(self._buckets[number]) if _day_of(row[0]) in days]
 
     def _count(self, tombstone: CompactedTombstone, sign: int) -> None:
         clock, key, rank = tombstone

@@ -38,9 +38,11 @@ class Differences:
 
     def note(self, topic: str, clock: int, now_ns: int) -> None:
         """Record that the neighbour lacks the entry with this stamp."""
-        known = self._findings.get(topic)
-        if known is not None or len(self._findings) < DIFFERENCES_MAX:
-            first_ns = known.first_ns if known is not None and known.clock == clock else now_ns
+        finding = self._findings.get(topic)
+        if finding is not None or len(self._findings) < DIFFERENCES_MAX:
+            first_ns = (
+                finding.first_ns if finding is not None and finding.clock == clock else now_ns
+            )
             self._findings[topic] = _Finding(clock, first_ns, now_ns)
 
     def on_compared(self, now_ns: int, *, are_equal: bool) -> None:

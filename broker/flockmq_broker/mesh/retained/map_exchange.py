@@ -260,7 +260,7 @@ class MapExchange:
                         size += len(topic)
                 size += len(topic) + entry.size_bytes + _ROW_BYTES
         if proven:
-            lifetimes_ms = [retained.left_ms(each, now_ns) for each, _, _ in proven]
+            lifetimes_ms = [retained.left_ms(topic, now_ns) for topic, _, _ in proven]
             return encode_control(Proofs(proven, lifetimes_ms))
         return encode_control(Entries(rows, properties, left_ms)) if rows else None
 
@@ -282,8 +282,8 @@ class MapExchange:
 
 def enqueue(due: dict[_Key, None], more: list[_Key]) -> None:
     """Queue items up to RECONCILE_DUE_MAX. The next digest reveals any that were left out."""
-    for each in more[: RECONCILE_DUE_MAX - len(due)]:
-        due[each] = None
+    for key in more[: RECONCILE_DUE_MAX - len(due)]:
+        due[key] = None
 
 
 def take(waiting: dict[_Key, None]) -> list[_Key]:

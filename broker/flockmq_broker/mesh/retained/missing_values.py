@@ -127,13 +127,13 @@ class MissingValues:
 
     def _next_device(self) -> str:
         state = self._state
-        wanted = state.retained.get(next(iter(state.retained.missing)))
-        assert wanted is not None, "its place is held"
-        first = list(dict.fromkeys((*sorted(state.peers), wanted.origin)))
+        placeholder = state.retained.get(next(iter(state.retained.missing)))
+        assert placeholder is not None, "its place is held"
+        first = list(dict.fromkeys((*sorted(state.peers), placeholder.origin)))
         if self._tries <= len(first):
             return first[self._tries - 1]
-        others = {*state.incarnations, wanted.origin} - {state.device}
-        return state.random.choice(sorted(others or {wanted.origin}))
+        others = {*state.incarnations, placeholder.origin} - {state.device}
+        return state.random.choice(sorted(others or {placeholder.origin}))
 
     def _ask(self, device: str, now_ns: int) -> None:
         state = self._state
@@ -178,11 +178,14 @@ class MissingValues:
     def _accept(self, value: Message, left_ms: int | None, now_ns: int) -> bool:
         """Store and deliver a value if it matches its placeholder. Return whether it was accepted."""
         state, topic = self._state, value.topic
-        held = state.retained.get(topic) if topic in state.retained.missing else None
-        if held is None or (held.rank, held.clock) != (value.rank, value.clock):
+        placeholder = state.retained.get(topic) if topic in state.retained.missing else None
+        if placeholder is None or (placeholder.rank, placeholder.clock) != (
+            value.rank,
+            value.clock,
+        ):
             return False
         if not self._is_proven(value) or not self._guard.may_publish(
-            held.origin, topic, value.payload, value.rank
+            placeholder.origin, topic, value.payload, value.rank
         ):
             return False
         is_known = state.retained.missing[topic] == digest_of(value.payload)
@@ -192,12 +195,14 @@ class MissingValues:
             if proof is None
             else proven_made_ns(state, value, left_ms, now_ns)
         )
-        if made_ns is None or not self._intake.retain(held.origin, value, made_ns, reconciled=True):
+        if made_ns is None or not self._intake.retain(
+            placeholder.origin, value, made_ns, reconciled=True
+        ):
             return False
         if proof is not None:
             state.changes.proofs[topic] = proof  # the store drops the proof with the placeholder
         if not is_known and not state.has_expired(value, made_ns, now_ns):
-            state.deliver(held.origin, 0, [value], made_ns=made_ns)
+            state.deliver(placeholder.origin, 0, [value], made_ns=made_ns)
         return True
 
     def _is_proven(self, value: Message) -> bool:
@@ -216,15 +221,15 @@ class MissingValues:
         """Answer the requests of this turn that name this device: the latest one of each sender."""
         state = self._state
         requests, state.value_requests = state.value_requests, []
-        wanted: dict[str, list[int]] = {}
+        by_sender: dict[str, list[int]] = {}
         for sender, payload in requests:
             try:
                 request = _decode(payload)
             except (msgspec.DecodeError, UnicodeDecodeError):
                 continue
-            if request.device == state.device and len(wanted) < VALUE_REQUESTERS_MAX:
-                wanted[sender] = request.topics
-        for sender, topics in wanted.items():
+            if request.device == state.device and len(by_sender) < VALUE_REQUESTERS_MAX:
+                by_sender[sender] = request.topics
+        for sender, topics in by_sender.items():
             for topic in filter(None, map(state.retained.find, topics)):
                 entry = state.retained.get(topic)
                 if entry is not None and is_large(entry.payload):

@@ -132,8 +132,8 @@ class OldValues:
         """Queue the compacted tombstones that another device asks for, and return those that it has sent."""
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             inquiry, find = _decode(payload), self._state.retained.compacted.get
-            found = (find(key & HASH_MASK) for key in inquiry.topics)
-            enqueue(self._answers, [tombstone for tombstone in found if tombstone is not None])
+            tombstones = (find(key & HASH_MASK) for key in inquiry.topics)
+            enqueue(self._answers, [tombstone for tombstone in tombstones if tombstone is not None])
             for key in inquiry.wanted:
                 self._on_wanted(self._state.retained.find(key & HASH_MASK) or "", now_ns)
             for tombstone in inquiry.graves:
@@ -164,9 +164,11 @@ class OldValues:
         topics = take(self._questions)
         for topic in filter(self._due.__contains__, topics):
             self._due[topic] = self._due[topic][0], now_ns + _WAIT_NS
-        wanted = [text_hash(topic) for topic in topics if topic in self._wanted]
+        wanted_hashes = [text_hash(topic) for topic in topics if topic in self._wanted]
         self._wanted.difference_update(topics)
-        payload = _encode(_Inquiry("", list(map(text_hash, topics)), take(self._answers), wanted))
+        payload = _encode(
+            _Inquiry("", list(map(text_hash, topics)), take(self._answers), wanted_hashes)
+        )
         lane, clock = lane_of(NORMAL_PRIORITY, kept=True), self._state.clock.tick(now_ns)
         self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
 

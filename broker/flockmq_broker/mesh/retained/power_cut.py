@@ -61,8 +61,8 @@ def apply_dates(state: MeshState, now_ns: int) -> None:
     retained, dated = state.retained, state.dated_values
     state.dated_values = {}
     for topic, (entry, expires) in dated.items():
-        held, proof = retained.get(topic), retained.proof(topic)
-        if held is None or held.version != entry.version:
+        current, proof = retained.get(topic), retained.proof(topic)
+        if current is None or current.version != entry.version:
             continue
         left_ms, message = state.clock.ahead_ms(expires, now_ns), retained_message(topic, entry)
         made_ns = state.made_ns(message, now_ns, left_ms)

@@ -73,9 +73,9 @@ def is_record_topic(topic: str) -> bool:
 def share_of(topic: str) -> int:
     """Return the quota group of the retained map that a valid topic belongs to: PROGRAMS, OWN, CONTROL or TABLES."""
     if topic.startswith("flock/v1/"):
-        known = _shares.get(topic)
-        if known is not None:
-            return known
+        cached_share = _shares.get(topic)
+        if cached_share is not None:
+            return cached_share
         if is_record_topic(topic):  # not cached, since a table has thousands of keys
             return TABLES
         return (

@@ -53,7 +53,7 @@ class Recall:
 
     def topics(self, retained: RetainedMap) -> list[str]:
         """Return the topics in the retained map whose versions this device requests from each new neighbour."""
-        return [topic for each in self.prefixes for topic, _ in retained.beginning_with(each)]
+        return [topic for prefix in self.prefixes for topic, _ in retained.beginning_with(prefix)]
 
     def requests(self, topics: list[str]) -> list[EntryRequest]:
         """Return the requests for a new neighbour's versions of these topics."""
@@ -70,11 +70,13 @@ class Recall:
 
     def on_late_bundle(self, header: Header, late: list[Message], retained: RetainedMap) -> None:
         """Keep late values that are already superseded, for the agent to merge: the last per incarnation and topic."""
-        for each in late:
-            held, key = retained.get(each.topic), (header.incarnation, each.topic)
-            is_superseded = each.retained and held is not None and held.clock > each.clock
-            if is_superseded and each.topic.startswith(self.prefixes + self.merged_prefixes):
-                entry = entry_of(header.origin, each)
+        for message in late:
+            current, key = retained.get(message.topic), (header.incarnation, message.topic)
+            is_superseded = (
+                message.retained and current is not None and current.clock > message.clock
+            )
+            if is_superseded and message.topic.startswith(self.prefixes + self.merged_prefixes):
+                entry = entry_of(header.origin, message)
                 self._keep(key, max(entry, self._older.get(key, entry)))
 
     def _keep(self, key: tuple[str | int, str], entry: RetainedEntry) -> None:

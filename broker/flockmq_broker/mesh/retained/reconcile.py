@@ -149,13 +149,13 @@ class Reconciler:
     def _logs_can_repair(self, peer: Peer) -> bool:
         """Return whether one side lacks bundles that the other's log can still supply."""
         state = self._state
-        for stream, (position, held) in peer.progress.entries.items():
+        for stream, (position, low_water) in peer.progress.entries.items():
             mine = state.kept.get(stream)
-            if position > (mine.position if mine else START) >= held:
+            if position > (mine.position if mine else START) >= low_water:
                 return True
-        for stream, kept in state.kept.items():
+        for stream, reliable in state.kept.items():
             theirs = peer.progress.entries.get(stream, (START, START))[0]
-            if kept.position > theirs >= state.log.low_water_marks.get(stream, START):
+            if reliable.position > theirs >= state.log.low_water_marks.get(stream, START):
                 return True
         return False
 
@@ -304,8 +304,8 @@ class Reconciler:
             raise InvalidFrameError("proof without the retained value")
         message, origin, guard = matching[-1], header.origin, self._guard
         version = (message.rank, message.clock, origin)
-        held, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
-        is_known = held is not None and (held.version, proof is not None) >= (version, True)
+        current, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
+        is_known = current is not None and (current.version, proof is not None) >= (version, True)
         if is_known and not self._state.recall.covers(topic):
             # Nothing would change, so skip verifying the tag, which costs more than everything else here.
             self._dequeue(peer, topic, version)
@@ -318,8 +318,8 @@ class Reconciler:
             return
         if guard.is_too_late(header, message):
             # A writer exceeds the stamp of the value that it replaces, or the holders of that value would keep it.
-            if held is not None and guard.is_own_successor(message, held):
-                restamp_above(self._state, topic, held, message.clock, now_ns)
+            if current is not None and guard.is_own_successor(message, current):
+                restamp_above(self._state, topic, current, message.clock, now_ns)
             return
         made_ns = proven_made_ns(self._state, message, left_ms, now_ns)
         if made_ns is not None and guard.may_publish(origin, topic, message.payload, message.rank):
@@ -363,8 +363,8 @@ class Reconciler:
 
     def _dequeue(self, peer: Peer, topic: str, version: Version) -> None:
         """Remove a value from a neighbour's queue, because the neighbour has shown that it has this version."""
-        held = self._state.retained.get(topic)
-        if held is not None and held.version == version:
+        current = self._state.retained.get(topic)
+        if current is not None and current.version == version:
             peer.exchange.entries_due.pop(topic, None)
             peer.exchange.tombstones_due.pop(topic, None)
 

@@ -460,11 +460,11 @@ class RetainedMap:
         """Return whether a new value expires, and all earlier values of its topic would have expired by then, too."""
         if not (lifetime_ms := expiry_ms(properties)):
             return False
-        if (held := self._entries.get(topic)) is None:
+        if (current := self._entries.get(topic)) is None:
             tombstone = self.compacted.get(text_hash(topic))
             return tombstone is None or is_transient(tombstone[0])
         held_ends_ns = self._expiring.get(topic, now_ns)
-        return is_transient(held.clock) and held_ends_ns <= now_ns + lifetime_ms * MS
+        return is_transient(current.clock) and held_ends_ns <= now_ns + lifetime_ms * MS
 
     def _compact(self, topic: str, entry: RetainedEntry) -> None:
         if self._keeps_compacted:

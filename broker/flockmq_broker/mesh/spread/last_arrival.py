@@ -38,7 +38,7 @@ def last_arrivals(state: MeshState, topic: str) -> Iterator[Arrival | None]:
             yield Arrival(origin, newest[1])
     for stored in state.log.search(topic.encode()):
         messages = [] if stored is None else decode_body(stored.header, stored.body)
-        last = next((each for each in reversed(messages) if each.topic == topic), None)
+        last = next((message for message in reversed(messages) if message.topic == topic), None)
         if last is None or stored is None:
             yield None
             continue

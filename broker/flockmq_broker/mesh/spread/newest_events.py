@@ -52,7 +52,7 @@ class EventBundle:
 
 def has_only_removals(bundle: EventBundle) -> bool:
     """Return whether a bundle's newest events all seem to remove obstacles. This only orders sending and eviction."""
-    return all(b'"gone"' in each.payload for each in bundle.events.values())
+    return all(b'"gone"' in event.payload for event in bundle.events.values())
 
 
 class _OriginEvents:
@@ -122,8 +122,8 @@ class NewestEvents:
         if row.size_bytes > NEWEST_ORIGIN_BYTES_MAX:
             self._shrink(row)
         while self.size_bytes > NEWEST_BYTES_MAX:
-            others = [each for name, each in self._origins.items() if name != self._device]
-            self._shrink(max(others, key=lambda each: each.size_bytes))
+            others = [other for name, other in self._origins.items() if name != self._device]
+            self._shrink(max(others, key=lambda other: other.size_bytes))
         return added
 
     def origins(self) -> list[str]:
@@ -143,7 +143,9 @@ class NewestEvents:
     def expire(self, now_ns: int) -> None:
         """Remove the bundles that have expired."""
         for origin, row in list(self._origins.items()):
-            for bundle in [each for each in row.by_position.values() if each.expires_ns <= now_ns]:
+            for bundle in [
+                bundle for bundle in row.by_position.values() if bundle.expires_ns <= now_ns
+            ]:
                 self._remove(row, bundle)
             if not row.by_position:
                 del self._origins[origin]

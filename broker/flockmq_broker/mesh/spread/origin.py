@@ -256,14 +256,14 @@ class BundleBuilder:
 
     def repeat_samples(self, now_ns: int) -> None:
         """Resend the last message of each downsampled topic that is due, in a bundle that keeps its age."""
-        for each in self.sampler.take_due(now_ns):
-            if (before := self.open.pop(each.lane, None)) is not None:
-                self.full.append((each.lane, before))
+        for sample in self.sampler.take_due(now_ns):
+            if (before := self.open.pop(sample.lane, None)) is not None:
+                self.full.append((sample.lane, before))
             bundle = _OpenBundle()
-            bundle.messages.append(each.message)
+            bundle.messages.append(sample.message)
             bundle.delivered = []
-            bundle.lifetime_ms, bundle.opened_ns = each.message.lifetime_ms, each.published_ns
-            self.full.append((each.lane, bundle))
+            bundle.lifetime_ms, bundle.opened_ns = sample.message.lifetime_ms, sample.published_ns
+            self.full.append((sample.lane, bundle))
 
     def add_will(self, lane: int, will: Message, published: Message) -> None:
         """Add a will in a bundle of its own, stamped like `published`, since the will's stamp may be far older."""
@@ -317,12 +317,12 @@ class BundleBuilder:
         return bundle
 
     def finish(
-        self, kept: dict[Stream, ReliableStream], now_ns: int, turn: int = 0
+        self, streams: dict[Stream, ReliableStream], now_ns: int, turn: int = 0
     ) -> list[FinishedBundle]:
         """Finish all open bundles, but only a few pieces of large messages.
 
-        The first bundle of a reliable stream names the stream's last position, which is looked up in `kept`. `turn` is
-        the number of this turn, for `unfinished_turn`.
+        The first bundle of a reliable stream names the stream's last position, which is looked up in `streams`. `turn`
+        is the number of this turn, for `unfinished_turn`.
         """
         bundles = self.full
         bundles += self.open.items()
@@ -334,7 +334,7 @@ class BundleBuilder:
             if lane in blocked_lanes:
                 self.full.append((lane, bundle))
             elif isinstance(bundle, _LargeMessage):
-                pieces = self._finish_pieces(lane, bundle, pieces_left, kept, now_ns)
+                pieces = self._finish_pieces(lane, bundle, pieces_left, streams, now_ns)
                 finished += pieces
                 if pieces:
                     pieces_left -= len(pieces)
@@ -343,7 +343,7 @@ class BundleBuilder:
                     self.full.append((lane, bundle))
                     blocked_lanes.add(lane)
             else:
-                finished.append(self._finish(lane, bundle, kept, now_ns))
+                finished.append(self._finish(lane, bundle, streams, now_ns))
         for _, bundle in self.full:
             bundle.turn = bundle.turn or turn
         return finished
@@ -353,7 +353,7 @@ class BundleBuilder:
         lane: int,
         large: _LargeMessage,
         at_most: int,
-        kept: dict[Stream, ReliableStream],
+        streams: dict[Stream, ReliableStream],
         now_ns: int,
     ) -> list[FinishedBundle]:
         """Finish the next pieces of a large message. If it is retained, its placeholder follows the last one."""
@@ -371,24 +371,24 @@ class BundleBuilder:
                     large.digest.update(read_piece(payload).data)
             large.place += 1
             bundle.is_counted = large.place == total
-            piece = self._finish(lane, bundle, kept, now_ns)
+            piece = self._finish(lane, bundle, streams, now_ns)
             finished.append(piece._replace(following=total - large.place))
         if large.place == total and finished:
             if message.retained:
                 last = _OpenBundle()
                 last.messages.append(placeholder(message, large.digest.digest() if signed else b""))
-                finished.append(self._finish(lane, last, kept, now_ns))
+                finished.append(self._finish(lane, last, streams, now_ns))
             finished[-1] = finished[-1]._replace(messages=[message])
         return finished
 
     def _finish(
-        self, lane: int, bundle: _OpenBundle, kept: dict[Stream, ReliableStream], now_ns: int
+        self, lane: int, bundle: _OpenBundle, streams: dict[Stream, ReliableStream], now_ns: int
     ) -> FinishedBundle:
         messages = bundle.messages
         sequence = self._next.get(lane, 1)
         self._next[lane] = sequence + 1
         first, before = sequence == 1 and lane & KEPT != 0, START
-        if first and (stream := kept.get((self.device, lane))) is not None:
+        if first and (stream := streams.get((self.device, lane))) is not None:
             before = stream.position
         body, compressed = encode_body(messages)
         lifetime_ms = bundle.lifetime_ms

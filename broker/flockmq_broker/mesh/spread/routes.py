@@ -51,10 +51,10 @@ class Routes:
 
     def next_hops(self, device: str, exclude: str = "") -> list[str]:
         """Return the next hops for a device, best first, without `exclude` and stalled neighbours."""
-        known = (device, *self.hops.get(device, ()))
+        candidates = (device, *self.hops.get(device, ()))
         return [
             name
-            for name in dict.fromkeys(known)
+            for name in dict.fromkeys(candidates)
             if name != exclude
             and (peer := self._peers.get(name)) is not None
             and peer.accepts_bundles

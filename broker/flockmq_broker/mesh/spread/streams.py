@@ -225,8 +225,8 @@ class SequenceWindow:
             self._bits |= 1 << -ahead
             return
         # Shifting by a forged number could create a huge integer.
-        kept = self._bits << ahead if ahead < DUPLICATE_WINDOW else 0
-        self.newest, self._bits = number, (kept | 1) & _MASK
+        shifted_bits = self._bits << ahead if ahead < DUPLICATE_WINDOW else 0
+        self.newest, self._bits = number, (shifted_bits | 1) & _MASK
 
 
 class BestEffortStream:

@@ -228,9 +228,9 @@ class Unicast:
             # hide the loss of another bundle.
             state.counters["unicast_stale"] += 1
             return
-        known = window.has(number)
-        expired = not known and not stored.body
-        if known:
+        is_duplicate = window.has(number)
+        expired = not is_duplicate and not stored.body
+        if is_duplicate:
             state.counters["unicast_duplicates"] += 1
         elif expired:
             state.counters["expired"] += header.messages

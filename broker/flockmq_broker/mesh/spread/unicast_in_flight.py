@@ -312,7 +312,7 @@ class Flights:
 
     def _evict_idle_destination(self) -> None:
         """Remove the oldest destination without unacknowledged bundles."""
-        name = next(name for name, known in self._destinations.items() if not known.flights)
+        name = next(name for name, other in self._destinations.items() if not other.flights)
         self._highest_evicted = max(
             self._highest_evicted, self._destinations.pop(name).next_number - 1
         )

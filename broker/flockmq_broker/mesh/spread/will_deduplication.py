@@ -42,18 +42,18 @@ class PublishedWills:
     def published(self, topic_hash: int) -> int:
         """Return the stamp of a topic's retained value, or of its deletion; 0 if another device has published it."""
         topic = self._state.retained.find(topic_hash)
-        held = None if topic is None else self._state.retained.get(topic)
-        return held.clock if held is not None and held.origin == self._state.device else 0
+        entry = None if topic is None else self._state.retained.get(topic)
+        return entry.clock if entry is not None and entry.origin == self._state.device else 0
 
     def has(self, topic: str, payload: bytes, number: int) -> bool:
         """Return whether another device has published a will, and nothing has replaced it."""
-        state, held = self._state, self._state.retained.get(topic)
+        state, entry = self._state, self._state.retained.get(topic)
         return number in state.wills or (
-            held is not None
-            and is_will(held.clock)
-            and held.clock & LARGE_MARK == will_stamp(0, number)
-            and held.payload == payload
-            and held.origin != state.device
+            entry is not None
+            and is_will(entry.clock)
+            and entry.clock & LARGE_MARK == will_stamp(0, number)
+            and entry.payload == payload
+            and entry.origin != state.device
         )
 
     def stamp(self, will: Message, number: int) -> Message:
@@ -62,10 +62,10 @@ class PublishedWills:
         if not will.retained:
             self._record_delivery(number)
             return msgspec.structs.replace(will, clock=will_stamp(clock, number), rank=number)
-        held = self._state.retained.get(will.topic)
-        if held is not None and held.rank == will.rank:
+        entry = self._state.retained.get(will.topic)
+        if entry is not None and entry.rank == will.rank:
             # The expiry of a value may be counted from its stamp.
-            clock = max(held.clock, clock) if expiry_ms(will.properties) else held.clock
+            clock = max(entry.clock, clock) if expiry_ms(will.properties) else entry.clock
         clock = self._state.retained.after_deletion(will.topic, clock)
         return msgspec.structs.replace(will, clock=will_stamp(clock, number))
 
@@ -86,13 +86,13 @@ class PublishedWills:
 
     def _record_delivery(self, number: int) -> bool:
         """Record that a non-retained will was delivered. Returns False if it was recorded before."""
-        known = self._state.wills
-        if number in known:
+        wills = self._state.wills
+        if number in wills:
             return False
-        known[number] = None
+        wills[number] = None
         self._state.changes.wills.append(number)
-        if len(known) > WILLS_KNOWN_MAX:
-            known.popitem(last=False)
+        if len(wills) > WILLS_KNOWN_MAX:
+            wills.popitem(last=False)
         return True
 
 

@@ -98,7 +98,7 @@ class CertificateRequests:
             InvalidFrameError: A certificate is invalid, or belongs to another key.
         """
         peer.work_budget.charge(WORK_CERTIFICATE * len(answer.certificates), "certificates", now_ns)
-        known: set[int] = set()
+        known_signers: set[int] = set()
         for signer, certificate in answer.certificates:
             requested_ns = self._requested_ns.pop((peer.name, signer), None)
             if self._authenticator is None or requested_ns is None:
@@ -109,9 +109,11 @@ class CertificateRequests:
                 raise InvalidFrameError(f"invalid certificate: {error}") from None
             if added != signer:
                 raise InvalidFrameError("certificate does not belong to the requested key")
-            known.add(signer)
-        ready = [parked for parked in self._parked if parked.signer in known]
+            known_signers.add(signer)
+        ready = [parked for parked in self._parked if parked.signer in known_signers]
         if ready:
-            self._parked = deque(parked for parked in self._parked if parked.signer not in known)
+            self._parked = deque(
+                parked for parked in self._parked if parked.signer not in known_signers
+            )
             self._parked_bytes = sum(len(parked.data) for parked in self._parked)
         return ready

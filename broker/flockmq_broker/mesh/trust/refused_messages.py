@@ -26,6 +26,6 @@ class RefusedMessages:
 
     def add(self, origin: str, topic: str, count: int = 1) -> None:
         """Count refused messages of an origin; `topic` is the topic of one of them."""
-        known = origin in self.by_origin or len(self.by_origin) < REFUSED_ORIGINS_MAX
-        self.by_origin[origin if known else OTHERS] += count
+        has_counter = origin in self.by_origin or len(self.by_origin) < REFUSED_ORIGINS_MAX
+        self.by_origin[origin if has_counter else OTHERS] += count
         self.last = f"{topic} by {origin}"

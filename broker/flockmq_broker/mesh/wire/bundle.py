@@ -205,9 +205,9 @@ _is_private: Final[dict[str, bool]] = {}
 
 def is_private(topic: str) -> bool:
     """Return whether a topic never leaves its device: `local`, `mesh`, those below them, and `$` topics."""
-    known = _is_private.get(topic)
-    if known is not None:
-        return known
+    cached_answer = _is_private.get(topic)
+    if cached_answer is not None:
+        return cached_answer
     return remember(_is_private, topic, _PRIVATE.match(f"\0{topic}\0") is not None)
 
 
