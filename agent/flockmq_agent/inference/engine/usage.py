@@ -89,9 +89,9 @@ class Usage(
         """The position of the output that needs a softmax and an empty graph name, for `bind`; None if none does."""
         return None if self.softmax is None else (self.softmax, "")
 
-    def state_of(self, found: StateKind) -> StateKind:
-        """Return the kind of state that the package declares, or else the kind that the runtime has `found`."""
-        return found if self.state is StateKind.NONE else self.state
+    def state_of(self, detected: StateKind) -> StateKind:
+        """Return the kind of state that the package declares, or else the kind that the runtime has `detected`."""
+        return detected if self.state is StateKind.NONE else self.state
 
     def describe_inputs(self, inputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
         """Return a file's inputs with the scaling of pictures."""

@@ -47,15 +47,15 @@ class SaturationCheck:
         self.is_due = True
 
     def examine(
-        self, given: Any, model: ModelInfo, own_distances: Mapping[str, Sequence[float]]
+        self, model_input: Any, model: ModelInfo, own_distances: Mapping[str, Sequence[float]]
     ) -> None:
         """Check named inputs or a flat array for saturation. Raises ValueError or TypeError for non-numeric data."""
         self.is_due, self._found = False, ""
-        tensors = model.inputs if isinstance(given, dict) else (model.input,)
+        tensors = model.inputs if isinstance(model_input, dict) else (model.input,)
         named = (
-            match_keras_name(given, tensors)
-            if isinstance(given, dict)
-            else {model.input.name: given}
+            match_keras_name(model_input, tensors)
+            if isinstance(model_input, dict)
+            else {model.input.name: model_input}
         )
         for tensor in tensors:
             if tensor.scale and tensor.name in named:

@@ -55,10 +55,10 @@ class Bodies:
             (self._largest_m.get(kind, 0.0) for kind in kinds or self._largest_m), default=0.0
         )
 
-    def radius_m(self, found: CautiousObject) -> float:
+    def radius_m(self, cautious: CautiousObject) -> float:
         """Return an object's radius. An unidentified object gets the largest radius that is known for its kind."""
-        body = self._by_id.get(found.members[0].track.object) if found.members else None
-        return body[1] if body else self._largest_m.get(found.object.kind, 0.0)
+        body = self._by_id.get(cautious.members[0].track.object) if cautious.members else None
+        return body[1] if body else self._largest_m.get(cautious.object.kind, 0.0)
 
 
 NO_BODIES: Final = Bodies()

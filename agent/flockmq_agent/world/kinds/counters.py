@@ -139,32 +139,38 @@ class Counts(Merge):
             self._update(key, share_of(message, clock))
 
     def _update(self, key: Key, seen: Share) -> None:
-        (device, name), known = key, self._shares[key]
-        if known.newest.starts:
-            versions = (known.joined, seen, *known.superseded.values())
-            known.joined = reduce(Share.join, versions).fold(REPLICAS_MAX)
+        (device, name), known_shares = key, self._shares[key]
+        if known_shares.newest.starts:
+            versions = (known_shares.joined, seen, *known_shares.superseded.values())
+            known_shares.joined = reduce(Share.join, versions).fold(REPLICAS_MAX)
         else:
-            known.joined = known.newest
-        is_whole = known.joined.sums == known.newest.sums
-        if is_whole and known.joined.reset != known.newest.reset:
+            known_shares.joined = known_shares.newest
+        is_whole = known_shares.joined.sums == known_shares.newest.sums
+        if is_whole and known_shares.joined.reset != known_shares.newest.reset:
             # Each reset changes the sums, so the newest message has the last one, unless an earlier release wrote it.
-            known.joined = replace(known.joined, reset=known.newest.reset)
-        if is_whole and not known.superseded:
+            known_shares.joined = replace(known_shares.joined, reset=known_shares.newest.reset)
+        if is_whole and not known_shares.superseded:
             self.unsettled.pop(key, None)
         else:
-            self.unsettled[key] = known
-        replica = None if known.message is None else _counter_of(device, known.message.replicas)
+            self.unsettled[key] = known_shares
+        replica = (
+            None
+            if known_shares.message is None
+            else _counter_of(device, known_shares.message.replicas)
+        )
         if not is_whole:
-            replica = _counter_of(device, {"0": known.joined.sums})
+            replica = _counter_of(device, {"0": known_shares.joined.sums})
         self._counters.put(name, device, replica)
-        if known.message is None and not (known.superseded or known.newest.folded_until):
+        if known_shares.message is None and not (
+            known_shares.superseded or known_shares.newest.folded_until
+        ):
             del self._shares[key]
         shares = self._joined.setdefault(name, {})
         if replica is None:
             shares.pop(device, None)
         else:
-            shares[device] = known.joined
-        if known.joined.reset is not None:
+            shares[device] = known_shares.joined
+        if known_shares.joined.reset is not None:
             self.with_resets.add(name)
         if name in self.with_resets and not newest_setter(shares):
             self.with_resets.remove(name)
@@ -173,7 +179,7 @@ class Counts(Merge):
             self.show(name, None)
         else:
             total = total_of(shares) if name in self.with_resets else joined.value
-            self.show(name, max(-_TOTAL_MAX, min(total, _TOTAL_MAX)), known.message)
+            self.show(name, max(-_TOTAL_MAX, min(total, _TOTAL_MAX)), known_shares.message)
 
 
 def _counter_of(device: str, sums: Mapping[str, Sums]) -> PnCounter:

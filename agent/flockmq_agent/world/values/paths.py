@@ -421,15 +421,15 @@ def mapping_of_kind(world: Snapshot, kind: str) -> Mapping[Any, Any]:
     return mapping
 
 
-def entry(kind: str, key: Any, held: Any) -> PathEntry:
+def entry(kind: str, key: Any, stored: Any) -> PathEntry:
     """Convert one item of `mapping_of_kind` to a `PathEntry`."""
     if kind == "count":
-        return PathEntry(FLEET, key, held, None)
+        return PathEntry(FLEET, key, stored, None)
     device, name = key if kind in _NAMED else (key, kind)
-    heard_ns: int | None = getattr(held, "heard_ns", None)
+    heard_ns: int | None = getattr(stored, "heard_ns", None)
     if heard_ns is None:
-        return PathEntry(device, name, held, None)
-    return PathEntry(device, name, held.message, heard_ns, held.made_ns)
+        return PathEntry(device, name, stored, None)
+    return PathEntry(device, name, stored.message, heard_ns, stored.made_ns)
 
 
 def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:

@@ -297,12 +297,12 @@ def _describe_tensor(kind: str, tensor: Any, name: str) -> TensorInfo:
     return TensorInfo(shape, dtype, name=name, open=free)
 
 
-def _sample(known: ColumnCategories, *, is_text: bool) -> str | float | None:
+def _sample(column: ColumnCategories, *, is_text: bool) -> str | float | None:
     """Return a valid category for sample inputs; None if any number is valid."""
     if is_text:
-        texts = (category for category in known.categories if isinstance(category, str))
+        texts = (category for category in column.categories if isinstance(category, str))
         return next((text for text in texts if len(text) <= NAME_CHARACTERS_MAX), "")
-    numbers = (category for category in known.only if not isinstance(category, str))
+    numbers = (category for category in column.only if not isinstance(category, str))
     return min((number for number in numbers if abs(number) <= EXACT_MAX), default=None)
 
 

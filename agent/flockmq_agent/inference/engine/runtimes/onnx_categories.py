@@ -91,16 +91,16 @@ def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[
     return by_input
 
 
-def unknown_category(name: str, array: Array, known: Sequence[ColumnCategories]) -> str:
+def unknown_category(name: str, array: Array, columns: Sequence[ColumnCategories]) -> str:
     """Describe the first unknown category in an input; empty if all values are valid.
 
     Args:
         name: The name of the input.
         array: The input's values.
-        known: The categories of each column.
+        columns: The categories of each column.
     """
-    rows = array.reshape(-1, len(known))
-    for at, (categories, only) in enumerate(known):
+    rows = array.reshape(-1, len(columns))
+    for at, (categories, only) in enumerate(columns):
         as_encoded = (
             np.float32 if any(isinstance(category, float) for category in only) else int
         )  # cast the value as the encoder does

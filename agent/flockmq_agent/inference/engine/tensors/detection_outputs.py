@@ -50,10 +50,12 @@ def _fit(order: DetectionOutputs, shapes: Sequence[tuple[int, ...]]) -> bool:
     return shapes[order.kinds] == shapes[order.scores] == rows and shapes[order.found] in {(1,), ()}
 
 
-def join(boxes: FloatArray, kinds: FloatArray, scores: FloatArray, found: FloatArray) -> FloatArray:
+def join(
+    boxes: FloatArray, kinds: FloatArray, scores: FloatArray, box_count: FloatArray
+) -> FloatArray:
     """Return the detections as float32 of shape (1, rows, COLUMNS). Rows beyond the detection count are 0."""
     rows = np.zeros((*scores.shape, COLUMNS), np.float32)
-    stated = float(found.ravel()[0])
+    stated = float(box_count.ravel()[0])
     count = int(min(max(stated, 0), scores.shape[1])) if np.isfinite(stated) else 0
     rows[:, :count, BOX] = boxes[:, :count]
     rows[:, :count, KIND] = kinds[:, :count]

@@ -9,24 +9,24 @@ import numpy as np
 from flockmq_agent.inference.engine.results import InputRefused
 
 
-def copy_input(given: Any) -> Any:
+def copy_input(model_input: Any) -> Any:
     """Return a copy of a model input, which is an array or a dictionary of named arrays."""
-    if isinstance(given, dict):
-        return {name: np.array(values) for name, values in given.items()}
-    return given.copy()
+    if isinstance(model_input, dict):
+        return {name: np.array(values) for name, values in model_input.items()}
+    return model_input.copy()
 
 
-def restore_input(given: Any, into: Any) -> None:
+def restore_input(model_input: Any, into: Any) -> None:
     """Write a saved input into a model's input array, or into its dictionary of named inputs.
 
     Raises:
         InputRefused: The model expects a different shape.
     """
-    if isinstance(given, dict):
-        into.update(given)
-    elif into.shape != given.shape:
+    if isinstance(model_input, dict):
+        into.update(model_input)
+    elif into.shape != model_input.shape:
         raise InputRefused(
-            f"the input has the shape {given.shape}, but the model takes {into.shape}"
+            f"the input has the shape {model_input.shape}, but the model takes {into.shape}"
         )
     else:
-        np.copyto(into, given)
+        np.copyto(into, model_input)

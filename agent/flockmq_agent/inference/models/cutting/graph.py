@@ -53,9 +53,9 @@ class Graph:
         """Return the tensors that would cross a cut at `key`; None if `key` does not depend on the input."""
         return self._crossing.get(key)
 
-    def between(self, taken: TensorKey, given: Sequence[TensorKey]) -> list[int]:
-        """Return the indices of the operators that compute the tensors `given` from the tensor `taken`."""
-        needed_tensors, indices = set(given), []
+    def between(self, taken: TensorKey, ends: Sequence[TensorKey]) -> list[int]:
+        """Return the indices of the operators that compute the tensors `ends` from the tensor `taken`."""
+        needed_tensors, indices = set(ends), []
         for number in range(len(self._operators) - 1, -1, -1):
             operator = self._operators[number]
             if needed_tensors.intersection(operator.outputs):
@@ -64,9 +64,9 @@ class Graph:
                 needed_tensors.discard(taken)
         return indices[::-1]
 
-    def reads(self, taken: TensorKey, given: Sequence[TensorKey]) -> set[TensorKey]:
-        """Return all tensors that the operators between `taken` and `given` read."""
-        return {key for at in self.between(taken, given) for key in self._operators[at].inputs}
+    def reads(self, taken: TensorKey, ends: Sequence[TensorKey]) -> set[TensorKey]:
+        """Return all tensors that the operators between `taken` and `ends` read."""
+        return {key for at in self.between(taken, ends) for key in self._operators[at].inputs}
 
     def work(self, numbers: Iterable[int]) -> float:
         """Return the total work of the operators with these indices."""

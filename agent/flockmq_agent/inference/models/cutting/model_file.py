@@ -85,8 +85,8 @@ class CuttableFile(ABC):
         self.what = what
 
     @abstractmethod
-    def extract(self, taken: TensorKey, given: tuple[TensorKey, ...]) -> bytes:
-        """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`."""
+    def extract(self, taken: TensorKey, ends: tuple[TensorKey, ...]) -> bytes:
+        """Return a model file with the subgraph that computes the tensors `ends` from the tensor `taken`."""
 
     @abstractmethod
     def locate(self, name: str) -> str:
@@ -104,9 +104,9 @@ class CuttableFile(ABC):
             return "it depends on several inputs, and only the last stage can take further ones"
         return self.activations[self.source].problem or self.activations[key].problem
 
-    def inputs_of(self, taken: TensorKey, given: tuple[TensorKey, ...]) -> tuple[TensorKey, ...]:
-        """Return the inputs of the stage that computes the tensors `given` from the tensor `taken`."""
-        return (taken, *self.joined) if given == self.results else (taken,)
+    def inputs_of(self, taken: TensorKey, ends: tuple[TensorKey, ...]) -> tuple[TensorKey, ...]:
+        """Return the inputs of the stage that computes the tensors `ends` from the tensor `taken`."""
+        return (taken, *self.joined) if ends == self.results else (taken,)
 
     def cuts(self) -> list[Cut]:
         """Describe the points where the file can be cut, in the order in which they run."""

@@ -90,25 +90,25 @@ class OnnxFile(CuttableFile):
     def extract(
         self,
         taken: TensorKey,
-        given: tuple[TensorKey, ...],
+        ends: tuple[TensorKey, ...],
         turned: tuple[bool, bool] = (False, False),
     ) -> bytes:
-        """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`.
+        """Return a model file with the subgraph that computes the tensors `ends` from the tensor `taken`.
 
         `turned` says whether the input and the output are transposed to channels-last, as in TFLite files.
         """
         helper, graph = importlib.import_module("onnx.helper"), self._model.graph
-        nodes = [graph.node[number] for number in self.graph.between(taken, given)]
+        nodes = [graph.node[number] for number in self.graph.between(taken, ends)]
         used = {name for node in nodes for name in _read_by(node)}
-        inputs = [self._values[key] for key in self.inputs_of(taken, given)]
-        outputs = [self._values[key] for key in given]
+        inputs = [self._values[key] for key in self.inputs_of(taken, ends)]
+        outputs = [self._values[key] for key in ends]
         if turned[0]:
             inputs = [self._turned(inputs[0])]
             names = [inputs[0].name], [taken]
             nodes.insert(0, helper.make_node("Transpose", *names, perm=(0, 3, 1, 2)))
         if turned[1]:
             outputs = [self._turned(outputs[0])]
-            names = [given[0]], [outputs[0].name]
+            names = [ends[0]], [outputs[0].name]
             nodes.append(helper.make_node("Transpose", *names, perm=(0, 2, 3, 1)))
         part = helper.make_graph(
             nodes,

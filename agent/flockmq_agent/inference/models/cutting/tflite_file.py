@@ -72,11 +72,11 @@ class TfliteFile(CuttableFile):
                 return "it is inside an IF or WHILE, which runs on one device"
         return ""
 
-    def extract(self, taken: TensorKey, given: tuple[TensorKey, ...]) -> bytes:
-        """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`."""
-        operators = [self._main.operators[number] for number in self.graph.between(taken, given)]
-        inputs = self.inputs_of(taken, given)
-        used = {*inputs, *given}
+    def extract(self, taken: TensorKey, ends: tuple[TensorKey, ...]) -> bytes:
+        """Return a model file with the subgraph that computes the tensors `ends` from the tensor `taken`."""
+        operators = [self._main.operators[number] for number in self.graph.between(taken, ends)]
+        inputs = self.inputs_of(taken, ends)
+        used = {*inputs, *ends}
         for operator in operators:
             used.update(*map(_indices, (operator.inputs, operator.outputs, operator.intermediates)))
         old_indices = sorted(used)
@@ -86,13 +86,13 @@ class TfliteFile(CuttableFile):
 
         part = copy.copy(self._main)
         part.tensors = [copy.copy(self._main.tensors[index]) for index in old_indices]
-        part.inputs, part.outputs = ([new_indices[key] for key in keys] for keys in (inputs, given))
+        part.inputs, part.outputs = ([new_indices[key] for key in keys] for keys in (inputs, ends))
         part.operators = [_moved(operator, new_indices) for operator in operators]
         part.debugMetadataIndex = -1
         inner = self._inner if any(map(_refers_to_graph, operators)) else []
         model = copy.copy(self._model)
         model.subgraphs = [part, *map(_copied, inner)]
-        model.signatureDefs = self._signatures(inputs, given, new_indices)
+        model.signatureDefs = self._signatures(inputs, ends, new_indices)
         model.metadataBuffer = None
         model.metadata = [
             copy.copy(entry) for entry in self._model.metadata or [] if entry.name in METADATA

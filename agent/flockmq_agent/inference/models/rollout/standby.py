@@ -27,12 +27,12 @@ CHECK_S: Final = 5.0
 """Interval for checking whether enough memory is free to keep the standby version loaded."""
 
 
-def loads_alike(loaded: Manifest, wanted: Manifest) -> bool:
+def loads_alike(loaded: Manifest, target: Manifest) -> bool:
     """Return whether two manifests have the same files, usage, tensors and sample, so a worker can be reused."""
     return (
-        loaded.runs_like(wanted)
-        and loaded.tensors == wanted.tensors
-        and loaded.sample == wanted.sample
+        loaded.runs_like(target)
+        and loaded.tensors == target.tensors
+        and loaded.sample == target.sample
     )
 
 
@@ -54,12 +54,12 @@ class StandbyVersion:
         self._kept = manifest, version
         self._check(STANDBY_S)
 
-    def find(self, wanted: Manifest) -> LoadedVersion | None:
+    def find(self, target: Manifest) -> LoadedVersion | None:
         """Return the standby version if its files and settings match a manifest; otherwise None."""
         if self._kept is None:
             return None
         manifest, version = self._kept
-        return version if loads_alike(manifest, wanted) else None
+        return version if loads_alike(manifest, target) else None
 
     def end(self, unless: LoadedVersion | None = None) -> None:
         """Drop the standby version and stop its worker. If that version is `unless`, its worker keeps running."""
