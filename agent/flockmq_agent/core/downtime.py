@@ -75,7 +75,7 @@ class Downtime:
         if old is None or self._first is None:
             self._first = self._settled = new
         elif new.passed_ms >= 0:
-            new = min(self._first, new, key=lambda each: each.added_ms)
+            new = min(self._first, new, key=lambda estimate: estimate.added_ms)
             if abs(new.added_ms - old.added_ms) > STEP_MS:
                 self._settled = new
         return self._settled is not old

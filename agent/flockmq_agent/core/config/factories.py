@@ -49,7 +49,7 @@ def call_factory(
     make = _resolve(factory)
     hide_secrets(options)
     try:
-        made = make(device, options)
+        instance = make(device, options)
     except AgentError:
         raise
     except Exception as error:  # a user's code may fail in any way
@@ -57,20 +57,20 @@ def call_factory(
             f"factory {factory}: it raised {one_line(reason_of(error))}; correct its options "
             "in device.toml, or fix the module"
         ) from error
-    wanted = (*form.__annotations__, *vars(form))
+    required_names = (*form.__annotations__, *vars(form))
     lacking = [
         name
-        for name in wanted
+        for name in required_names
         if not name.startswith("_")
-        and not hasattr(made, name)
-        and not (name in instead and hasattr(made, instead[name]))
+        and not hasattr(instance, name)
+        and not (name in instead and hasattr(instance, instead[name]))
     ]
     if lacking:
         raise ConfigError(
-            f"factory {factory}: it returned {type(made).__name__}, without {', '.join(lacking)}; "
+            f"factory {factory}: it returned {type(instance).__name__}, without {', '.join(lacking)}; "
             f"return an object like {form.__module__}:{form.__name__}"
         )
-    return made
+    return instance
 
 
 def _resolve(factory: str) -> Callable[..., Any]:
@@ -93,12 +93,12 @@ def _resolve(factory: str) -> Callable[..., Any]:
             f"factory {factory}: {module_name} cannot be imported: {one_line(reason_of(error))}; "
             f"`python -c 'import {module_name}'` shows the traceback"
         ) from error
-    found: object = getattr(module, name, None)
-    if not callable(found):
+    function: object = getattr(module, name, None)
+    if not callable(function):
         raise ConfigError(
             f"factory {factory}: {module_name} has no callable {name}; define it there"
         )
-    return found
+    return function
 
 
 def _module_meant(path: str) -> str:

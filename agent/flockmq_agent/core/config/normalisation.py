@@ -38,7 +38,11 @@ _PATHS: Final = frozenset(
 )
 """Keys with the path of a file or folder, besides those that end in `_file`."""
 _PATH_OPTIONS: Final = {
-    **{each.full_name(name): paths for each in FEATURES for name, paths in each.factories.items()},
+    **{
+        feature.full_name(name): paths
+        for feature in FEATURES
+        for name, paths in feature.factories.items()
+    },
     SHORT_FORMS["model"]["inputs"]: ("inputs.*.camera",),
     MQTT_FACTORY: ("scan.camera.lens",),
 }
@@ -80,9 +84,9 @@ def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
     for _, entry in _tables(table, "broker"):
         if plugins[0] is not None:
             entry["plugins"] = plugins[0]
-    for (name, entry), given in zip(_tables(table, *_DEFAULTS), options, strict=True):
-        if given is not None:
-            entry["options"] = _with_paths(name, entry, given, folder)
+    for (name, entry), entry_options in zip(_tables(table, *_DEFAULTS), options, strict=True):
+        if entry_options is not None:
+            entry["options"] = _with_paths(name, entry, entry_options, folder)
     _make_room_for_amqtt(table)
     return table
 
@@ -170,7 +174,7 @@ def _with_paths(name: str, entry: dict[str, Any], options: Any, folder: Path) ->
 
 def _with_path(value: Any, keys: list[str], folder: Path) -> Any:
     if keys[:1] == ["*"] and isinstance(value, dict):
-        return {key: _with_path(each, keys[1:], folder) for key, each in value.items()}
+        return {key: _with_path(child, keys[1:], folder) for key, child in value.items()}
     if keys and isinstance(value, dict) and keys[0] in value:
         return value | {keys[0]: _with_path(value[keys[0]], keys[1:], folder)}
     if not keys and isinstance(value, str) and value and not _NOT_A_PATH.match(value):

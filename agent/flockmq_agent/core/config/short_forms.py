@@ -21,7 +21,7 @@ from flockmq_agent.optional_table import FEATURES
 MQTT_FACTORY: Final = "flockmq_agent.sensors.mqtt.sensor:make"
 SHORT_FORMS: Final = {
     "sensor": {
-        **{key: name for each in FEATURES for key, name in each.sensor_keys.items()},
+        **{key: name for feature in FEATURES for key, name in feature.sensor_keys.items()},
         "readings": MQTT_FACTORY,
         "scan": MQTT_FACTORY,
         "pose": MQTT_FACTORY,
@@ -54,16 +54,16 @@ def expand_short_form(name: str, entry: dict[str, Any]) -> None:
                 f'[{name}] has "{chosen[0]}" and "{key}"; remove "{key}", or write "{chosen[0]}" below [{name}.options]'
             )
         return
-    given = [each for each in entry if each not in SensorConfig.__struct_fields__]
+    option_keys = [option for option in entry if option not in SensorConfig.__struct_fields__]
     if name == "model":  # [model] has many keys of its own; only the selecting key is an option
-        given = chosen
+        option_keys = chosen
     options = entry.setdefault("options", {})
     if not isinstance(options, dict):
         raise ConfigError(f'"options" in [{name}] must be a table')
-    for each in given:
-        if each in options:
-            raise ConfigError(f'"{each}" is in [{name}] and in its options; remove one')
-        options[each] = entry.pop(each)
+    for option in option_keys:
+        if option in options:
+            raise ConfigError(f'"{option}" is in [{name}] and in its options; remove one')
+        options[option] = entry.pop(option)
 
 
 def _current(factory: str) -> str:

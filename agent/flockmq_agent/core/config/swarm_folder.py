@@ -48,25 +48,25 @@ def merge_swarm(own: dict[str, Any], folder: Path) -> Merged:
             merged = {name: merge(ours[name], theirs[name], _below(key, name)) for name in common}
             return theirs | ours | merged
         if _is_array_of_tables(ours) and _is_array_of_tables(theirs):
-            return ours + [each for each in theirs if each not in ours]
+            return ours + [entry for entry in theirs if entry not in ours]
         if ours != theirs:
             overridden[key] = ours, theirs
         return ours
 
-    kept = {name: value for name, value in own.items() if name not in replaced}
-    return Merged(merge(kept, shared, ""), overridden)
+    own_values = {name: value for name, value in own.items() if name not in replaced}
+    return Merged(merge(own_values, shared, ""), overridden)
 
 
 def _for_this_machine(value: Any, key: str, folder: Path) -> Any:
     """Return a value of rover.toml without the container's keys, and with full paths for the folder's files."""
     if isinstance(value, dict):
         return {
-            name: _for_this_machine(each, _below(key, name), folder)
-            for name, each in value.items()
+            name: _for_this_machine(child, _below(key, name), folder)
+            for name, child in value.items()
             if _below(key, name) not in _OF_THE_MACHINE
         }
     if isinstance(value, list):
-        return [_for_this_machine(each, key, folder) for each in value]
+        return [_for_this_machine(child, key, folder) for child in value]
     if isinstance(value, str) and value:
         name = value.removeprefix(_IN_COMPOSE)
         is_file_option = key.startswith(_WITH_OPTIONS) and (name != value or Path(name).suffix)
@@ -80,4 +80,6 @@ def _below(key: str, name: str) -> str:
 
 
 def _is_array_of_tables(value: Any) -> bool:
-    return isinstance(value, list) and bool(value) and all(isinstance(each, dict) for each in value)
+    return (
+        isinstance(value, list) and bool(value) and all(isinstance(entry, dict) for entry in value)
+    )

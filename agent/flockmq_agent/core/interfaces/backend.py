@@ -173,14 +173,16 @@ class TensorInfo(NamedTuple):
     @property
     def shape_text(self) -> str:
         """The shape as messages show it, such as `(any, 4)`."""
-        lengths = ("any" if at in self.open else str(each) for at, each in enumerate(self.shape))
+        lengths = (
+            "any" if at in self.open else str(length) for at, length in enumerate(self.shape)
+        )
         return f"({', '.join(lengths)})"
 
     def takes(self, shape: tuple[int, ...]) -> bool:
         """Return whether an array of a shape fits the tensor."""
         return len(shape) == len(self.shape) and all(
-            length == wanted or at in self.open
-            for at, (length, wanted) in enumerate(zip(shape, self.shape, strict=True))
+            length == own_length or at in self.open
+            for at, (length, own_length) in enumerate(zip(shape, self.shape, strict=True))
         )
 
 
@@ -332,21 +334,25 @@ def flatten_outputs(arrays: Sequence[Array], tensors: Sequence[TensorInfo]) -> F
     for array, tensor in zip(arrays, tensors, strict=True):
         if not tensor.is_text:
             size = math.prod(tensor.shape)
-            found = array.reshape(-1)[:size]
-            values[start : start + len(found)] = found
+            flattened = array.reshape(-1)[:size]
+            values[start : start + len(flattened)] = flattened
             start += size
     return row
 
 
 def distinct_names(names: Sequence[str], kind: str) -> list[str]:
     """Return unique tensor names. An unusable name is replaced by `kind`, with a number if necessary."""
-    found: list[str] = []
+    unique_names: list[str] = []
     for number, name in enumerate(names, 1):
-        usable = 0 < len(name) <= NAME_CHARACTERS_MAX and name not in found
-        others = (f"{kind}_{each}" for each in count(number))
-        free = (each for each in others if each not in names and each not in found)
-        found.append(name if usable else kind if len(names) == 1 else next(free))
-    return found
+        usable = 0 < len(name) <= NAME_CHARACTERS_MAX and name not in unique_names
+        others = (f"{kind}_{suffix}" for suffix in count(number))
+        free = (
+            candidate
+            for candidate in others
+            if candidate not in names and candidate not in unique_names
+        )
+        unique_names.append(name if usable else kind if len(names) == 1 else next(free))
+    return unique_names
 
 
 def first_line(problem: BaseException) -> str:

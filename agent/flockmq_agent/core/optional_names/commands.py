@@ -203,7 +203,7 @@ def curve_warning(command: ModelCommandConfig) -> str:
     for name, points in curves.items():
         if not (points and isinstance(points, tuple)):
             continue
-        (distance_m, first), values = points[0], [command.fallback, *(each for _, each in points)]
+        (distance_m, first), values = points[0], [command.fallback, *(value for _, value in points)]
         safest = [min(values, key=command.risk)] if command.safe else [min(values), max(values)]
         if command.risk(first) not in map(command.risk, safest):
             return (
@@ -222,7 +222,7 @@ def commands_problem(
 ) -> str:
     """Check the rules that types cannot express. Return the first error, or an empty string."""
     commands = [command.for_device(device) for command in commands]
-    topics = [each.topic for command in commands for each in (command, command.pause) if each]
+    topics = [output.topic for command in commands for output in (command, command.pause) if output]
     for topic in topics:
         if topics.count(topic) > 1:
             return f"[[command]] {topic!r} is configured twice; give each command and pause its own topic"
@@ -303,7 +303,7 @@ def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:
         return
     if command.safe is None:
         yield '`pause` needs `safe`, so that a failure never resumes the machine; add safe = "low" for a speed'
-    yield from (f"pause: {each}" for each in _topic_problems(pause.topic))
+    yield from (f"pause: {problem}" for problem in _topic_problems(pause.topic))
     risk = command.risk
     ends = (
         risk(-math.inf if command.min is None else command.min),

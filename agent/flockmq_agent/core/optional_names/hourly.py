@@ -49,12 +49,12 @@ class HourlyConfig(ConfigTable, frozen=True):
 
 def hourly_problem(hourly: Sequence[HourlyConfig], device: str) -> str:
     """Check the rules that types cannot express. Return the first error, or an empty string."""
-    names = [each.name for each in hourly]
-    for each in hourly:
-        if names.count(each.name) > 1:
-            return f"[[hourly]] {each.name} is configured twice; rename one"
-        if problem := _problem(each, device):
-            return f"[[hourly]] {each.name}: {problem}"
+    names = [entry.name for entry in hourly]
+    for entry in hourly:
+        if names.count(entry.name) > 1:
+            return f"[[hourly]] {entry.name} is configured twice; rename one"
+        if problem := _problem(entry, device):
+            return f"[[hourly]] {entry.name}: {problem}"
     return ""
 
 

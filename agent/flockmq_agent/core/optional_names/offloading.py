@@ -127,9 +127,9 @@ def _name_problem(share: ShareConfig | None, ask: AskConfig | None, model: str |
     if ask is not None:
         names += [f"{model}/{stage}" for stage in ask.stages]
         names += [] if ask.gate is None else [ask.gate]
-    known: dict[str, str] = {}
+    names_by_id: dict[str, str] = {}
     for name in names:
-        other = known.setdefault(name.replace("/", "-"), name)
+        other = names_by_id.setdefault(name.replace("/", "-"), name)
         if other != name:
             return (
                 f"this device cannot run both {other} and {name}, because their status has the same name; run one of "

@@ -76,7 +76,7 @@ class ReportBacklog:
 
     def _next_slice(self) -> None:
         self._slice_ends_ns = None
-        for topic in sorted(self._waiting, key=lambda each: self._waiting[each][0]):
+        for topic in sorted(self._waiting, key=lambda name: self._waiting[name][0]):
             if not self._has_time():
                 return
             self._apply([self._waiting.pop(topic)[1]])

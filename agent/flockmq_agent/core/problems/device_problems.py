@@ -72,12 +72,12 @@ class DeviceProblems:
         self._retired = ((self._retired | retired) & announced) - self._fleet
         fields = _without_devices(fields, self._retired)
         own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
-        found = *own, *overload_problems(fields, load), *of_parts
-        named = [self._localise(finding) for finding in found]
+        own_findings = *own, *overload_problems(fields, load), *of_parts
+        named = [self._localise(finding) for finding in own_findings]
         named = self._lost_agents.fold(named, fields.worker, now_ns / 1e9)
-        self._own = frozenset((each.kind, each.device, each.about) for each in named)
+        self._own = frozenset((finding.kind, finding.device, finding.about) for finding in named)
         findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
-        explained = [_blame_path(each, fields.black_holes) for each in findings]
+        explained = [_blame_path(finding, fields.black_holes) for finding in findings]
         self.now = self._list.update(explained, now_ns / 1e9)
         return self.now
 
@@ -90,9 +90,15 @@ class DeviceProblems:
 
     def to_publish(self) -> tuple[Problem, ...]:
         """Return the problems that other devices cannot detect, for this device's resources message."""
-        own = (each for each in self.now if (each.kind, each.device, each.about) in self._own)
+        own = (
+            problem
+            for problem in self.now
+            if (problem.kind, problem.device, problem.about) in self._own
+        )
         # Others would show an ordinary catch-up for seconds after its end.
-        lasting = (each for each in own if each.kind != CATCH_UP or each.for_s > CATCH_UP_S)
+        lasting = (
+            problem for problem in own if problem.kind != CATCH_UP or problem.for_s > CATCH_UP_S
+        )
         return tuple(lasting)[:PROBLEMS_SENT_MAX]
 
 

@@ -46,11 +46,12 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
         resources = about.message
         if device == without or states.get(device) != "up":
             continue
-        for each in resources.problems:
-            if each.kind == "device" and states.get(each.device) == "up":
+        for problem in resources.problems:
+            if problem.kind == "device" and states.get(problem.device) == "up":
                 continue  # the device has just come up
             yield ProblemFinding(
-                each.kind, each.what, each.why, each.do, each.level, each.device or device, each.about, each.for_s,
+                problem.kind, problem.what, problem.why, problem.do, problem.level,
+                problem.device or device, problem.about, problem.for_s,
             )  # fmt: skip
         for sensor in silent_sensors(resources.sensors):  # earlier releases report only the state
             yield ProblemFinding(
@@ -77,11 +78,11 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
 def _unread_versions(world: Snapshot, states: Mapping[str, str]) -> Iterator[ProblemFinding]:
     """Yield the devices that cannot read the manifest that others follow. Their own status still says `active`."""
     statuses = [
-        (device, each)
-        for (device, _), each in world.model_status.items()
+        (device, status)
+        for (device, _), status in world.model_status.items()
         if states.get(device) == "up"
     ]
-    followed = {each.name: each for _, each in statuses if "unreadable" not in each.refused}
+    followed = {status.name: status for _, status in statuses if "unreadable" not in status.refused}
     for device, status in statuses:
         other = followed.get(status.name, status)
         if "unreadable" in status.refused and other.manifest != status.manifest:

@@ -54,11 +54,11 @@ class LeftOutReadings:
         agents = world.agents(now_ns).items()
         without_agent = {device for (device, _), state in agents if state == "lost"}
         without_agent -= {device for (device, _), state in agents if state == "up"}
-        for each in self._path.living_matches(world, now_ns):
-            if each.device in without_agent:
+        for match in self._path.living_matches(world, now_ns):
+            if match.device in without_agent:
                 continue
-            name = f"{each.device}/{each.name}"
-            at_ns = before.get(name) if each.is_fresh(self._fresh_ms) else now_ns
+            name = f"{match.device}/{match.name}"
+            at_ns = before.get(name) if match.is_fresh(self._fresh_ms) else now_ns
             if at_ns is not None and now_ns - at_ns < self._listed_ns:
                 self._left_out_ns[name] = at_ns
         if names := sorted(self._left_out_ns):

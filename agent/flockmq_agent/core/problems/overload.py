@@ -22,8 +22,8 @@ LASTS_S: Final = 8.0
 
 def overload_problems(report: DeviceReport, load: LoopLoad) -> Iterator[ProblemFinding]:
     """Yield a problem if the event loop is never idle, and a link is late or a command has its fallback."""
-    is_late = any(each.established and (each.rtt_ms or 0) > LATE_MS for each in report.links)
-    if sum(load) >= BUSY_SHARE and (is_late or any(each.why for each in report.commands)):
+    is_late = any(link.established and (link.rtt_ms or 0) > LATE_MS for link in report.links)
+    if sum(load) >= BUSY_SHARE and (is_late or any(command.why for command in report.commands)):
         do = "use a faster board, scan less often, or move subscribers and programs to another device"
         if load.waiting > load.running:
             do = "stop other programs on this machine, or give flockmq a core of its own"
@@ -33,8 +33,8 @@ def overload_problems(report: DeviceReport, load: LoopLoad) -> Iterator[ProblemF
 
 def blame_cpu(findings: Sequence[ProblemFinding]) -> Iterator[ProblemFinding]:
     """Yield the findings without the slow links of overloaded devices, whichever end has found them."""
-    overloaded = {each.device for each in findings if each.kind == "cpu"}
-    for each in findings:
-        is_slow_link = each.kind == "link" and each.what.endswith("is slow")
-        if not (is_slow_link and overloaded & {each.device, each.about}):
-            yield each
+    overloaded = {finding.device for finding in findings if finding.kind == "cpu"}
+    for finding in findings:
+        is_slow_link = finding.kind == "link" and finding.what.endswith("is slow")
+        if not (is_slow_link and overloaded & {finding.device, finding.about}):
+            yield finding

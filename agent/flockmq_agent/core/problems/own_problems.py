@@ -409,7 +409,7 @@ _LOSS_ADVICE: Final[dict[str, str]] = {
 
 def _loss_advice(report: DeviceReport, name: str, usual: str) -> str:
     """Return the advice for the last message loss of a client or bridge."""
-    cause = next((each.cause for each in report.delivery_log.lost if each.name == name), "")
+    cause = next((loss.cause for loss in report.delivery_log.lost if loss.name == name), "")
     return _LOSS_ADVICE.get(cause, usual)
 
 
@@ -431,13 +431,13 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
                 why = f"{lost.describe_count()} in all, most recently: {last}; {lost.describe_subscribers()}"
             advice = _loss_advice(report, last, do) if field == "last_dropped" else do
             yield ProblemFinding(counter, what, why, advice, NOTE, times=max(count, 1))
-    if losses := [each for each in report.delivery_log.lost if each.kind == ReaderKind.BRIDGE]:
+    if losses := [loss for loss in report.delivery_log.lost if loss.kind == ReaderKind.BRIDGE]:
         loss = losses[0]
         yield ProblemFinding(
             "bridge_lost", "messages dropped from a bridge's backlog",
             f"{loss.messages} for {loss.name}, as {loss.cause}",
             _loss_advice(report, loss.name, "raise the bridge's `keep`, or log_mb in [store]"), NOTE,
-            times=sum(each.messages for each in losses),
+            times=sum(loss.messages for loss in losses),
         )  # fmt: skip
     for bridge in report.bridges:
         if gaps := bridge.counters.get("in_gaps_lost", 0):

@@ -54,19 +54,19 @@ class ProblemList:
             now_s: Monotonic time.
         """
         merged: dict[_Key, ProblemFinding] = {}
-        for each in findings:
-            first = merged.setdefault(each.key, each)
-            if not first.why and each.why:
-                merged[each.key] = first._replace(why=each.why)
+        for finding in findings:
+            first = merged.setdefault(finding.key, finding)
+            if not first.why and finding.why:
+                merged[finding.key] = first._replace(why=finding.why)
         before, self._histories = self._histories, {}
         problems = []
-        for key, each in _with_split(merged).items():
-            history = _updated_history(each, before.get(key), now_s)
+        for key, finding in _with_split(merged).items():
+            history = _updated_history(finding, before.get(key), now_s)
             self._histories[key] = history
-            if each.times and now_s - history.rose_s >= RECENT_S:
+            if finding.times and now_s - history.rose_s >= RECENT_S:
                 continue
-            if now_s - history.since_s >= each.after_s:
-                problems.append(problem_of(each, now_s - history.since_s))
+            if now_s - history.since_s >= finding.after_s:
+                problems.append(problem_of(finding, now_s - history.since_s))
         return _worst(_merge_lost_devices(problems))
 
 
@@ -83,12 +83,12 @@ def _worst(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     """Truncate and sort the list. A burst of one kind, as from passing phones, displaces no other problem."""
     counted: Counter[tuple[str, str]] = Counter()
     placed = []
-    for each in sorted(problems, key=_rank):
-        alike = each.kind, each.about.partition("/")[0] if each.kind == "alert" else ""
+    for problem in sorted(problems, key=_rank):
+        alike = problem.kind, problem.about.partition("/")[0] if problem.kind == "alert" else ""
         counted[alike] += 1
-        placed.append((counted[alike] > ALIKE_MAX, each))
-    kept = sorted(placed, key=lambda pair: pair[0])[:PROBLEMS_MAX]
-    return tuple(sorted((each for _, each in kept), key=_rank))
+        placed.append((counted[alike] > ALIKE_MAX, problem))
+    selection = sorted(placed, key=lambda pair: pair[0])[:PROBLEMS_MAX]
+    return tuple(sorted((problem for _, problem in selection), key=_rank))
 
 
 def _with_split(findings: dict[_Key, ProblemFinding]) -> dict[_Key, ProblemFinding]:
@@ -96,16 +96,18 @@ def _with_split(findings: dict[_Key, ProblemFinding]) -> dict[_Key, ProblemFindi
 
     From one side, a split network looks the same as devices that fail at the same moment, and the finding says so.
     """
-    cut_off = [each for each in findings.values() if each.is_cut_off]
+    cut_off = [finding for finding in findings.values() if finding.is_cut_off]
     if not cut_off:
         return findings
     split = ProblemFinding(
         "split", f"the network seems split: {len(cut_off)} devices are out of reach",
-        f"these devices fell silent at the same moment: {_named(each.device for each in cut_off)}",
+        f"these devices fell silent at the same moment: {_named(finding.device for finding in cut_off)}",
         "check the network between them and the others; if it works, they or a device that links them have failed",
-        for_s=max(each.for_s for each in cut_off),
+        for_s=max(finding.for_s for finding in cut_off),
     )  # fmt: skip
-    return {split.key: split} | {key: each for key, each in findings.items() if not each.is_cut_off}
+    return {split.key: split} | {
+        key: finding for key, finding in findings.items() if not finding.is_cut_off
+    }
 
 
 def _named(devices: Iterable[str]) -> str:
@@ -116,15 +118,15 @@ def _named(devices: Iterable[str]) -> str:
 
 def _merge_lost_devices(problems: list[Problem]) -> list[Problem]:
     """Replace the problems of many lost devices with a single problem."""
-    lost = [each for each in problems if each.kind == "device"]
+    lost = [problem for problem in problems if problem.kind == "device"]
     if len(lost) < LOST_TOGETHER:
         return problems
     finding = ProblemFinding(
-        "devices", f"{len(lost)} devices are lost", _named(each.device for each in lost),
+        "devices", f"{len(lost)} devices are lost", _named(problem.device for problem in lost),
         "check the network first: it may be split",
     )  # fmt: skip
-    since_s = sorted((each.for_s for each in lost), reverse=True)[LOST_TOGETHER - 1]
-    others = [each for each in problems if each.kind != "device"]
+    since_s = sorted((problem.for_s for problem in lost), reverse=True)[LOST_TOGETHER - 1]
+    others = [problem for problem in problems if problem.kind != "device"]
     others.insert(problems.index(lost[0]), problem_of(finding, since_s))
     return others
 

@@ -24,9 +24,12 @@ def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
         if state == "lost"
     ]
     own = (
-        each._replace(device=each.device or report.device) for each in own_problems(report, states)
+        finding._replace(device=finding.device or report.device)
+        for finding in own_problems(report, states)
     )
     findings = [
-        each._replace(after_s=0.0) for each in (*lost, *own) if each.after_s <= report.uptime_s
+        finding._replace(after_s=0.0)
+        for finding in (*lost, *own)
+        if finding.after_s <= report.uptime_s
     ]
     return ProblemList().update(findings, report.uptime_s)

@@ -226,10 +226,10 @@ class MessageStream:
 
     def _drop_obsolete(self, now_s: float) -> None:
         """Drop those of flockmq's own messages that have expired or are superseded."""
-        queue = [(each.topic, each.payload, now_s - at_s) for each, _, at_s in self._waiting]
+        queue = [(queued.topic, queued.payload, now_s - at_s) for queued, _, at_s in self._waiting]
         if obsolete := find_obsolete(queue):
             self._waiting = deque(
-                each for at, each in enumerate(self._waiting) if at not in obsolete
+                entry for at, entry in enumerate(self._waiting) if at not in obsolete
             )
             self._waiting_bytes -= sum(len(queue[at][1]) for at in obsolete)
             self.dropped += len(obsolete)

@@ -56,7 +56,9 @@ class MessageStreams:
             )
         if self._open is None:
             self._open = WeakKeyDictionary()
-            self._node.add_reader(lambda topic: any(each.reads(topic) for each in self._open or ()))
+            self._node.add_reader(
+                lambda topic: any(stream.reads(topic) for stream in self._open or ())
+            )
         if matched != topic_filter:
             stream: MessageStream = self._join(topic_filter, session)
         else:
@@ -88,19 +90,19 @@ class MessageStreams:
         node, now_ns = self._node, time.monotonic_ns()
 
         def offer_sample(has_newer: bool) -> None:  # noqa: FBT001 - the node calls it by position
-            for each in () if has_newer else self._retained(topic_filter):
-                stream.offer(each)
+            for message in () if has_newer else self._retained(topic_filter):
+                stream.offer(message)
 
         is_deferred = node.defer_initial(topic_filter, offer_sample)
         current = [] if is_deferred else self._retained(topic_filter)
-        initial = [(each, node.leased_topics.end_ns(each.topic)) for each in current]
-        retained = [each for each, ends_ns in initial if ends_ns <= now_ns]
-        entries = {each.topic: node.retained_entry(each.topic) for each in retained}
+        initial = [(message, node.leased_topics.end_ns(message.topic)) for message in current]
+        retained = [message for message, ends_ns in initial if ends_ns <= now_ns]
+        entries = {message.topic: node.retained_entry(message.topic) for message in retained}
         versions = {topic: entry.version for topic, entry in entries.items() if entry}
         stream = MessageStream(topic_filter, retained, versions)
-        for each, ends_ns in initial:
+        for message, ends_ns in initial:
             if ends_ns > now_ns:
-                stream.offer(each, ends_ns=ends_ns)
+                stream.offer(message, ends_ns=ends_ns)
         return stream
 
     def _join(self, topic_filter: str, session: str) -> WorkStream:
@@ -136,18 +138,22 @@ class MessageStreams:
 
     def _offer(self, batch: list[Delivered]) -> None:
         streams = list(self._open or ())
-        for each in batch:
-            version = (each.rank, each.clock, each.origin) if each.retained else None
-            if each.rebuild:
+        for delivery in batch:
+            version = (
+                (delivery.rank, delivery.clock, delivery.origin) if delivery.retained else None
+            )
+            if delivery.rebuild:
                 # The message predates this node's start. Pass it on only if it is the current retained value: the mesh
                 # delivers a retained value only if it is new to this node.
-                entry = self._node.retained_entry(each.topic)
+                entry = self._node.retained_entry(delivery.topic)
                 if entry is None or entry.version != version:
                     continue
-            qos = cast("QoS", each.qos)
-            message = Message(each.topic, each.payload, qos, each.rebuild, each.origin)
-            is_leased = each.properties and read_lease(each.properties) is not None
-            ends_ns = self._node.leased_topics.end_ns(each.topic) if is_leased else 0
+            qos = cast("QoS", delivery.qos)
+            message = Message(
+                delivery.topic, delivery.payload, qos, delivery.rebuild, delivery.origin
+            )
+            is_leased = delivery.properties and read_lease(delivery.properties) is not None
+            ends_ns = self._node.leased_topics.end_ns(delivery.topic) if is_leased else 0
             for stream in streams:
                 stream.offer(message, version, ends_ns)
 

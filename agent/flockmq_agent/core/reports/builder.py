@@ -134,7 +134,7 @@ def _link(peer: PeerStatistics) -> LinkStatus:
 
 def _retained(statistics: RetainedStatistics) -> RetainedUse:
     shares = {
-        name: RetainedShare(*each) for name, each in zip(SHARES, statistics.shares, strict=True)
+        name: RetainedShare(*share) for name, share in zip(SHARES, statistics.shares, strict=True)
     }
     return RetainedUse(shares, *statistics[1:])
 
@@ -151,7 +151,7 @@ def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> 
         "site": world.site,
         "peers": {name: name in alive for name in sorted(snapshot.peers)},
         "obstacles": len(snapshot.unplaced())
-        + sum(each.count_ids() for each in snapshot.floors.values()),
+        + sum(floor.count_ids() for floor in snapshot.floors.values()),
         "invalid": {
             name: outcomes[Outcome.INVALID]
             for name, outcomes in counted.outcomes.items()

@@ -458,5 +458,7 @@ class DeviceReport(NodeReport, frozen=True):
     def titled_sensors(self) -> list[tuple[str, SensorState]]:
         """Return all sensors, each with a title for display."""
         unnamed = [] if self.sensor is None else [(f"sensor {self.sensor.source}", self.sensor)]
-        named = [(f"sensor {name} ({each.source})", each) for name, each in self.sensors.items()]
+        named = [
+            (f"sensor {name} ({sensor.source})", sensor) for name, sensor in self.sensors.items()
+        ]
         return unnamed + named

@@ -80,7 +80,7 @@ def _room_in_control_groups(root: Path) -> Iterator[int]:
             continue
         group = Path(path.lstrip("/"))
         # A container may have its own group mounted at the top, so the deeper folders need not exist.
-        for folder in (root / files.mount / each for each in (group, *group.parents)):
+        for folder in (root / files.mount / ancestor for ancestor in (group, *group.parents)):
             for limit in files.limits:
                 with suppress(OSError, ValueError):  # without a limit, the file says "max"
                     room = int((folder / limit).read_text()) - int(
@@ -89,7 +89,7 @@ def _room_in_control_groups(root: Path) -> Iterator[int]:
                     counters = dict(
                         map(str.split, (folder / "memory.stat").read_text().splitlines())
                     )
-                    yield room + sum(int(counters.get(each, 0)) for each in files.cache)
+                    yield room + sum(int(counters.get(key, 0)) for key in files.cache)
 
 
 def battery_percent(folder: Path = _POWER) -> float | None:

@@ -165,13 +165,13 @@ async def open_backbone_session(
     )  # fail with a clear error; the broker would just disconnect
     async with access.connect() as client:
         retained = await retained_at_backbone(client, *_SESSION_FILTERS, *filters)
-        known = _sites_in(retained)
-        chosen = sorted(known) if "all" in sites else list(dict.fromkeys(sites))
-        unknown = [site for site in chosen if site not in known]
+        known_sites = _sites_in(retained)
+        chosen = sorted(known_sites) if "all" in sites else list(dict.fromkeys(sites))
+        unknown = [site for site in chosen if site not in known_sites]
         if unknown or not chosen:
             raise NoDevice(
                 f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known sites: "
-                f"{', '.join(sorted(known)) or 'none'}"
+                f"{', '.join(sorted(known_sites)) or 'none'}"
             )
         yield BackboneSession(client, retained, Signer(access.identity, retained), chosen)
 
@@ -179,7 +179,7 @@ async def open_backbone_session(
 def _sites_in(retained: Iterable[str]) -> set[str]:
     """Return the sites that have written a summary."""
     levels = (topic.split("/") for topic in retained)
-    return {each[2] for each in levels if each[3:] == ["summary"] and is_id(each[2])}
+    return {parts[2] for parts in levels if parts[3:] == ["summary"] and is_id(parts[2])}
 
 
 async def retained_at_backbone(client: Connection, *filters: str) -> dict[str, bytes]:
@@ -195,7 +195,7 @@ async def retain(client: Connection, values: Sequence[tuple[str, bytes]]) -> Non
     """Publish (topic, payload) pairs as retained values, IN_FLIGHT_MAX at a time."""
     for at in range(0, len(values), IN_FLIGHT_MAX):
         some = values[at : at + IN_FLIGHT_MAX]
-        await asyncio.gather(*(client.publish(*each, retained=True) for each in some))
+        await asyncio.gather(*(client.publish(*pair, retained=True) for pair in some))
 
 
 async def save(client: Connection) -> None:

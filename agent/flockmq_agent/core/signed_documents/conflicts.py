@@ -38,7 +38,9 @@ logger = get_logger(__name__)
 def are_concurrent(topic: str, *payloads: bytes) -> bool:
     """Return whether these published documents are concurrent: all of them replace the same predecessor."""
     try:
-        return len({read_document(None, topic, each).version.replaces for each in payloads}) == 1
+        return (
+            len({read_document(None, topic, payload).version.replaces for payload in payloads}) == 1
+        )
     except ManifestSignatureError:
         return False
 

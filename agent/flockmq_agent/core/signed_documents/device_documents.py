@@ -67,20 +67,20 @@ class DeviceDocuments:
     def problems(self, more: Iterable[ProblemFinding] = ()) -> list[ProblemFinding]:
         """Return `more`, and problems for the documents of revoked operators and for lost conflicts. Log each once."""
         kind, findings = self._kind, [*more]
-        given = {each.key for each in findings}
+        finding_keys = {finding.key for finding in findings}
         for key, last in self.history.of_revoked().items():
             what = kind.is_revoked.format(
                 by=last.operator, version=last.version, about=format_key(key)
             )
             do = f"let another operator run `{kind.command}`"
-            found = ProblemFinding("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}")
-            findings += [] if found.key in given else [found]
+            note = ProblemFinding("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}")
+            findings += [] if note.key in finding_keys else [note]
         for key, conflicts in self._lost.open_conflicts().items():
             findings += [self._conflict_problem(key, conflict) for conflict in conflicts]
-        for each in findings:
-            if each.key not in self._logged:
-                logger.warning("%s: %s: %s", self._node.device, each.what, each.do)
-        self._logged = {each.key for each in findings}
+        for finding in findings:
+            if finding.key not in self._logged:
+                logger.warning("%s: %s: %s", self._node.device, finding.what, finding.do)
+        self._logged = {finding.key for finding in findings}
         return findings
 
     def restore(self, topic: str, payload: bytes, loser: bytes) -> None:

@@ -208,8 +208,8 @@ class ManifestHistory:
         """Return the stored manifests of a model, as published: each operator's last one, and the last good one."""
         history = self._history
         earlier = history.earlier.get(model, {}).values()
-        held = (history.taken.get(model), history.good.get(model), *earlier)
-        return tuple(payload for payload in held if payload is not None)
+        payloads = (history.taken.get(model), history.good.get(model), *earlier)
+        return tuple(payload for payload in payloads if payload is not None)
 
     def past(self) -> dict[str, list[PastVersion]]:
         """Return the last versions of each model that this device has accepted, newest last."""
@@ -221,13 +221,13 @@ class ManifestHistory:
 
     def tried(self) -> dict[str, list[TriedVersion]]:
         """Return the versions of `past`, each with its failure state on this device."""
-        found: dict[str, list[TriedVersion]] = {}
+        by_model: dict[str, list[TriedVersion]] = {}
         for model, versions in self.past().items():
-            for each in versions:
-                bad = self.failure(model, each.sha256)
-                tried = TriedVersion(**asdict(each), state=bad.state if bad is not None else "")
-                found.setdefault(model, []).append(tried)
-        return found
+            for version in versions:
+                bad = self.failure(model, version.sha256)
+                tried = TriedVersion(**asdict(version), state=bad.state if bad is not None else "")
+                by_model.setdefault(model, []).append(tried)
+        return by_model
 
     def store_accepted(
         self,
@@ -253,18 +253,18 @@ class ManifestHistory:
                 digest = sha256(manifest_in(read_envelope(before))).hexdigest()
                 earlier |= {
                     operator_name: before
-                    for operator_name, each in counters.items()
-                    if each.sha256 == digest
+                    for operator_name, highest in counters.items()
+                    if highest.sha256 == digest
                 }
             counters.pop(version.operator, None)
             counters = dict([*counters.items(), (version.operator, highest)][-OPERATORS_MAX:])
-            past = known = old.past.get(model, [])
-            if all(each.sha256 != version.sha256 for each in known):
-                past = _latest([*known, version], counters)
+            past = stored_past = old.past.get(model, [])
+            if all(other.sha256 != version.sha256 for other in stored_past):
+                past = _latest([*stored_past, version], counters)
             others = counters.keys() - {version.operator}
             earlier = {
-                operator_name: each
-                for operator_name, each in earlier.items()
+                operator_name: highest
+                for operator_name, highest in earlier.items()
                 if operator_name in others
             }
             new = replace(
@@ -279,7 +279,7 @@ class ManifestHistory:
             if counts_at_once:
                 self._history = new
             self._commit(new)
-        if past is not known and known and version.replaces != known[-1].sha256:
+        if past is not stored_past and stored_past and version.replaces != stored_past[-1].sha256:
             self.on_conflict(model, old.taken.get(model, b""))
 
     def store_superseded(self, model: str, version: PastVersion, payload: bytes = b"") -> bool:
@@ -290,11 +290,11 @@ class ManifestHistory:
         """
         with self._lock:
             old = self._history
-            known = old.past.get(model, [])
-            if any(each.sha256 == version.sha256 for each in known):
+            stored_past = old.past.get(model, [])
+            if any(other.sha256 == version.sha256 for other in stored_past):
                 return False
-            earlier = [each for each in known if each.order < version.order]
-            past = [*earlier, version, *(each for each in known if each not in earlier)]
+            earlier = [other for other in stored_past if other.order < version.order]
+            past = [*earlier, version, *(other for other in stored_past if other not in earlier)]
             past = _latest(past, old.floors.get(model, {}))
             values = _with_value(old, model, past, payload)
             self._commit(replace(old, past={**old.past, model: past}, values=values))
@@ -321,8 +321,8 @@ class ManifestHistory:
 
     def failure(self, model: str, sha256: str) -> FailedManifest | None:
         """Return how a manifest failed, or None if it did not."""
-        known = self._history.bad.get(model, [])
-        return next((bad for bad in known if bad.sha256 == sha256), None)
+        failures = self._history.bad.get(model, [])
+        return next((bad for bad in failures if bad.sha256 == sha256), None)
 
     def store_failed(self, model: str, bad: FailedManifest) -> None:
         """Record that a manifest failed, so that it is not tried again.
@@ -332,7 +332,7 @@ class ManifestHistory:
         """
         with self._lock:
             old = self._history
-            others = [each for each in old.bad.get(model, []) if each.sha256 != bad.sha256]
+            others = [failure for failure in old.bad.get(model, []) if failure.sha256 != bad.sha256]
             changed = replace(old, bad={**old.bad, model: [*others, bad][-BAD_MAX:]})
             try:
                 self._commit(changed)
@@ -390,7 +390,7 @@ def _for_site(stored: _History, site: str) -> _History:
     An entry belongs to the site that its document names, since releases up to 0.10.0 kept all sites in one history.
     """
     by_site = deepcopy(stored.other_sites)
-    sites = {model: _site_of(each) for model, each in (stored.good | stored.taken).items()}
+    sites = {model: _site_of(payload) for model, payload in (stored.good | stored.taken).items()}
     for field in _BY_MODEL:
         for model, entry in getattr(stored, field).items():
             history = by_site.setdefault(sites.get(model) or site, _History())
@@ -410,9 +410,9 @@ def _whole_values(
     history: _History, key: str, past: list[PastVersion], payloads: Iterable[bytes]
 ) -> dict[str, str]:
     """Return the stored values of the shortened versions in `past`, and those that the payloads have."""
-    wanted = {each.sha256 for each in past if each.is_shortened}
-    known = history.values.get(key, {}) | (values_in(payloads, wanted) if wanted else {})
-    return {digest: value for digest, value in known.items() if digest in wanted}
+    digests = {version.sha256 for version in past if version.is_shortened}
+    values = history.values.get(key, {}) | (values_in(payloads, digests) if digests else {})
+    return {digest: value for digest, value in values.items() if digest in digests}
 
 
 def _with_value(history: _History, key: str, past: list[PastVersion], payload: bytes) -> PastValues:
@@ -426,5 +426,5 @@ def _latest(past: list[PastVersion], counters: Mapping[str, HighestCounter]) -> 
     Each operator's last version is evicted last, because the next counter must exceed it.
     """
     last = {highest.sha256 for highest in counters.values()}
-    evicted = sorted(past, key=lambda each: each.sha256 in last)[:-PAST_MAX]
-    return [each for each in past if each not in evicted]
+    evicted = sorted(past, key=lambda version: version.sha256 in last)[:-PAST_MAX]
+    return [version for version in past if version not in evicted]

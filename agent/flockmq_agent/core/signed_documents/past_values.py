@@ -23,21 +23,21 @@ class _Valued(msgspec.Struct):
     value: msgspec.Raw = msgspec.Raw(b"")
 
 
-def values_in(payloads: Iterable[bytes], wanted: Container[str]) -> dict[str, str]:
+def values_in(payloads: Iterable[bytes], digests: Container[str]) -> dict[str, str]:
     """Return, by digest, the values of the valid documents whose digest is wanted."""
-    documents = (manifest_in(read_envelope(each)) for each in payloads if each)
+    documents = (manifest_in(read_envelope(payload)) for payload in payloads if payload)
     return {
         digest: bytes(msgspec.json.decode(data, type=_Valued).value).decode()
         for data in documents
-        if (digest := sha256(data).hexdigest()) in wanted
+        if (digest := sha256(data).hexdigest()) in digests
     }
 
 
 def within_limit(values: PastValues) -> PastValues:
     """Evict the oldest values of the setting that takes the most room, so that halls do not displace calibrations."""
-    kept = {key: dict(each) for key, each in values.items() if each}
-    sizes = {key: sum(map(len, each.values())) for key, each in kept.items()}
+    remaining = {key: dict(by_digest) for key, by_digest in values.items() if by_digest}
+    sizes = {key: sum(map(len, by_digest.values())) for key, by_digest in remaining.items()}
     while sum(sizes.values()) > CHARACTERS_MAX:
         key = max(sizes, key=sizes.__getitem__)
-        sizes[key] -= len(kept[key].pop(next(iter(kept[key]))))
-    return kept
+        sizes[key] -= len(remaining[key].pop(next(iter(remaining[key]))))
+    return remaining

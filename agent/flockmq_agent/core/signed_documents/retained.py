@@ -87,8 +87,8 @@ async def fetch_retained(access: FleetAccess, filters: Sequence[str]) -> FleetSn
 
 
 def _snapshot(report: _Report, values: dict[str, bytes]) -> FleetSnapshot:
-    own = {at: each for at, each in values.items() if not is_of_other_site(at, report.site)}
-    others = tuple((at, each) for at, each in values.items() if at not in own)
+    own = {at: payload for at, payload in values.items() if not is_of_other_site(at, report.site)}
+    others = tuple((at, payload) for at, payload in values.items() if at not in own)
     follows = frozenset(filter(None, (report.follows, *report.shares)))
     inputs = {report.follows: report.model_inputs} if report.follows else {}
     return FleetSnapshot(report.site, report.device, own, follows, others, inputs)

@@ -224,7 +224,7 @@ class DocumentValidator:
             version.counter, version.sha256, 0 if signature is None else signature.serial
         )
         newest = {} if self._trust is None else self._trust.newest_keys()
-        keys = {operator: OperatorKey(*each) for operator, each in newest.items()}
+        keys = {operator: OperatorKey(*fields) for operator, fields in newest.items()}
         self._history.store_accepted(
             name, highest, keys, document.payload, version, counts_at_once=counts_at_once
         )

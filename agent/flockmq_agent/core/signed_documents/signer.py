@@ -66,7 +66,7 @@ def trust_of(identity: Path | None, retained: Mapping[str, bytes]) -> ModelTrust
         return None
     fleet = Trust(identity, system_moment).identity.fleet
     authority, serials = read_authority(identity / AUTHORITY_FILE), set[int]()
-    for payload in {each for at, each in retained.items() if classify(at).name == "revocation"}:
+    for payload in {value for at, value in retained.items() if classify(at).name == "revocation"}:
         with suppress(InvalidCertificateError):
             for pem in split_lists(pem_in(payload)):
                 serials |= read_revocation_list(pem, authority)[1]
@@ -132,12 +132,14 @@ class Signer:
         since 1970. Far higher ones are ignored, because a stolen key may have used a counter that cannot be exceeded.
         """
         report = self._retained.get(kind_of(topic).report_topic, b"{}")
-        known: dict[str, list[PastVersion] | _SettingReport] = {}
+        reports: dict[str, list[PastVersion] | _SettingReport] = {}
         with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
-            known = msgspec.json.decode(report, type=dict[str, list[PastVersion] | _SettingReport])
-        past = known.get(key_of(topic), [])
+            reports = msgspec.json.decode(
+                report, type=dict[str, list[PastVersion] | _SettingReport]
+            )
+        past = reports.get(key_of(topic), [])
         history = past.history if isinstance(past, _SettingReport) else past
-        plausible = [each.counter for each in history if _is_plausible(each)]
+        plausible = [version.counter for version in history if _is_plausible(version)]
         if isinstance(past, _SettingReport) and past.unconfirmed is not None:
             # A new device has no history, so it must exceed whatever that work may have replaced.
             plausible.append(min(past.unconfirmed.counter, wall_ms() * 1_000))
@@ -158,14 +160,14 @@ class Signer:
         counter = max(0 if current is None else current.version.counter, counter_within)
         if after in {None, counter}:
             return
-        found = "there is none"
+        reason = "there is none"
         if current is not None and current.version.counter == counter:
-            found = _format_message(kind.is_current, topic, current)
+            reason = _format_message(kind.is_current, topic, current)
         elif counter:
-            found = f"a {kind.noun} published within the site has counter {counter}"
+            reason = f"a {kind.noun} published within the site has counter {counter}"
         raise kind.error(
-            f"--after {after}: that is not the current counter of {format_key(key_of(topic))}, since {found}; `flockmq "
-            f"{kind.name} history` shows who published it"
+            f"--after {after}: that is not the current counter of {format_key(key_of(topic))}, since {reason}; "
+            f"`flockmq {kind.name} history` shows who published it"
         )
 
     def sign(self, topic: str, data: bytes, now_ms: int) -> bytes:
@@ -202,9 +204,11 @@ class Signer:
             AgentError: Another operator has published concurrently, and that document wins.
         """
         own = read_document(None, topic, payload).version
-        conflicts = [each for each in (self.read(topic, other) for other in others) if each]
-        winner = max(conflicts, key=lambda each: each.version.order, default=None)
-        was_known = any(each.version.replaces == own.sha256 for each in conflicts)
+        conflicts = [
+            conflict for conflict in (self.read(topic, other) for other in others) if conflict
+        ]
+        winner = max(conflicts, key=lambda conflict: conflict.version.order, default=None)
+        was_known = any(conflict.version.replaces == own.sha256 for conflict in conflicts)
         if winner is not None and winner.version.order > own.order and not was_known:
             kind = kind_of(topic)
             raise kind.error(_format_message(kind.has_won, topic, winner))

@@ -143,7 +143,9 @@ class FloorConfig(ConfigTable, frozen=True):
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point, and expect the scans of listed observers."""
-        force_setattr(self, "zones", {name: opened(each) for name, each in self.zones.items()})
+        force_setattr(
+            self, "zones", {name: opened(outline) for name, outline in self.zones.items()}
+        )
         force_setattr(self, "walls", self.walls and opened(self.walls))
         if self.needs_scans is None:
             force_setattr(self, "needs_scans", bool(self.observers) or None)
@@ -220,7 +222,7 @@ def _observer_problems(name: str, observer: ObserverConfig, extent_m: float) -> 
         yield _at(f"blind in {where}", polygon_problem(points, extent_m))
     renamed: dict[str, str] = {}
     for pair in observer.rename.items():
-        old, new = (each.strip().lower() for each in pair)
+        old, new = (kind.strip().lower() for kind in pair)
         if not (old and new):
             yield f'rename in {where} has an empty kind; write it as in {{ pedestrian = "person" }}'
         if renamed.setdefault(old, new) != new:

@@ -107,9 +107,9 @@ def _problem(rule: RuleConfig, device: str) -> str:
         "equals": rule.equals is not None,
         "silent_s": rule.silent_s is not None,
     }
-    given = [name for name, is_given in conditions.items() if is_given]
-    if len(given) != 1:
-        return f"has {' and '.join(given) or 'no condition'}; write one of {', '.join(conditions)}"
+    names = [name for name, is_given in conditions.items() if is_given]
+    if len(names) != 1:
+        return f"has {' and '.join(names) or 'no condition'}; write one of {', '.join(conditions)}"
     if DEVICE in rule.when and path.device != device and (path.has_wildcard or rule.silent_s):
         return f"{rule.when} has {DEVICE} after another device's name; such a rule cannot use a wildcard or silent_s"
     if rule.silent_s is not None and path.function:
