@@ -127,14 +127,14 @@ def near_miss(fields: Mapping[str, Any], key: str) -> str:
     return ""
 
 
-def read_struct(given: object, text: str, kind: type[StructT]) -> StructT:
+def read_struct(content: object, text: str, kind: type[StructT]) -> StructT:
     """Convert the JSON that was parsed from `text`. A field without a value counts as absent. Raises ValueError."""
-    if isinstance(given, dict):
-        given = {key: value for key, value in given.items() if value is not None}
+    if isinstance(content, dict):
+        content = {key: value for key, value in content.items() if value is not None}
     try:
-        return msgspec.convert(given, kind)
+        return msgspec.convert(content, kind)
     except msgspec.ValidationError as error:
-        required = [each.name for each in msgspec.structs.fields(kind) if each.required]
+        required = [field.name for field in msgspec.structs.fields(kind) if field.required]
         field = required and describe_non_finite(text.encode(), *required)
         raise ValueError(f"{field}, but it needs a value" if field else one_line(error)) from None
 

@@ -62,7 +62,9 @@ def read_frame(fields: Mapping[str, Any], of: _Subject = "pose") -> str:
     named = [(fields, key) for key in _FRAME_KEYS if key in fields]
     if isinstance(header := fields.get("header"), dict):
         named.append((header, "frame_id"))
-    frames = {read_text(each, key) for each, key in named if _means_frame(key, each.get(key), of)}
+    frames = {
+        read_text(table, key) for table, key in named if _means_frame(key, table.get(key), of)
+    }
     frame, *others = sorted(frames - {""}) or [""]
     if others:
         raise PlacementError(f"it names the frames {frame!r:.40} and {others[0]!r:.40}; give one")

@@ -34,6 +34,6 @@ def supports(release: str, feature: Feature) -> bool:
     """
     if not release:
         return False
-    found = _MAJOR_AND_MINOR.match(release)
-    reported = (int(found[1]), int(found[2])) if found else (0, 0)
+    match = _MAJOR_AND_MINOR.match(release)
+    reported = (int(match[1]), int(match[2])) if match else (0, 0)
     return max(reported, (0, 2)) >= feature.value

@@ -28,10 +28,10 @@ class TypedReading(NamedTuple):
 
 def typed_reading(topic: str) -> TypedReading | None:
     """Return the reading on a topic; None if it is not the topic of a reading, or has an id already."""
-    if (found := _TOPIC.fullmatch(topic)) is None or is_id(found[2]):
+    if (match := _TOPIC.fullmatch(topic)) is None or is_id(match[2]):
         return None
-    name = read_name(found[2])
-    return TypedReading(name, found[1] + id_for(name)) if name else None
+    name = read_name(match[2])
+    return TypedReading(name, match[1] + id_for(name)) if name else None
 
 
 def with_name(payload: bytes, name: str) -> bytes:

@@ -30,11 +30,11 @@ def is_deeper(value: object, levels: int) -> bool:
     level = [value]
     for _ in range(levels):
         parts = [
-            each.values() if isinstance(each, dict) else each
-            for each in level
-            if isinstance(each, _NESTED)
+            container.values() if isinstance(container, dict) else container
+            for container in level
+            if isinstance(container, _NESTED)
         ]
-        level = [part for each in parts for part in each if isinstance(part, _NESTED)]
+        level = [part for children in parts for part in children if isinstance(part, _NESTED)]
         if not level:
             return False
     return isinstance(level[0], _NESTED)

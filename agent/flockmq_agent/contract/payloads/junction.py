@@ -50,8 +50,8 @@ def as_junction(fields: Mapping[str, Any]) -> JunctionReading | None:
     """Return a valid reading, such as one from the world, as a `JunctionReading`; None if it is another kind."""
     if not is_junction(fields):
         return None
-    known = {name: fields[name] for name in JUNCTION_FIELDS}
+    junction_fields = {name: fields[name] for name in JUNCTION_FIELDS}
     try:
-        return msgspec.convert(known, JunctionReading)
+        return msgspec.convert(junction_fields, JunctionReading)
     except msgspec.ValidationError:  # a user's program may write the integer 4 as 4.0
-        return msgspec.convert(whole_numbers(known), JunctionReading)
+        return msgspec.convert(whole_numbers(junction_fields), JunctionReading)

@@ -18,7 +18,7 @@ def with_nulls(payload: bytes) -> bytes:
     """Return JSON with `null` in place of each non-finite number. Strings stay as they are."""
     if not _may_have_one(payload):
         return payload
-    return _STRING_OR_CONSTANT.sub(lambda found: found[1] or b"null", payload)
+    return _STRING_OR_CONSTANT.sub(lambda match: match[1] or b"null", payload)
 
 
 def read_with_nulls(payload: bytes) -> Any:

@@ -15,7 +15,7 @@ def printable(text: str) -> str:
 
 def for_terminal(output: str) -> str:
     """Escape the characters that control a terminal in a command's whole output. Lines, tabs and JSON stay intact."""
-    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", output)
+    return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", output)
 
 
 def one_line(text: object) -> str:

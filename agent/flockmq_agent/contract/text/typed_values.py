@@ -61,10 +61,10 @@ def beside(folder: Path, name: str) -> Path:
 def find_nan(table: dict[str, Any]) -> str:
     """Return the dotted key of the first `nan` in a configuration, at any depth; empty if there is none."""
     for key, value in table.items():
-        for each in value if isinstance(value, list) else [value]:
-            if isinstance(each, float) and math.isnan(each):
+        for element in value if isinstance(value, list) else [value]:
+            if isinstance(element, float) and math.isnan(element):
                 return key
-            if isinstance(each, dict) and (inner := find_nan(each)):
+            if isinstance(element, dict) and (inner := find_nan(element)):
                 return f"{key}.{inner}"
     return ""
 
@@ -74,9 +74,9 @@ def whole_numbers(value: Any) -> Any:
     if isinstance(value, float) and value.is_integer():
         return int(value)
     if isinstance(value, dict):
-        return {key: whole_numbers(each) for key, each in value.items()}
+        return {key: whole_numbers(child) for key, child in value.items()}
     if isinstance(value, list):
-        return [whole_numbers(each) for each in value]
+        return [whole_numbers(child) for child in value]
     return value
 
 
