@@ -52,9 +52,9 @@ def _merged(name: str, values: dict[str, Any], current: object) -> str:
     before = current if isinstance(current, dict) else {}
     for key in values.keys() - before.keys():
         if values[key] is None:
-            known = ", ".join(before) or "none"
-            raise SettingError(f"{name} has no key {key:.40} to remove; its keys are: {known}")
-    merged = {key: each for key, each in (before | values).items() if each is not None}
+            key_names = ", ".join(before) or "none"
+            raise SettingError(f"{name} has no key {key:.40} to remove; its keys are: {key_names}")
+    merged = {key: value for key, value in (before | values).items() if value is not None}
     if name == ZONES_SETTING:
         overridden_zones(FloorConfig(extent_m=math.inf), merged)
     else:

@@ -66,7 +66,7 @@ class RegularReadings:
 
     async def write(self) -> bool:
         """Write the file if the set of periodic readings has changed. Return whether it had changed."""
-        current = {name: each.regular(time.monotonic()) for name, each in self._watches.items()}
+        current = {name: watch.regular(time.monotonic()) for name, watch in self._watches.items()}
         names = {(name, reading) for name, readings in current.items() for reading in readings}
         if names == self._written:
             return False

@@ -26,21 +26,21 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
         AgentError: A sensor cannot be used.
     """
     sensors: dict[str, Sensor] = {}
-    for each in config.sensors:
+    for entry in config.sensors:
         try:
-            created = call_factory(each.factory, config.device, each.options, Sensor)
+            created = call_factory(entry.factory, config.device, entry.options, Sensor)
         except AgentError as error:
-            if not each.name:
+            if not entry.name:
                 raise
-            raise type(error)(f"sensor {each.name}: {error}") from error
+            raise type(error)(f"sensor {entry.name}: {error}") from error
         if isinstance(created, KnowsName):
-            created.take_name(each.name)
+            created.take_name(entry.name)
         if config.floor and isinstance(created, KnowsFrame):
             created.take_frame(config.floor.frame)
-        sensors[each.name] = created
+        sensors[entry.name] = created
     if sensor is not None:
         if isinstance(sensor, type) or not all(
-            hasattr(sensor, each) for each in _REQUIRED_ATTRIBUTES
+            hasattr(sensor, attribute) for attribute in _REQUIRED_ATTRIBUTES
         ):
             raise ConfigError(
                 f"sensor={sensor!r:.80} is not a sensor; pass an object with `observations` and `ttl_ms`"

@@ -76,8 +76,8 @@ class ObstacleTracker:
 
     def remember(self, obstacle: str, event: Obstacle) -> None:
         """Add an event from before a restart of this device, so that `update` can publish the obstacle as gone."""
-        known = self._reported.get(obstacle)
-        if known is None or known.version < event.version:
+        reported = self._reported.get(obstacle)
+        if reported is None or reported.version < event.version:
             sighting = Sighting(
                 obstacle,
                 event.kind,
@@ -96,8 +96,8 @@ class ObstacleTracker:
 
     def retry(self, obstacle: str) -> None:
         """Make the next `update` return another event for an obstacle whose last event could not be published."""
-        known = self._reported[obstacle]
-        self._reported[obstacle] = known._replace(present=True, due_ns=self._clock())
+        reported = self._reported[obstacle]
+        self._reported[obstacle] = reported._replace(present=True, due_ns=self._clock())
 
     def revert(self, obstacle: str) -> None:
         """Undo an obstacle's last event, which was invalid; other devices still have the previous one."""
@@ -119,45 +119,47 @@ class ObstacleTracker:
         seen: set[str] = set()
         capacity = OBSTACLES_MAX - self._others()
         renews = any(
-            each.present and each.sighting.tracked and now_ns >= each.due_ns
-            for each in self._reported.values()
+            reported.present and reported.sighting.tracked and now_ns >= reported.due_ns
+            for reported in self._reported.values()
         )
         for sighting in sightings:
             if len(seen) >= capacity:
                 break
             seen.add(sighting.id)
-            known = self._reported.get(sighting.id)
+            reported = self._reported.get(sighting.id)
             if (
-                known is None
+                reported is None
                 or (renews and sighting.tracked)
-                or self._is_news(known, sighting, now_ns)
+                or self._is_news(reported, sighting, now_ns)
             ):
                 events.append((sighting.id, self._event(sighting, "present", at_ms)))
         self.in_sight = len(seen)
-        for obstacle, known in list(self._reported.items()):
-            if known.present and obstacle not in seen:
-                events.append((obstacle, self._event(known.sighting, "gone", at_ms)))
-            elif not known.present and now_ns > known.due_ns:
+        for obstacle, reported in list(self._reported.items()):
+            if reported.present and obstacle not in seen:
+                events.append((obstacle, self._event(reported.sighting, "gone", at_ms)))
+            elif not reported.present and now_ns > reported.due_ns:
                 del self._reported[obstacle]
         return events
 
-    def _is_news(self, known: _Reported, sighting: Sighting, now_ns: int) -> bool:
-        old = known.sighting
-        if not known.present or now_ns >= known.due_ns:
+    def _is_news(self, reported: _Reported, sighting: Sighting, now_ns: int) -> bool:
+        old = reported.sighting
+        if not reported.present or now_ns >= reported.due_ns:
             return True
         if (old.zones, old.kind, old.tracked) != (sighting.zones, sighting.kind, sighting.tracked):
             return True
-        published_ns = known.due_ns - self._ttl_ns // 2
+        published_ns = reported.due_ns - self._ttl_ns // 2
         return (
             not sighting.tracked and now_ns - published_ns >= MOVE_NS and _has_moved(old, sighting)
         )
 
     def _event(self, sighting: Sighting, state: Literal["present", "gone"], at_ms: int) -> Obstacle:
-        known = self._reported.get(sighting.id)
-        version = max(known.version + 1 if known else 0, (self._incarnation() << BOOT_BITS) + 1)
-        self.appeared += state == "present" and not (known and known.present)
+        reported = self._reported.get(sighting.id)
+        version = max(
+            reported.version + 1 if reported else 0, (self._incarnation() << BOOT_BITS) + 1
+        )
+        self.appeared += state == "present" and not (reported and reported.present)
         due_ns = self._clock() + (self._ttl_ns // 2 if state == "present" else self._ttl_ns)
-        before = known._replace(before=None) if known else None
+        before = reported._replace(before=None) if reported else None
         self._reported[sighting.id] = _Reported(
             version, state == "present", sighting, due_ns, before
         )

@@ -85,7 +85,7 @@ class SensorsPart(Part, ReadsClientTopics):
         )
         """Whether the model has Python features that may want programs' readings."""
         self._sensors = {
-            name: self._publishing(name, each) for name, each in context.sensors.items()
+            name: self._publishing(name, sensor) for name, sensor in context.sensors.items()
         }
         self._scanning: asyncio.Queue[str] = asyncio.Queue()
         """The names of new scan sensors, until their tasks start. At most SENSORS_MAX exist."""
@@ -105,17 +105,17 @@ class SensorsPart(Part, ReadsClientTopics):
         ]
         self._owners: dict[str, str] = {}
         """By reading name: the sensor that owns it, to resolve clashes between sensors whose names share a prefix."""
-        watches = {name: each.runner.silence for name, each in self._sensors.items()}
+        watches = {name: publisher.runner.silence for name, publisher in self._sensors.items()}
         self._regular = RegularReadings(
             Path(context.config.state), repr(context.config.sensors), watches
         )
         subscribers = [
-            (each.sensor, each.runner.reject)
-            for each in self._sensors.values()
-            if isinstance(each.sensor, ClientSubscriber | DatedSubscriber)
+            (publisher.sensor, publisher.runner.reject)
+            for publisher in self._sensors.values()
+            if isinstance(publisher.sensor, ClientSubscriber | DatedSubscriber)
         ]
         self._messages = ClientMessages(context.node, subscribers) if subscribers else None
-        if keep_s := max((each.keep_s for each in context.config.sensors), default=0):
+        if keep_s := max((sensor.keep_s for sensor in context.config.sensors), default=0):
             ReadingsLog(context.node, context.calls, keep_s)
         self._install_cameras()
         if (shared := context.parts.find(HasFleetModels)) is not None:
@@ -146,8 +146,8 @@ class SensorsPart(Part, ReadsClientTopics):
         for sensor in self._context.sensors.values():
             if isinstance(sensor, FindsProblems):
                 yield from sensor.find_problems()
-        for each in self._sensors.values():
-            yield from each.problems()
+        for publisher in self._sensors.values():
+            yield from publisher.problems()
         yield from self._program_readings.problems()
         why, times = self._refused_scan
         if times:
@@ -214,7 +214,9 @@ class SensorsPart(Part, ReadsClientTopics):
         self._sensors[name] = self._publishing(name, sensor)
         self._sensors[name].runner.source = f"{SCAN_TOPIC}{name}"
         sensor.reject = self._sensors[name].runner.reject
-        for obstacle in [each for each in self._unclaimed if each.startswith(f"{name}-")]:
+        for obstacle in [
+            obstacle for obstacle in self._unclaimed if obstacle.startswith(f"{name}-")
+        ]:
             self._sensors[name].obstacles.remember(obstacle, self._unclaimed.pop(obstacle))
         self._scanning.put_nowait(name)
 
@@ -241,9 +243,9 @@ class SensorsPart(Part, ReadsClientTopics):
         """
         while True:
             silent_names: set[str] = set()
-            for each in self._sensors.values():
-                watch = each.runner.silence
-                is_fine = each.runner.state in {*WORKING_STATES, "ended"}
+            for publisher in self._sensors.values():
+                watch = publisher.runner.silence
+                is_fine = publisher.runner.state in {*WORKING_STATES, "ended"}
                 silent_names.update(watch.silent(time.monotonic()) if is_fine else watch.known())
             self._parts.emit(SilentReadingsEvent(sorted(silent_names)))
             await asyncio.sleep(SILENCE_CHECK_S)
@@ -251,7 +253,9 @@ class SensorsPart(Part, ReadsClientTopics):
     def _in_sight_of_others(self, name: str) -> int:
         """Return how many obstacles all sensors except `name` have in sight."""
         return sum(
-            each.obstacles.in_sight for other, each in self._sensors.items() if other != name
+            publisher.obstacles.in_sight
+            for other, publisher in self._sensors.items()
+            if other != name
         )
 
     def _resume(self, message: Delivered, _: object) -> None:
@@ -297,30 +301,30 @@ class SensorsPart(Part, ReadsClientTopics):
         """
         if len(self._owners) >= READINGS_PER_DEVICE_MAX:
             self._owners.clear()
-        known = self._owners[reading] = max(self._owners.get(reading, ""), sensor, key=len)
-        return known
+        owner = self._owners[reading] = max(self._owners.get(reading, ""), sensor, key=len)
+        return owner
 
     def resources(self, resources: Resources) -> Resources:
         states = {
-            name or UNNAMED: each.runner.state[:SENSOR_STATE_CHARACTERS_MAX]
-            for name, each in self._sensors.items()
+            name or UNNAMED: publisher.runner.state[:SENSOR_STATE_CHARACTERS_MAX]
+            for name, publisher in self._sensors.items()
         }
         sensors = self._context.sensors.values()
         cameras = tuple(
-            each.counting_reading() for each in sensors if isinstance(each, CountsObjects)
+            sensor.counting_reading() for sensor in sensors if isinstance(sensor, CountsObjects)
         )
         return msgspec.structs.replace(resources, sensors=states, cameras=cameras)
 
     def report(self, report: dict[str, Any]) -> None:
         """Add the sensors' states. The key `sensor` is for the unnamed sensor, if it has anything to report."""
-        reports = {name: each.runner.report() for name, each in self._sensors.items()}
+        reports = {name: publisher.runner.report() for name, publisher in self._sensors.items()}
         unnamed = reports.pop("", None)
         report |= {"sensor": unnamed} if unnamed is not None else {}
         report |= {"sensors": reports} if reports else {}
         silent = {
             reading: silence
-            for each in self._sensors.values()
-            if each.runner.state == "delivering"  # otherwise the sensor itself is reported
-            for reading, silence in each.runner.silence.silent(time.monotonic()).items()
+            for publisher in self._sensors.values()
+            if publisher.runner.state == "delivering"  # otherwise the sensor itself is reported
+            for reading, silence in publisher.runner.silence.silent(time.monotonic()).items()
         }
         report |= {"silent_readings": silent} if silent else {}

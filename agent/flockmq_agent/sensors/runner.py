@@ -323,21 +323,23 @@ class SilenceWatch:
 
     def hear(self, reading: str, now_s: float) -> None:
         """Record the arrival of a reading."""
-        known = self._readings.pop(reading, None) or _ArrivalHistory(now_s)
-        interval_s = now_s - known.last_s
-        if interval_s >= BURST_S and known.is_heard:
-            known.intervals.append(interval_s)
-        known.last_s, known.is_heard = now_s, True
+        history = self._readings.pop(reading, None) or _ArrivalHistory(now_s)
+        interval_s = now_s - history.last_s
+        if interval_s >= BURST_S and history.is_heard:
+            history.intervals.append(interval_s)
+        history.last_s, history.is_heard = now_s, True
         if len(self._readings) >= READINGS_PER_DEVICE_MAX:
-            irregular = (name for name, each in self._readings.items() if not each.is_regular)
+            irregular = (
+                name for name, arrivals in self._readings.items() if not arrivals.is_regular
+            )
             del self._readings[next(irregular, next(iter(self._readings)))]
-        self._readings[reading] = known
+        self._readings[reading] = history
 
     def expect(self, reading: str, interval_s: float, now_s: float) -> None:
         """Register a reading that was periodic before the restart. Call this before `hear`."""
         if len(self._readings) < READINGS_PER_DEVICE_MAX:
-            known = self._readings[reading] = _ArrivalHistory(now_s)
-            known.intervals.extend([interval_s] * INTERVALS)
+            history = self._readings[reading] = _ArrivalHistory(now_s)
+            history.intervals.extend([interval_s] * INTERVALS)
 
     def known(self) -> list[str]:
         """Return the names of all readings that have arrived or are expected."""
@@ -346,20 +348,20 @@ class SilenceWatch:
     def regular(self, now_s: float) -> dict[str, float]:
         """Return the readings to expect after a restart, with the usual interval of each."""
         return {
-            name: sum(each.intervals) / INTERVALS
-            for name, each in self._readings.items()
-            if each.is_regular and now_s - each.last_s < EXPECTED_S
+            name: sum(history.intervals) / INTERVALS
+            for name, history in self._readings.items()
+            if history.is_regular and now_s - history.last_s < EXPECTED_S
         }
 
     def silent(self, now_s: float) -> dict[str, SilentReading]:
         """Return the readings that were periodic and have stopped."""
         result: dict[str, SilentReading] = {}
-        for name, known in self._readings.items():
-            for_s = now_s - known.last_s
+        for name, history in self._readings.items():
+            for_s = now_s - history.last_s
             if for_s < SILENT_S:
                 break  # the remaining readings are more recent
-            if known.is_regular and for_s > SILENCE_FACTOR * max(known.intervals):
+            if history.is_regular and for_s > SILENCE_FACTOR * max(history.intervals):
                 result[name] = SilentReading(
-                    round(for_s), round(sum(known.intervals) / INTERVALS, 1)
+                    round(for_s), round(sum(history.intervals) / INTERVALS, 1)
                 )
         return result

@@ -28,16 +28,16 @@ def resolved(
     two observers agree on the first.
     """
     chosen = list(detections)
-    for index, each in enumerate(detections):
-        if (other := each.other) is not None:
-            first = FloorPlace(each.x_m, each.y_m, each.covariance)
-            alike = [known for known in objects if known.kind == each.kind]
+    for index, detection in enumerate(detections):
+        if (other := detection.other) is not None:
+            first = FloorPlace(detection.x_m, detection.y_m, detection.covariance)
+            alike = [expected for expected in objects if expected.kind == detection.kind]
             if _support(other, alike) > _support(first, alike):
-                chosen[index] = each._replace(
+                chosen[index] = detection._replace(
                     x_m=other.x_m, y_m=other.y_m, covariance=other.covariance, other=first
                 )
                 first = other
-            if _support(first, [known for known in alike if len(known.in_sight_of) >= 2]):
+            if _support(first, [expected for expected in alike if len(expected.in_sight_of) >= 2]):
                 chosen[index] = chosen[index]._replace(other=None)
     return chosen
 
@@ -45,10 +45,12 @@ def resolved(
 def _support(place: FloorPlace, objects: Sequence[Expected]) -> float:
     """Return the likelihood of a place under the object that fits it best, times that object's observers."""
     (x, y, (xx, xy, yy)), best = place, 0.0
-    for each in objects:
-        (a, b, c), spread = each.estimate.covariance, each.spread + BIAS_M**2
+    for expected in objects:
+        (a, b, c), spread = expected.estimate.covariance, expected.spread + BIAS_M**2
         a, b, c = xx + a + spread, xy + b, yy + c + spread
-        distance = mahalanobis(x - each.estimate.x, y - each.estimate.y, (a, b, c))
+        distance = mahalanobis(x - expected.estimate.x, y - expected.estimate.y, (a, b, c))
         if distance < SUPPORT_GATE:
-            best = max(best, len(each.members) * math.exp(-distance / 2) / math.sqrt(a * c - b * b))
+            best = max(
+                best, len(expected.members) * math.exp(-distance / 2) / math.sqrt(a * c - b * b)
+            )
     return best

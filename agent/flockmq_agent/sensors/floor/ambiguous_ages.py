@@ -60,7 +60,7 @@ class AgedPoses:
         `sighting` is the relative sighting from which it was made; a camera's detection has none.
         """
         relative = to_pose(self._documented, detection.x_m, detection.y_m)
-        (x, y), (other_x, other_y) = (from_pose(each, *relative) for each in self._poses(sighting))
+        (x, y), (other_x, other_y) = (from_pose(pose, *relative) for pose in self._poses(sighting))
         shift_m = round(other_x - x, 2), round(other_y - y, 2)
         return detection._replace(x_m=x, y_m=y, shift_m=shift_m if any(shift_m) else None)
 
@@ -80,14 +80,14 @@ class _AddedAges:
     def __init__(self, keys: Iterable[AmbiguousKey]) -> None:
         self._ages_ms: dict[object, float] = {None: 0}
         """The extra ages by a sighting's x and y. The key None has the age that the scan itself states."""
-        for each in keys:
-            position = each.sighting and _position(each.sighting)
-            self._ages_ms[position] = max(self._ages_ms.get(position, 0), each.age_ms)
+        for key in keys:
+            position = key.sighting and _position(key.sighting)
+            self._ages_ms[position] = max(self._ages_ms.get(position, 0), key.age_ms)
 
     def ns(self, sighting: Sighting | None) -> int:
         """Return the added age of a sighting; without one, that of the oldest sighting."""
         keys = self._ages_ms if sighting is None else (None, _position(sighting))
-        return int(max(self._ages_ms.get(each, 0) for each in keys) * 1e6)
+        return int(max(self._ages_ms.get(key, 0) for key in keys) * 1e6)
 
 
 def _position(sighting: Sighting) -> Point:
@@ -103,7 +103,7 @@ def common_coverage(first: Coverage, second: Coverage) -> Coverage | None:
     blind = tuple(dict.fromkeys(first.blind + second.blind))
     if second.outline != first.outline:
         blind += (_outside_of(second.outline, first.outline),)
-    sizes = [len(each) for each in blind]
+    sizes = [len(spot) for spot in blind]
     is_too_long = sum(sizes) > BLIND_POINTS_MAX or max(sizes, default=0) > POLYGON_POINTS_MAX
     return None if is_too_long or len(blind) > BLIND_SPOTS_MAX else replace(first, blind=blind)
 
@@ -117,7 +117,7 @@ def _outside_of(hole: Polygon, ground: Polygon) -> Polygon:
     x, y = centre = (left + right) / 2, (bottom + top) / 2
     start = max(range(len(hole)), key=lambda index: math.dist(centre, hole[index]))
     bearing = math.atan2(hole[start][1] - y, hole[start][0] - x)
-    radius_m = 3 * max(math.dist(centre, each) for each in (hole[start], *ground))
+    radius_m = 3 * max(math.dist(centre, point) for point in (hole[start], *ground))
     corners = (from_pose((x, y, bearing + n * math.pi / 2), radius_m, 0) for n in range(4))
-    square = [(round(each[0], 2), round(each[1], 2)) for each in corners]
+    square = [(round(corner[0], 2), round(corner[1], 2)) for corner in corners]
     return (*hole[start:], *hole[: start + 1], *square, square[0])

@@ -54,12 +54,14 @@ _SPELLINGS: Final = {
     "seq": "seq sequence headerid",
     "header": "header",
 } | {
-    f"{word}_{unit}": " ".join(word + each for each in spellings.split())
+    f"{word}_{unit}": " ".join(word + suffix for suffix in spellings.split())
     for word in ("age", "latency", "delay")
     for unit, spellings in _TIME_UNITS.items()
 }  # fmt: skip
 """By documented key: its spellings, in lower case and without punctuation."""
-_DOCUMENTED: Final = {each: key for key, words in _SPELLINGS.items() for each in words.split()}
+_DOCUMENTED: Final = {
+    spelling: key for key, words in _SPELLINGS.items() for spelling in words.split()
+}
 _FLAGS: Final = dict.fromkeys(("relative", "isrelative", "normalized", "normalised"), False) | dict.fromkeys(
     ("positioninitialized", "positioninitialised", "localized", "localised", "islocalized", "islocalised"), True
 )  # fmt: skip
@@ -105,9 +107,9 @@ def items_of(fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield the keys of a JSON object and of its header that have a value."""
     for key, value in fields.items():
         is_header = isinstance(value, dict) and _plain(key) == "header"
-        for name, each in value.items() if is_header else [(key, value)]:
-            if each is not None:
-                yield name[:KEY_CHARACTERS_MAX], each
+        for name, content in value.items() if is_header else [(key, value)]:
+            if content is not None:
+                yield name[:KEY_CHARACTERS_MAX], content
 
 
 def former_stamps(fields: Mapping[str, Any]) -> dict[str, object]:
@@ -154,11 +156,11 @@ def ambiguous_in_sighting(
 ) -> Iterator[AmbiguousKey]:
     """Yield the ambiguous keys of the entry from which a sighting was read."""
     is_polar = entry.get("x") is None and entry.get("x_m") is None
-    for each in ambiguous_in(entry, sighting.frame, age_ms):
-        if each.frame and read_frame(entry, "sighting") not in {"", each.frame}:
-            yield AmbiguousKey(each.key, is_flaw=True)  # 0.6.0 refused two frames
-        elif not (each.frame and is_polar):
-            yield each._replace(sighting=sighting)
+    for ambiguity in ambiguous_in(entry, sighting.frame, age_ms):
+        if ambiguity.frame and read_frame(entry, "sighting") not in {"", ambiguity.frame}:
+            yield AmbiguousKey(ambiguity.key, is_flaw=True)  # 0.6.0 refused two frames
+        elif not (ambiguity.frame and is_polar):
+            yield ambiguity._replace(sighting=sighting)
     is_moved = (sighting.frame == OWN_FRAME) != (scan_frame == OWN_FRAME)
     if is_moved and not (is_polar or read_frame(entry, "sighting")):
         for key, value in entry.items():
@@ -177,8 +179,8 @@ def ambiguous_in_pose(
     fields: Mapping[str, Any], frame: str, age_ms: float
 ) -> Iterator[AmbiguousKey]:
     """Yield the ambiguous keys of a pose that the documented keys accept. Any other frame is a flaw."""
-    for each in ambiguous_in(fields, frame, age_ms, counts_images=False):
-        yield AmbiguousKey(each.key, is_flaw=True) if each.frame else each
+    for ambiguity in ambiguous_in(fields, frame, age_ms, counts_images=False):
+        yield AmbiguousKey(ambiguity.key, is_flaw=True) if ambiguity.frame else ambiguity
     for key, value in fields.items():
         plain = _plain(key)
         if (plain in _VALID and is_false(value)) or (

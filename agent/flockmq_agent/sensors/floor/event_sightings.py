@@ -59,16 +59,18 @@ class EventSightings:
                 detection does not cause two events.
             floor: The floor, for its zones.
         """
-        by_obstacle = {each.obstacle: each for each in tracks}
-        added = [_sighting(each.obstacle, each, scan) for each in numbered if each.obstacle]
+        by_obstacle = {track.obstacle: track for track in tracks}
+        added = [_sighting(track.obstacle, track, scan) for track in numbered if track.obstacle]
         sightings = [*scan.sightings, *added]
-        places = [each.position for each in by_obstacle.values()]
+        places = [track.position for track in by_obstacle.values()]
         places += [
             (s.x_m, s.y_m) for s in scan.sightings if s.x_m is not None and s.y_m is not None
         ]
         ground, circles = Circle.around(places, ZONE_MARGIN_M), floor.layouts.circles
         near = {
-            name: each for name, each in floor.outlines.items() if ground.touches(*circles[name])
+            name: outline
+            for name, outline in floor.outlines.items()
+            if ground.touches(*circles[name])
         }
         before, self._zones = self._zones, {}
         for index, sighting in enumerate(sightings):

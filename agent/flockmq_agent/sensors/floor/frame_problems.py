@@ -28,17 +28,17 @@ def frame_problems(world: World, now_ns: int) -> Iterator[ProblemFinding]:
     own, writers = state.default_frame, _writers(world, now_ns)
     if writers.keys() <= {own} or not (own or state.needs):
         return
-    known = configured_frames(world.snapshot()) | ({own} if own else set())
-    if not known:
+    frames = configured_frames(world.snapshot()) | ({own} if own else set())
+    if not frames:
         return  # nobody has a place or a zone, so nothing is missed
-    for frame in sorted(writers.keys() - known):
+    for frame in sorted(writers.keys() - frames):
         yield ProblemFinding(
             "frame", f'objects in the frame "{frame}" are missed, since no [floor] has that frame',
             f"they are reported by {', '.join(sorted(writers[frame]))}",
-            f'report them in "{own or min(known)}"; if they are on another floor, give a device there that frame and '
+            f'report them in "{own or min(frames)}"; if they are on another floor, give a device there that frame and '
             "a pose in [floor]", BAD if state.needs else NOTE, about=frame, after_s=SETTLE_S,
         )  # fmt: skip
-    used = {frame for frame in known & writers.keys() if writers[frame] - {world.device}}
+    used = {frame for frame in frames & writers.keys() if writers[frame] - {world.device}}
     if own and used and own not in used:
         yield ProblemFinding(
             "frame", f'no other observer uses the frame "{own}"', f"they use {', '.join(sorted(used))}",
@@ -49,7 +49,8 @@ def frame_problems(world: World, now_ns: int) -> Iterator[ProblemFinding]:
 def _writers(world: World, now_ns: int) -> dict[str, set[str]]:
     """Return by frame the devices that have scans or obstacles in it, or that have reported one recently."""
     writers = {
-        frame: {each.device for each in floor.observers} | {each.device for each in floor.untracked}
+        frame: {observer.device for observer in floor.observers}
+        | {member.device for member in floor.untracked}
         for frame, floor in world.floors().items()
     }
     for frame, (reported_ns, device) in world.floor_state.last_reported.items():

@@ -92,7 +92,7 @@ class Views:
         """Return whether there are observers, and a place is outside the coverage of each."""
         coverages = map(self._coverage, observers)
         return bool(observers) and all(
-            each and not covers_point(each, *place) for each in coverages
+            coverage and not covers_point(coverage, *place) for coverage in coverages
         )
 
 
@@ -144,11 +144,15 @@ def costs_of(
     xx, yy = xx + BIAS_M * BIAS_M, yy + BIAS_M * BIAS_M
     own_determinant, costs = xx * yy - xy * xy, []
     for cell in cells_around(cell_of(x, y)):
-        for column, each, extra in cells.get(cell, ()):
-            other = each.estimate.covariance
-            a, b, c = xx + other[0] + each.spread, xy + other[1], yy + other[2] + each.spread
-            distance = mahalanobis(x - each.estimate.x, y - each.estimate.y, (a, b, c))
-            if distance < GATE and each.kind == detection.kind:
+        for column, expected, extra in cells.get(cell, ()):
+            other = expected.estimate.covariance
+            a, b, c = (
+                xx + other[0] + expected.spread,
+                xy + other[1],
+                yy + other[2] + expected.spread,
+            )
+            distance = mahalanobis(x - expected.estimate.x, y - expected.estimate.y, (a, b, c))
+            if distance < GATE and expected.kind == detection.kind:
                 costs.append(
                     (distance + math.log((a * c - b * b) / own_determinant) + extra, column)
                 )
@@ -174,11 +178,11 @@ def trail_to(
     best, least = None, TRAIL_GATE
     x, y, (xx, xy, yy) = detection.x_m, detection.y_m, detection.covariance
     within_reach = [
-        each
-        for each in singles
-        if each.kind == detection.kind
-        and math.hypot(x - each.detection.x_m, y - each.detection.y_m)
-        < TRAIL_MPS_MAX * (at_ns - each.seen_ns) / 1e9
+        single
+        for single in singles
+        if single.kind == detection.kind
+        and math.hypot(x - single.detection.x_m, y - single.detection.y_m)
+        < TRAIL_MPS_MAX * (at_ns - single.seen_ns) / 1e9
     ]
     for first, second in permutations(within_reach, 2):
         if first.seen_ns < second.seen_ns:

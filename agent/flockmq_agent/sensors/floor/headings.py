@@ -64,8 +64,8 @@ class HeadingCheck:
             course, mean = math.atan2(y - start[1], x - start[0]), start[2] / 2 + heading / 2
             # A robot may reverse, so only the axis counts.
             fits_radians, fits_degrees = (
-                abs(math.remainder(course - each, math.pi)) <= COURSE_RAD
-                for each in (mean, math.radians(mean))
+                abs(math.remainder(course - heading, math.pi)) <= COURSE_RAD
+                for heading in (mean, math.radians(mean))
             )
             self._drives_by_degrees = fits_degrees and not fits_radians
             self._course_start = None if fits_radians and not fits_degrees else pose

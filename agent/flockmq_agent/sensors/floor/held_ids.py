@@ -27,8 +27,10 @@ class HeldIds:
     def note(self, scan: PlacedScan, tracks: Iterable[OwnTrack]) -> None:
         """Note a scan, given the tracks before it."""
         if scan.gone is not None:
-            gone = {*(self._gone or ()), *scan.gone} - {each.id for each in scan.detections}
-            self._gone = gone and gone & {each.detection.id for each in tracks}
+            gone = {*(self._gone or ()), *scan.gone} - {
+                detection.id for detection in scan.detections
+            }
+            self._gone = gone and gone & {track.detection.id for track in tracks}
 
     def marked(self, reported: Track, track: OwnTrack) -> Track:
         """Return a track as it is published. One whose id has moved on to another track is not held."""

@@ -53,8 +53,8 @@ class LandmarkKeeper:
     ) -> list[tuple[str, Landmark | None]]:
         """Return the landmarks to write after a scan, by object id; None deletes one."""
         self._written_ns = {
-            each: written_ns
-            for each, written_ns in self._written_ns.items()
+            object_id: written_ns
+            for object_id, written_ns in self._written_ns.items()
             if at_ns - written_ns < REWRITE_S * 1e9
         }
         changes = [*self._writes(tracks, floor), *self._deletions(tracks, covers, floor, at_ns)]
@@ -70,11 +70,11 @@ class LandmarkKeeper:
         for track in tracks:
             if not self._may_change(track.object, track.kind) or not _stands(track, floor):
                 continue
-            known = floor.landmarks.get(track.object)
-            if known and math.dist(known[0].position, track.position) < MOVED_M:
+            stored = floor.landmarks.get(track.object)
+            if stored and math.dist(stored[0].position, track.position) < MOVED_M:
                 continue
-            room -= known is None
-            if known is None and room < 0:
+            room -= stored is None
+            if stored is None and room < 0:
                 self.is_full = True
                 continue
             error_m = min(round(math.sqrt(max(track.variance[0], track.variance[2])), 2), 100.0)
@@ -84,10 +84,10 @@ class LandmarkKeeper:
         self, tracks: Iterable[Track], covers: Coverage | None, floor: Floor, at_ns: int
     ) -> Iterator[tuple[str, None]]:
         """Yield the landmarks whose places look empty, and those whose objects are seen on their way elsewhere."""
-        own = {each.object: each for each in tracks if each.state != "hidden"}
+        own = {track.object: track for track in tracks if track.state != "hidden"}
         absent: dict[str, int] = {}
         near = floor.landmark_index.touching(Circle.around(covers.outline if covers else ()))
-        for object_id in sorted(near.union(each for each in own if each in floor.landmarks)):
+        for object_id in sorted(near.union(own_id for own_id in own if own_id in floor.landmarks)):
             landmark = floor.landmarks[object_id][0]
             if not self._may_change(object_id, landmark.kind):
                 continue
@@ -119,4 +119,4 @@ def _is_in_view(landmark: Landmark, covers: Coverage | None) -> bool:
 
 
 def _is_seen(object_id: str, floor: Floor) -> bool:
-    return any(each.track.state != "hidden" for each in floor.track_index.members(object_id))
+    return any(member.track.state != "hidden" for member in floor.track_index.members(object_id))

@@ -94,9 +94,11 @@ class OwnLayout:
         floors = self._world.floors().values()
         for floor in floors:
             yield from self._hall_problems(floor)
-        if lacking := [each.frame for each in floors if each.hall is NO_HALL and each.observers]:
+        if lacking := [
+            floor.frame for floor in floors if floor.hall is NO_HALL and floor.observers
+        ]:
             for frame in (
-                each.frame for each in floors if each.hall is not NO_HALL and not each.observers
+                floor.frame for floor in floors if floor.hall is not NO_HALL and not floor.observers
             ):
                 yield ProblemFinding(
                     "hall", f'no observer uses the frame "{frame}" of a hall', f"they use {', '.join(lacking)}",
@@ -107,11 +109,11 @@ class OwnLayout:
 
     def _origin_problems(self, floor: Floor) -> Iterator[ProblemFinding]:
         own = self._config.origin
-        for device, each in floor.layouts.by_device.items() if own else ():
-            if each.origin is not None and each.origin != own:
+        for device, layout in floor.layouts.by_device.items() if own else ():
+            if layout.origin is not None and layout.origin != own:
                 yield ProblemFinding(
                     "origin", f"{device} has another origin for the frame {floor.frame}",
-                    f"it has {list(each.origin)}, so the same lat and lon give other positions there",
+                    f"it has {list(layout.origin)}, so the same lat and lon give other positions there",
                     "write the same origin in [floor] on all devices", about=device, after_s=SETTLE_S,
                 )  # fmt: skip
 
@@ -120,11 +122,13 @@ class OwnLayout:
         if floor.hall.is_open:  # the devices that have a hall name this one
             return
         placed = (
-            each.device for each in floor.observers if each.report.pose and each.report.covers
+            observer.device
+            for observer in floor.observers
+            if observer.report.pose and observer.report.covers
         )
         digests = dict.fromkeys(placed, "")
         digests |= {
-            device: each.hall for device, each in floor.layouts.by_device.items() if each.hall
+            device: layout.hall for device, layout in floor.layouts.by_device.items() if layout.hall
         }
         if len(set(digests.values())) < 2:
             return
@@ -138,7 +142,7 @@ class OwnLayout:
         first, *others = sorted(groups.values(), key=len, reverse=True)[:NAMED_MAX]
         parts = [
             f"one layout is on {_listed(first)}",
-            *(f"another on {_listed(each)}" for each in others),
+            *(f"another on {_listed(group)}" for group in others),
         ]
         parts += [f"none on {_listed(without)} (or a release before 0.7.0)"] if without else []
         yield ProblemFinding(

@@ -74,8 +74,8 @@ def detection_of(
         x, y = float(sighting.x_m), float(sighting.y_m)  # type: ignore[arg-type]  # None raises
         across = config.error_m if sighting.error_m is None else float(sighting.error_m)
     except (TypeError, ValueError, OverflowError):
-        given = sighting.x_m, sighting.y_m, sighting.error_m
-        raise PlacementError(f"x_m, y_m and error_m are {given!r:.80}; give numbers") from None
+        values = sighting.x_m, sighting.y_m, sighting.error_m
+        raise PlacementError(f"x_m, y_m and error_m are {values!r:.80}; give numbers") from None
     if not isinstance(sighting.kind, str) or not sighting.kind.strip():  # type: ignore[redundant-expr]  # a user's value
         raise PlacementError(f"its kind is {sighting.kind!r:.40}; give text, such as person")
     if not isinstance(sighting.id or "", str):
@@ -111,8 +111,8 @@ def _other_place(
         x, y = sighting.other_m
     except (TypeError, ValueError):
         raise PlacementError(f"other_m is {sighting.other_m!r:.40}; give x and y") from None
-    found = detection_of(sighting._replace(x_m=x, y_m=y, other_m=None), pose, config, extent_m)
-    return FloorPlace(found.x_m, found.y_m, found.covariance)
+    detection = detection_of(sighting._replace(x_m=x, y_m=y, other_m=None), pose, config, extent_m)
+    return FloorPlace(detection.x_m, detection.y_m, detection.covariance)
 
 
 def with_pose_error(detection: FloorDetection, pose: Pose, gap_s: float) -> FloorDetection:
@@ -127,24 +127,28 @@ def carried(scan: FloorScan, mount: Pose, gap_s: float) -> FloorScan:
     """Return the scan of a robot's camera on the floor, given the pose of its mount and that pose's gap in time."""
     cos, sin = math.cos(2 * mount[2]), math.sin(2 * mount[2])
 
-    def place(each: FloorDetection | FloorPlace) -> FloorPlace:
-        xx, xy, yy = each.covariance
+    def place(position: FloorDetection | FloorPlace) -> FloorPlace:
+        xx, xy, yy = position.covariance
         mean, excess = (xx + yy) / 2, (xx - yy) / 2
         excess, xy = excess * cos - xy * sin, excess * sin + xy * cos
-        return FloorPlace(*from_pose(mount, each.x_m, each.y_m), (mean + excess, xy, mean - excess))
+        return FloorPlace(
+            *from_pose(mount, position.x_m, position.y_m), (mean + excess, xy, mean - excess)
+        )
 
     def polygon(points: Polygon) -> Polygon:
         return tuple(from_pose(mount, x, y) for x, y in points)
 
     moved = (
-        each._replace(**place(each)._asdict(), other=each.other and place(each.other))
-        for each in scan.detections or ()
+        detection._replace(
+            **place(detection)._asdict(), other=detection.other and place(detection.other)
+        )
+        for detection in scan.detections or ()
     )
     return scan._replace(
         pose=mounted(mount, scan.pose),
         covers=scan.covers and polygon(scan.covers),
         blind=tuple(map(polygon, scan.blind)),
-        detections=tuple(with_pose_error(each, mount, gap_s) for each in moved),
+        detections=tuple(with_pose_error(detection, mount, gap_s) for detection in moved),
     )
 
 

@@ -96,7 +96,7 @@ class PoseReporter:
             return ()
         variance = body_variance(self._body.radius_m)
         vx, vy = (
-            round(min(max(each, -SPEED_MPS_MAX), SPEED_MPS_MAX), 2) for each in own.velocity_mps
+            round(min(max(speed, -SPEED_MPS_MAX), SPEED_MPS_MAX), 2) for speed in own.velocity_mps
         )
         position = round(own.pose[0], 2), round(own.pose[1], 2)
         errors = variance, 0.0, variance, VELOCITY_VARIANCE

@@ -101,9 +101,9 @@ class PoseHistory:
         self._config, self._hall_of = config, hall_of
         self._reader = PoseReader(config.extent_m, config.origin)
         self._lifetime_ns = max(
-            [POSE_LIFETIME_NS, *(each.age_max_ms * 1_000_000 for each in commands)]
+            [POSE_LIFETIME_NS, *(command.age_max_ms * 1_000_000 for command in commands)]
         )
-        self._is_guarded = any(each.safe for each in commands)
+        self._is_guarded = any(command.safe for command in commands)
         self._repetitions = Repetitions()
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
@@ -148,7 +148,7 @@ class PoseHistory:
         if self._is_guarded and before is not None and at_ns >= before.at_ns:
             self.own = self.own._replace(jump=before.jump_to(at_ns, pose))
         if self.ambiguous:
-            worst = max(self.ambiguous, key=lambda each: (each.is_flaw, each.age_ms))
+            worst = max(self.ambiguous, key=lambda key: (key.is_flaw, key.age_ms))
             more_ns = math.inf if worst.is_flaw else worst.age_ms * 1e6
             self.own = self.own._replace(ambiguous_key=worst.key, ambiguous_ns=more_ns)
 
@@ -164,18 +164,18 @@ class PoseHistory:
             self._config.ambiguous_keys,
             {} if meaning.stamp else former_stamps(fields),
         )
-        found = [
+        keys = [
             *ambiguous_in_pose(fields, self._config.frame, meaning.age_ms),
             *self._repetitions.ambiguous(pose, stamps, at_ns),
         ]
-        self.ambiguous = [each for each in found if each.key not in choices]
-        read = [each for each in found if choices.get(each.key) == "read"]
-        for each in (*self.ambiguous, *read):
-            if each.is_flaw and (says_invalid(each.key) or each.key in choices):
+        self.ambiguous = [key for key in keys if key.key not in choices]
+        read = [key for key in keys if choices.get(key.key) == "read"]
+        for key in (*self.ambiguous, *read):
+            if key.is_flaw and (says_invalid(key.key) or key.key in choices):
                 raise PlacementError(
-                    f"the key {each.key} says that the pose is invalid; localise the vehicle"
+                    f"the key {key.key} says that the pose is invalid; localise the vehicle"
                 )
-        return max((each.age_ms for each in read), default=0.0)
+        return max((key.age_ms for key in read), default=0.0)
 
     def _check_place(self, pose: Pose) -> None:
         """Raise PlacementError if nobody can stand at a pose, and a command with a safe direction rests on it."""
@@ -234,12 +234,12 @@ def _fields_of(payload: bytes) -> Mapping[str, Any]:
     fields = decode_reading(payload).values
     if None not in fields.values():
         return fields
-    kept = {
+    non_finite = {
         key: value
         for key, value in non_finite_fields(payload).items()
         if key in _PLACE_KEYS or (key in AGE_KEYS and value == math.inf)
     }
-    return {**fields, **kept}
+    return {**fields, **non_finite}
 
 
 def _is_in(frame: str, named: str) -> bool:
@@ -248,10 +248,12 @@ def _is_in(frame: str, named: str) -> bool:
 
 def _heading(fields: Mapping[str, Any], *, is_geodetic: bool) -> float:
     """Return a pose's heading in radians, counter-clockwise from the x axis."""
-    given = [key for key in _HEADING_KEYS if fields.get(key) is not None]
-    if len(given) > 1:  # one of them is enough
-        given = [key for key in given if not is_non_finite(fields[key])] or given
-    has_degrees, has_compass = "heading_deg" in given, "compass_deg" in given
+    heading_keys = [key for key in _HEADING_KEYS if fields.get(key) is not None]
+    if len(heading_keys) > 1:  # one of them is enough
+        heading_keys = [
+            key for key in heading_keys if not is_non_finite(fields[key])
+        ] or heading_keys
+    has_degrees, has_compass = "heading_deg" in heading_keys, "compass_deg" in heading_keys
     if is_geodetic and has_compass:
         return math.radians(90 - _number(fields, "compass_deg") % 360)
     if is_geodetic and (has_degrees or "heading_rad" not in fields):
@@ -267,10 +269,10 @@ def _heading(fields: Mapping[str, Any], *, is_geodetic: bool) -> float:
 
 def _number(fields: Mapping[str, Any], name: str) -> float:
     if name not in fields:
-        given = ", ".join(map(str, list(fields)[:6]))[:80] or "nothing"
+        present_keys = ", ".join(map(str, list(fields)[:6]))[:80] or "nothing"
         is_geodetic = "x_m" not in fields and not fields.keys().isdisjoint(("lat", "latitude"))
-        wanted = "lat, lon and compass_deg" if is_geodetic else _WANTED
-        raise PlacementError(f"the pose has {given}; give {wanted}")
+        required_keys = "lat, lon and compass_deg" if is_geodetic else _WANTED
+        raise PlacementError(f"the pose has {present_keys}; give {required_keys}")
     if is_non_finite(fields[name]):
         raise PlacementError(f"{name} of the pose is {json.dumps(fields[name])}; give a number")
     if not isinstance(fields[name], Real) or isinstance(fields[name], bool):

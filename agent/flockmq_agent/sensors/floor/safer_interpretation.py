@@ -44,15 +44,15 @@ class SaferInterpretation(NamedTuple):
     ) -> SaferInterpretation:
         """Classify keys by a device's `ambiguous_keys`. A key that names a frame outside `frames` is a flaw."""
         checked = [
-            each._replace(frame="", is_flaw=True)
-            if each.frame and not (each.sighting and each.frame in frames)
-            else each
-            for each in keys
-            if each.frame in frames or not each.is_applied
+            key._replace(frame="", is_flaw=True)
+            if key.frame and not (key.sighting and key.frame in frames)
+            else key
+            for key in keys
+            if key.frame in frames or not key.is_applied
         ]
         return cls(
-            tuple([each for each in checked if choices.get(each.key) == _enabling_choice(each)]),
-            tuple([each for each in checked if each.key not in choices]),
+            tuple([key for key in checked if choices.get(key.key) == _enabling_choice(key)]),
+            tuple([key for key in checked if key.key not in choices]),
         )
 
     def sightings(self, documented: Sequence[Sighting], pose: Pose | None) -> Sequence[Sighting]:
@@ -61,10 +61,10 @@ class SaferInterpretation(NamedTuple):
         A sighting that is already in its key's frame gets a second position instead, computed from `pose`.
         """
         unapplied = {
-            _identity(each.sighting): each for each in self.read if each.sighting and each.frame
+            _identity(key.sighting): key for key in self.read if key.sighting and key.frame
         }
         applied = {
-            _identity(each.sighting) for each in self.unsettled if each.sighting and each.is_applied
+            _identity(key.sighting) for key in self.unsettled if key.sighting and key.is_applied
         }
         moved = []
         for sighting in documented:
@@ -77,9 +77,9 @@ class SaferInterpretation(NamedTuple):
                 moved.append(sighting)
         # A mapping may have converted a sighting since. It then counts at both places, too.
         others = (
-            each.sighting._replace(id="", frame=each.frame)
-            for each in (*self.unsettled, *unapplied.values())
-            if each.sighting and each.frame and not each.is_applied
+            key.sighting._replace(id="", frame=key.frame)
+            for key in (*self.unsettled, *unapplied.values())
+            if key.sighting and key.frame and not key.is_applied
         )
         return [*moved, *dict.fromkeys(others)]
 
@@ -91,7 +91,7 @@ class SaferInterpretation(NamedTuple):
         safer = _with(self.unsettled, own)
         if safer.covers:
             safer = replace(safer, covers=safer_covers, is_partial=safer_covers is None)
-        worst = max(self.unsettled, key=lambda each: (each.is_flaw, each.frame, each.age_ms))
+        worst = max(self.unsettled, key=lambda key: (key.is_flaw, key.frame, key.age_ms))
         covers = None if safer.covers == own.covers else own.covers
         return replace(safer, ambiguity=Ambiguity(worst.key, own.delay_ms, covers, own.is_partial))
 
@@ -122,8 +122,8 @@ def _with_place_in_other_frame(sighting: Sighting, pose: Pose) -> Sighting:
 
 
 def _with(keys: Sequence[AmbiguousKey], report: TrackReport) -> TrackReport:
-    if any(each.is_flaw for each in keys):
+    if any(key.is_flaw for key in keys):
         return replace(report, covers=None, is_partial=True)
-    if age_ms := max((each.age_ms for each in keys), default=0):
+    if age_ms := max((key.age_ms for key in keys), default=0):
         return replace(report, delay_ms=min(round(report.delay_ms + age_ms, 1), TTL_MS_MAX))
     return report

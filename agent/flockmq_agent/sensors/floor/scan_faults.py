@@ -50,10 +50,12 @@ class ScanFaults:
         self._is_whole = False
         self._reject(what, str(reason))
 
-    def optional(self, read: Callable[[*_Arguments], _Value], *given: *_Arguments) -> _Value | None:
+    def optional(
+        self, read: Callable[[*_Arguments], _Value], *arguments: *_Arguments
+    ) -> _Value | None:
         """Read a value that detections do not need. If it is invalid, end the coverage and return None."""
         try:
-            return read(*given)
+            return read(*arguments)
         except PlacementError as error:
             self.end_coverage(error)
             return None

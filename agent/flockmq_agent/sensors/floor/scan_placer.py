@@ -140,13 +140,20 @@ class ScanPlacer:
             is_view_known = covers is not None
         faults, events = ScanFaults(self._reject), []
         if scan.detections is not None:  # a camera has placed both itself
-            detections = [each for each in scan.detections if self._is_within_extent(each, faults)]
-            placed = [each if each.x_m is None else self._on_floor(each) for each in sightings]
+            detections = [
+                detection
+                for detection in scan.detections
+                if self._is_within_extent(detection, faults)
+            ]
+            placed = [
+                sighting if sighting.x_m is None else self._on_floor(sighting)
+                for sighting in sightings
+            ]
         else:
             detections, placed = self._place_all(
                 sightings, viewpoint, covers, faults, is_strict=is_strict
             )
-            events = [each.kind for each in placed if not each.tracked]
+            events = [sighting.kind for sighting in placed if not sighting.tracked]
         if problem := self._frame_problem(scan.frame):
             faults.end_coverage(problem, "scan")
         self._view.note(None if problem else covers, viewpoint.pose)
@@ -158,7 +165,7 @@ class ScanPlacer:
             at_ns,
             viewpoint.pose,
             covers if is_whole else None,
-            [with_invertible_error(each) for each in detections],
+            [with_invertible_error(detection) for detection in detections],
             placed,
             scan.detections is not None,
             not is_whole,
@@ -180,7 +187,7 @@ class ScanPlacer:
             scan.pose or floor.pose or self._config.mount
         )
         interpretation = SaferInterpretation.of(keys, floor.ambiguous_keys, frames)
-        if flaw := next((each.key for each in interpretation.read if each.is_flaw), ""):
+        if flaw := next((key.key for key in interpretation.read if key.is_flaw), ""):
             self._reject(
                 "coverage",
                 f"the key {flaw} makes a position unusable; check its value, and ambiguous_keys in [floor]",
@@ -236,11 +243,11 @@ class ScanPlacer:
         message, they count only if the observer's ground is known.
         """
         ground = self._view.ground()
-        kinds = [*kinds, *events] if ground else [each for each in kinds if each != UNREADABLE]
+        kinds = [*kinds, *events] if ground else [kind for kind in kinds if kind != UNREADABLE]
         if not kinds or not self._view.is_on_floor:
             return None
         is_any = ANY_KIND in kinds or UNREADABLE in kinds
-        names = () if is_any else {kind_name(self._renamed(str(each))) for each in kinds}
+        names = () if is_any else {kind_name(self._renamed(str(kind))) for kind in kinds}
         return Unplaced(ground, tuple(sorted(names)))
 
     def _from_robot(
@@ -249,13 +256,13 @@ class ScanPlacer:
         """Move what a robot's camera has placed onto the floor. If it never had a pose, nothing has a place."""
         mount, moved = self._viewpoint(FloorScan(), at_ns), []
         pose = mount.pose or mount.last_pose
-        for each in sightings:
+        for sighting in sightings:
             x_m = y_m = None
-            if pose and each.x_m is not None and each.y_m is not None:
-                x_m, y_m = from_pose(pose, each.x_m, each.y_m)
-            moved.append(each._replace(x_m=x_m, y_m=y_m))
+            if pose and sighting.x_m is not None and sighting.y_m is not None:
+                x_m, y_m = from_pose(pose, sighting.x_m, sighting.y_m)
+            moved.append(sighting._replace(x_m=x_m, y_m=y_m))
         if mount.pose is None:
-            kinds = (each.kind for each in scan.detections or () if not each.is_weak)
+            kinds = (detection.kind for detection in scan.detections or () if not detection.is_weak)
             scan = scan._replace(unplaced=(*scan.unplaced, *kinds))
         if pose is None:
             return moved, scan._replace(detections=()), mount
@@ -271,10 +278,13 @@ class ScanPlacer:
         kinds, detections = self._config.kinds or scan.kinds, scan.detections
         if self._renames:
             kinds = tuple(map(self._renamed, kinds))
-            sightings = [each._replace(kind=self._renamed(each.kind)) for each in sightings]
+            sightings = [
+                sighting._replace(kind=self._renamed(sighting.kind)) for sighting in sightings
+            ]
             if detections:
                 detections = tuple(
-                    each._replace(kind=self._renamed(each.kind)) for each in detections
+                    detection._replace(kind=self._renamed(detection.kind))
+                    for detection in detections
                 )
         kinds = tuple(sorted(set(map(kind_name, kinds)))[:KINDS_MAX])
         return sightings, scan._replace(kinds=kinds, detections=detections)
@@ -285,8 +295,10 @@ class ScanPlacer:
 
     def _first_frame(self, sightings: Iterable[Sighting], scan: FloorScan) -> str:
         frames: list[object] = [scan.frame]
-        frames += [each.frame for each in sightings if each.x_m is not None]
-        named = (each for each in frames if isinstance(each, str) and each not in {"", OWN_FRAME})
+        frames += [sighting.frame for sighting in sightings if sighting.x_m is not None]
+        named = (
+            frame for frame in frames if isinstance(frame, str) and frame not in {"", OWN_FRAME}
+        )
         return next(named, self._floor.frame)[:FRAME_CHARACTERS_MAX]
 
     def _viewpoint(self, scan: FloorScan, at_ns: int) -> _Viewpoint:

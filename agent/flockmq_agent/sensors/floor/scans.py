@@ -154,8 +154,8 @@ def scan_of(
     if others := scan.keys() - _ALLOWED_KEYS:
         scan = with_documented_keys(scan, sorted(others), config.frame)
     if unknown := sorted(scan.keys() - _ALLOWED_KEYS):
-        known = ", ".join(sorted(_SCAN_KEYS))
-        faults.end_coverage(f"it has the unknown key {unknown[0]!r:.40}; use {known}", "scan")
+        valid_keys = ", ".join(sorted(_SCAN_KEYS))
+        faults.end_coverage(f"it has the unknown key {unknown[0]!r:.40}; use {valid_keys}", "scan")
     age_ms = faults.optional(read_age_ms, scan) or 0.0
     try:
         frame = read_frame(scan, "scan") or config.frame
@@ -164,7 +164,9 @@ def scan_of(
         for entry in entries:
             faults.unplace(kind_of(entry))
         return Observation(arrived_ns, None, floor=faults.added_to(FloorScan()))
-    of_scan = [each for each in ambiguous_in(scan, frame, age_ms) if each.key not in unknown]
+    of_scan = [
+        ambiguity for ambiguity in ambiguous_in(scan, frame, age_ms) if ambiguity.key not in unknown
+    ]
     pose, no_pose = None, ""
     if scan.get("pose") is not None:
         poses, pose_frame = (
@@ -179,7 +181,7 @@ def scan_of(
             faults.end_coverage(no_pose := str(error), "scan")
     read, age_ms = _sightings(entries, frame, config.frame, pose, no_pose, age_ms, faults)
     sightings = [sighting for _, sighting in read]
-    places = [(each.kind, each.x_m, each.y_m) for each in sightings]
+    places = [(sighting.kind, sighting.x_m, sighting.y_m) for sighting in sightings]
     if repetitions and repetitions.is_repeated(
         (len(entries), places), read_stamp(scan), arrived_ns
     ):
@@ -190,8 +192,8 @@ def scan_of(
     ambiguous = tuple(_ambiguous(of_scan, read, frame, age_ms))
     floor = faults.added_to(FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=ambiguous))
     # A scan of which nothing is left does not show that the observer's obstacles have gone.
-    found = tuple(sightings) if sightings or floor.is_whole else None
-    return Observation(arrived_ns - int(age_ms * 1e6), None, found, floor=floor)
+    in_sight = tuple(sightings) if sightings or floor.is_whole else None
+    return Observation(arrived_ns - int(age_ms * 1e6), None, in_sight, floor=floor)
 
 
 def _decoded(payload: bytes) -> dict[str, Any]:
@@ -217,10 +219,10 @@ def _sightings(
     """Return each usable entry with its sighting, and their age. `no_pose` says why the scan's pose is refused."""
     if len(entries) > TRACKS_MAX:
         faults.unplace(ANY_KIND, f"the scan has {len(entries)} objects; send at most {TRACKS_MAX}")
-    sightings, ages_ms, known = [], [], (OWN_FRAME, floor_frame, f"/{floor_frame}")
+    sightings, ages_ms, frames = [], [], (OWN_FRAME, floor_frame, f"/{floor_frame}")
     for entry in entries[:TRACKS_MAX]:
         try:
-            sighting = read_sighting(entry, former_frame(entry, known) or frame, pose, faults)
+            sighting = read_sighting(entry, former_frame(entry, frames) or frame, pose, faults)
         except PlacementError as error:
             faults.unplace(kind_of(entry), error)
             continue
@@ -234,7 +236,7 @@ def _sightings(
         faults.end_coverage(
             f"the sightings of one scan differ in age_ms by over {AGE_SPREAD_MS}; list only what this scan has detected"
         )
-    return sightings, max((each for each in ages_ms if each <= limit_ms), default=age_ms)
+    return sightings, max((age for age in ages_ms if age <= limit_ms), default=age_ms)
 
 
 def _ambiguous(
@@ -242,21 +244,21 @@ def _ambiguous(
 ) -> Iterator[AmbiguousKey]:
     """Yield the ambiguous keys of a scan and of its entries. Another frame of the scan is one of each sighting, too."""
     yield from of_scan
-    frame = next((each for each in of_scan if each.frame), None)
+    frame = next((key for key in of_scan if key.frame), None)
     for entry, sighting in read:
         if frame:
             yield frame._replace(sighting=sighting)
         yield from ambiguous_in_sighting(entry, sighting, scan_frame, age_ms)
 
 
-def _pose(given: object, poses: PoseReader, frame: str, at_ns: int, age_ms: float) -> Pose:
-    if isinstance(given, list) and len(given) == 3:
-        given = dict(zip(("x_m", "y_m", "heading_rad"), given, strict=True))
-    if not isinstance(given, dict):
+def _pose(value: object, poses: PoseReader, frame: str, at_ns: int, age_ms: float) -> Pose:
+    if isinstance(value, list) and len(value) == 3:
+        value = dict(zip(("x_m", "y_m", "heading_rad"), value, strict=True))
+    if not isinstance(value, dict):
         raise PlacementError(
-            f"the pose is {given!r:.40}; give [x, y, heading] in metres and radians"
+            f"the pose is {value!r:.40}; give [x, y, heading] in metres and radians"
         )
-    pose, meaning = poses.read(given, frame, at_ns)
+    pose, meaning = poses.read(value, frame, at_ns)
     if meaning.age_ms > age_ms + AGE_SPREAD_MS:
         raise PlacementError(
             f"the pose has age_ms {meaning.age_ms:g}, but the scan has {age_ms:g}; give the pose during the scan"
@@ -264,11 +266,11 @@ def _pose(given: object, poses: PoseReader, frame: str, at_ns: int, age_ms: floa
     return pose
 
 
-def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polygon | None:
-    if given is None:
+def _covers(value: Any, frame: str, pose: Pose | None, extent_m: float) -> Polygon | None:
+    if value is None:
         return None
     try:
-        points = opened(tuple((float(x), float(y)) for x, y in given))
+        points = opened(tuple((float(x), float(y)) for x, y in value))
     except (TypeError, ValueError, OverflowError):
         raise PlacementError(
             "`covers` is not a list of points; give [[x, y], ...] in metres"

@@ -108,7 +108,9 @@ def _polar(entry: Mapping[str, Any], faults: ScanFaults) -> list[Point]:
                 f"bearing_rad is {radians:g}, more than two turns; use bearing_deg"
             )
         bearings.append(radians)
-    return [(distance_m * math.cos(each), distance_m * math.sin(each)) for each in bearings]
+    return [
+        (distance_m * math.cos(bearing), distance_m * math.sin(bearing)) for bearing in bearings
+    ]
 
 
 def _score(entry: Mapping[str, Any]) -> float | None:

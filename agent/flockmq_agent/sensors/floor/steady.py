@@ -28,7 +28,7 @@ def steady_tracks(
         tracks: The tracks after the scan before.
         seconds: The time between both scans.
     """
-    predicted = sorted([(each.place_after(seconds), each) for each in tracks], key=_x)
+    predicted = sorted([(track.place_after(seconds), track) for track in tracks], key=_x)
     xs = [place[0] for place, _ in predicted]
     steady: dict[int, OwnTrack] = {}
     claims: dict[str, int] = {}

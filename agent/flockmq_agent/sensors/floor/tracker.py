@@ -179,7 +179,7 @@ class FloorTracker:
             else {}
         )
         expected = self._regroup(
-            [each for i, each in enumerate(detections) if i not in steady], at_ns, floor
+            [detection for i, detection in enumerate(detections) if i not in steady], at_ns, floor
         )
         if not keeps_places:
             detections = resolved(detections, expected.values())
@@ -189,7 +189,7 @@ class FloorTracker:
         self._at_ns, self.skipped = at_ns, 0
         # A merge may have ended a steady track.
         chosen = {
-            i: each.object for i, each in steady.items() if self.tracks.get(each.object) is each
+            i: track.object for i, track in steady.items() if self.tracks.get(track.object) is track
         }
         self.jumped = []
         if len(chosen) < len(detections):
@@ -199,16 +199,22 @@ class FloorTracker:
         for index, detection in enumerate(detections):
             if index in chosen:
                 self._follow(detection, chosen[index], expected.get(chosen[index]))
-        left = [each for i, each in enumerate(detections) if i not in chosen and not each.is_weak]
+        left = [
+            detection
+            for i, detection in enumerate(detections)
+            if i not in chosen and not detection.is_weak
+        ]
         left = self._follow_trails(left)
-        for track in [each for each in self.tracks.values() if each.misses and each.is_over(at_ns)]:
+        for track in [
+            track for track in self.tracks.values() if track.misses and track.is_over(at_ns)
+        ]:
             del self.tracks[track.object]
             if track.is_repeated:
                 self._ended.append(track)
         for detection in left:
             self._follow(detection, self._new_id(), None)
         if self._settings.needs_witness:
-            places = [(each.filter.x, each.filter.y) for each in self.tracks.values()]
+            places = [(track.filter.x, track.filter.y) for track in self.tracks.values()]
             self._witnesses = floor.observers_near(Circle.around(places))
 
     def reported(self, track: OwnTrack, floor: Floor, obstacle: str | None) -> Track:
@@ -231,7 +237,8 @@ class FloorTracker:
                 and age_s <= KEEP_S
                 and not self._views.exclude([self._me], (track.filter.x, track.filter.y))
                 and all(
-                    each.observer == self._me for each in floor.track_index.members(track.object)
+                    member.observer == self._me
+                    for member in floor.track_index.members(track.object)
                 )
             )
         )
@@ -272,17 +279,19 @@ class FloorTracker:
         self, surprises: Sequence[FloorDetection], at_ns: int, floor: Floor
     ) -> dict[str, Expected]:
         """Split, merge and return the objects within reach of some detections, and if it is time of all tracks."""
-        places = [(each.x_m, each.y_m) for each in surprises]
+        places = [(detection.x_m, detection.y_m) for detection in surprises]
         if at_ns - self._regrouped_ns >= REGROUP_NS or at_ns - self._at_ns > QUICK_S * 1e9:
             self._regrouped_ns, own_ids = at_ns, list(self.tracks)
         else:
             # A sensor's own id may lead to a track from any distance.
-            ids = {each.id for each in surprises if each.is_tracked}
-            own_ids = [key for key, each in self.tracks.items() if each.detection.id in ids]
-        places += [self.tracks[each].place_after(0) for each in own_ids]
+            ids = {detection.id for detection in surprises if detection.is_tracked}
+            own_ids = [key for key, track in self.tracks.items() if track.detection.id in ids]
+        places += [self.tracks[own_id].place_after(0) for own_id in own_ids]
         expected = self._predict(places, own_ids, at_ns, floor) if places else {}
-        own = [each for each in self.tracks if each in expected]
-        for object_id in [each for each in own if self._must_split(each, expected[each], at_ns)]:
+        own = [own_id for own_id in self.tracks if own_id in expected]
+        for object_id in [
+            own_id for own_id in own if self._must_split(own_id, expected[own_id], at_ns)
+        ]:
             # Others follow something else under this id, so the track becomes an object of its own.
             expected[object_id] = self._expect(expected[object_id].members[:-1], at_ns)
             self._set_apart(self.tracks.pop(object_id), expected, at_ns)
@@ -297,7 +306,7 @@ class FloorTracker:
             floor.track_index.newest_id, floor.landmark_index.newest_id, *self.tracks, key=seniority
         )
         self._highest = max(self._highest, int(newest.partition("-")[0]))
-        cells, ground = {cell_of(*each) for each in places}, Circle.around(places, NEIGHBOURS_M)
+        cells, ground = {cell_of(*place) for place in places}, Circle.around(places, NEIGHBOURS_M)
         near = set[float]().union(*map(cells_around, cells))
         seconds, ids = (at_ns - self._at_ns) / 1e9, self._ids_of_others(floor, ground, near)
         ids.update(own_ids)
@@ -320,19 +329,19 @@ class FloorTracker:
                     object_id, landmark.kind, landmark.position, (0, 0), standing, "hidden"
                 )
                 groups[object_id] = [Member("", "", "", stand_in, at_ns, at_ns)]
-        return {each: self._expect(groups[each], at_ns) for each in sorted(groups, key=seniority)}
+        return {key: self._expect(groups[key], at_ns) for key in sorted(groups, key=seniority)}
 
-    def _must_split(self, object_id: str, known: Expected, at_ns: int) -> bool:
+    def _must_split(self, object_id: str, expected: Expected, at_ns: int) -> bool:
         """Return whether an own track is not the object that others see under its id, and count its scans apart."""
         track = self.tracks[object_id]
-        if known.is_outvoted or track.misses:
-            return known.is_outvoted
-        *others, mine = known.members
-        others = [each for each in others if _is_in_sight(each, at_ns)]
+        if expected.is_outvoted or track.misses:
+            return expected.is_outvoted
+        *others, mine = expected.members
+        others = [member for member in others if _is_in_sight(member, at_ns)]
         if not others:
             track.apart_scans = 0
             return False
-        is_apart = all(are_apart(mine, each, at_ns) for each in others)
+        is_apart = all(are_apart(mine, member, at_ns) for member in others)
         track.apart_scans = track.apart_scans + 1 if is_apart else 0
         if track.apart_scans >= APART_SCANS:
             return True
@@ -355,29 +364,31 @@ class FloorTracker:
     def _expect(self, members: list[Member], at_ns: int) -> Expected:
         """Predict one object from the tracks that have it in sight, or else from those that had it last."""
         in_sight, is_confirmed, is_body = [], False, False
-        for each in members:
-            is_confirmed |= each.track.state != "new"
-            is_body |= each.sensor == POSE_REPORT
-            if _is_in_sight(each, at_ns):
-                in_sight.append(each)
+        for member in members:
+            is_confirmed |= member.track.state != "new"
+            is_body |= member.sensor == POSE_REPORT
+            if _is_in_sight(member, at_ns):
+                in_sight.append(member)
         used = in_sight or members
         groups = clusters(sorted(used, key=_by_observer) if len(used) > 1 else used, at_ns)
         if is_body:  # a robot cannot give up its id, so those who disagree with it must
-            groups.sort(key=lambda group: all(each.sensor != POSE_REPORT for each in group[0]))
+            groups.sort(key=lambda group: all(member.sensor != POSE_REPORT for member in group[0]))
         cluster, estimate = groups[0]
         is_outvoted = len(groups) > 1 and any(
-            each.observer == self._me for group, _ in groups[1:] for each in group
+            member.observer == self._me for group, _ in groups[1:] for member in group
         )
         if in_sight:
             gap_s = self._gap_s
             # Another device's unconfirmed track does not make an object count, so it must not prevent a merge either.
             observers = {
-                each.observer
-                for each in cluster
-                if each.track.state != "new" or each.device == self._device
-            } or {each.observer for each in cluster}
+                member.observer
+                for member in cluster
+                if member.track.state != "new" or member.device == self._device
+            } or {member.observer for member in cluster}
         else:
-            gap_s = min([(at_ns - each.at_ns) / 1e9 + each.track.age_ms / 1e3 for each in cluster])
+            gap_s = min(
+                [(at_ns - member.at_ns) / 1e9 + member.track.age_ms / 1e3 for member in cluster]
+            )
             observers = set()
         kind = cluster[0].track.kind
         # A turn misleads all observers alike, so this is added after their mean.
@@ -397,7 +408,7 @@ class FloorTracker:
             if len(ids) == 1:
                 continue
             senior, junior = sorted(
-                ids, key=lambda each: (not expected[each].is_body, seniority(each))
+                ids, key=lambda object_id: (not expected[object_id].is_body, seniority(object_id))
             )
             if self._may_merge(senior, junior, expected):
                 merged_into[junior] = senior
@@ -407,12 +418,14 @@ class FloorTracker:
         """Make one object of two. Of two own tracks, the one detected last stays in it."""
         members = expected[senior].members + expected.pop(junior).members
         expected[senior] = self._expect(members, at_ns)
-        own = [self.tracks.pop(each) for each in (senior, junior) if each in self.tracks]
+        own = [
+            self.tracks.pop(object_id) for object_id in (senior, junior) if object_id in self.tracks
+        ]
         if own:
-            *others, kept = sorted(own, key=_by_detection)
-            kept.object, self.tracks[senior] = senior, kept
+            *others, survivor = sorted(own, key=_by_detection)
+            survivor.object, self.tracks[senior] = senior, survivor
             for other in others:
-                if other.is_detected_beside(kept):
+                if other.is_detected_beside(survivor):
                     # It is most often a second box on one object, so it must be detected again to count.
                     other.is_confirmed, other.hits = False, min(other.hits, MISSES_MAX)
                     self._set_apart(other, expected, at_ns)
@@ -429,8 +442,8 @@ class FloorTracker:
         if other.is_body or not one.in_sight_of.isdisjoint(other.in_sight_of):
             return False
         if senior in self.tracks and junior in self.tracks:
-            lost, kept = sorted((self.tracks[senior], self.tracks[junior]), key=_by_detection)
-            if lost.is_detected_beside(kept) and len(expected[lost.object].members) == 1:
+            lost, survivor = sorted((self.tracks[senior], self.tracks[junior]), key=_by_detection)
+            if lost.is_detected_beside(survivor) and len(expected[lost.object].members) == 1:
                 return False
         return not self._views.separate(one.in_sight_of, one.place, other)
 
@@ -447,51 +460,51 @@ class FloorTracker:
         # Weak detections get only the objects that the others leave.
         for is_weak in (False, True):
             taken = set(chosen.values())
-            ids = [each for each in expected if each not in taken]
+            ids = [object_id for object_id in expected if object_id not in taken]
             if is_weak:
-                ids = [each for each in ids if expected[each].is_confirmed]
+                ids = [object_id for object_id in ids if expected[object_id].is_confirmed]
             rows = [
                 i
-                for i, each in enumerate(detections)
-                if each.is_weak == is_weak and i not in chosen
+                for i, detection in enumerate(detections)
+                if detection.is_weak == is_weak and i not in chosen
             ]
             if not rows or not ids:
                 continue
             cells: dict[float, list[tuple[int, Expected, float]]] = {}
             for column, object_id in enumerate(ids):
-                each = expected[object_id]
+                candidate = expected[object_id]
                 extra = JOIN_COST * (object_id not in self.tracks)
-                extra += UNCONFIRMED_COST * (not each.is_confirmed)
-                cells.setdefault(cell_of(each.estimate.x, each.estimate.y), []).append(
-                    (column, each, extra)
+                extra += UNCONFIRMED_COST * (not candidate.is_confirmed)
+                cells.setdefault(cell_of(candidate.estimate.x, candidate.estimate.y), []).append(
+                    (column, candidate, extra)
                 )
             costs = [
                 [
                     (cost, column)
-                    for cost, column in costs_of(each, cells)
-                    if self._may_take(each, ids[column], expected[ids[column]])
+                    for cost, column in costs_of(detection, cells)
+                    if self._may_take(detection, ids[column], expected[ids[column]])
                 ]
-                for each in (detections[row] for row in rows)
+                for detection in (detections[row] for row in rows)
             ]
             pairs = assign(costs, NEW_OBJECT_COST)
             chosen |= {rows[row]: ids[column] for row, column in pairs.items()}
 
-    def _may_take(self, detection: FloorDetection, object_id: str, known: Expected) -> bool:
+    def _may_take(self, detection: FloorDetection, object_id: str, expected: Expected) -> bool:
         """Return whether an object may take a detection within its gate.
 
         A track does not jump to what the sensor calls another object, since decisions would forget its last place.
         """
         if (track := self.tracks.get(object_id)) is None:
-            return not self._views.separate([self._me], (detection.x_m, detection.y_m), known)
+            return not self._views.separate([self._me], (detection.x_m, detection.y_m), expected)
         is_other = detection.is_tracked and detection.id != track.detection.id
         return not (is_other and track.hits >= VELOCITY_HITS and track.distance(detection) > GATE)
 
     def _assign_by_id(self, detections: Sequence[FloorDetection], chosen: dict[int, str]) -> None:
         """Add the objects of the detections that the sensor has tracked itself, unless their ids have jumped."""
         by_id = {
-            (each.detection.id, each.kind): each
-            for each in self.tracks.values()
-            if each.detection.is_tracked and not each.has_lost_id
+            (track.detection.id, track.kind): track
+            for track in self.tracks.values()
+            if track.detection.is_tracked and not track.has_lost_id
         }
         for index, detection in enumerate(detections):
             track = by_id.pop((detection.id, detection.kind), None)
@@ -510,8 +523,8 @@ class FloorTracker:
             track.hits >= VELOCITY_HITS
             and track.distance(detection) > GATE
             and any(
-                each.kind == track.kind and each.distance(detection) <= GATE
-                for each in self.tracks.values()
+                other.kind == track.kind and other.distance(detection) <= GATE
+                for other in self.tracks.values()
             )
         )
 
@@ -524,7 +537,9 @@ class FloorTracker:
         """
         taken = set(chosen.values())
         free = [t for t in self.tracks.values() if t.misses == 1 and t.object not in taken]
-        rows = [i for i, each in enumerate(detections) if i not in chosen and not each.is_weak]
+        rows = [
+            i for i, detection in enumerate(detections) if i not in chosen and not detection.is_weak
+        ]
         costs = [
             [
                 (distance, column)
@@ -558,8 +573,8 @@ class FloorTracker:
 
     # Step 4: filtering
 
-    def _follow(self, detection: FloorDetection, object_id: str, known: Expected | None) -> None:
-        """Update this observer's track of an object, or start one. `known` is None for a new object."""
+    def _follow(self, detection: FloorDetection, object_id: str, expected: Expected | None) -> None:
+        """Update this observer's track of an object, or start one. `expected` is None for a new object."""
         x, y, covariance, kind = detection.x_m, detection.y_m, detection.covariance, detection.kind
         track = self.tracks.get(object_id)
         if track is not None:
@@ -569,13 +584,13 @@ class FloorTracker:
         else:  # a new track, or one that had followed something else
             noise = self._process_noise(kind)
             velocity = 0.0, 0.0, noise * SPEED_PER_ACCELERATION_S**2
-            if known is not None:
-                variance = known.estimate.velocity_variance + noise * self._gap_s
+            if expected is not None:
+                variance = expected.estimate.velocity_variance + noise * self._gap_s
                 if track is not None and (detection.is_tracked or track.hits == 1):
                     # The object is faster than assumed.
                     jump_m = math.hypot(x - track.filter.x, y - track.filter.y)
                     variance += min(jump_m / max(self._gap_s, 0.01), SPEED_MPS_MAX) ** 2
-                velocity = known.estimate.vx, known.estimate.vy, variance
+                velocity = expected.estimate.vx, expected.estimate.vy, variance
             started = ConstantVelocityFilter(x, y, covariance, *velocity)
             if track is not None:
                 track.filter = started
@@ -591,17 +606,17 @@ class FloorTracker:
                 return
         track.seen_ns, track.detection, track.kind = self._at_ns, detection, kind
         track.hits, track.misses, track.has_lost_id = track.hits + 1, 0, False
-        is_known = known is not None and (
-            known.is_confirmed or bool(known.in_sight_of - {self._me})
+        is_known = expected is not None and (
+            expected.is_confirmed or bool(expected.in_sight_of - {self._me})
         )
         track.is_confirmed |= is_known or track.hits >= self._settings.scans_min
 
     def _follow_trails(self, detections: Sequence[FloorDetection]) -> list[FloorDetection]:
         """Make one track of each trail that leads to a detection, and return the other detections."""
         singles = [
-            each
-            for each in self.tracks.values()
-            if each.hits == 1 and 0 < each.misses <= MISSES_MAX + 1
+            single
+            for single in self.tracks.values()
+            if single.hits == 1 and 0 < single.misses <= MISSES_MAX + 1
         ]
         singles, left = singles[-SINGLES_MAX:], []
         for detection in detections:
@@ -610,7 +625,7 @@ class FloorTracker:
                 left.append(detection)
                 continue
             first, track = trail
-            singles = [each for each in singles if each is not first and each is not track]
+            singles = [single for single in singles if single is not first and single is not track]
             del self.tracks[first.object]
             start, middle, noise = first.detection, track.detection, self._process_noise(track.kind)
             track.filter = ConstantVelocityFilter(

@@ -51,15 +51,15 @@ class UnusedKinds:
         for need in needs:
             moment = FloorMoment(world.floors(), need.frame, world.device, now_ns)
             grounds = moment.grounds(need.where)
-            for each in moment.floor.observers:
-                tracked = (track.kind for track in each.report.tracks)
-                kinds = set(each.kinds) or {*before.get(each.name, ()), *tracked}
+            for observer in moment.floor.observers:
+                tracked = (track.kind for track in observer.report.tracks)
+                kinds = set(observer.kinds) or {*before.get(observer.name, ()), *tracked}
                 named = [*(kinds & used), *sorted(kinds - used - self._known)][:NAMED_MAX]
-                self._reported[each.name] = named
-                if named and named[0] not in used and grounds and may_see(each, grounds[0]):
+                self._reported[observer.name] = named
+                if named and named[0] not in used and grounds and may_see(observer, grounds[0]):
                     yield ProblemFinding(
-                        "unused_kinds", f"no input or rule uses what {each.name} reports",
+                        "unused_kinds", f"no input or rule uses what {observer.name} reports",
                         f"it reports {', '.join(named)}, but this device uses only {', '.join(sorted(used))}",
                         "if that is another word for the same kind, set rename in its [floor.observers]",
-                        NOTE, about=each.name,
+                        NOTE, about=observer.name,
                     )  # fmt: skip

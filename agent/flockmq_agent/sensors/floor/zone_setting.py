@@ -20,7 +20,9 @@ def overridden_zones(floor: FloorConfig, values: Mapping[str, Any]) -> dict[str,
     Raises:
         SettingKeysError: A zone cannot be used, or there are too many.
     """
-    zones = dict(floor.zones) | {name: _outline(floor, name, each) for name, each in values.items()}
+    zones = dict(floor.zones) | {
+        name: _outline(floor, name, value) for name, value in values.items()
+    }
     zones = {name: corners for name, corners in zones.items() if corners}
     if surplus := list(zones)[ZONES_MAX:]:
         raise SettingKeysError(

@@ -90,9 +90,9 @@ class ClientMessages:
         self._old: set[int] = set()
         node.old_values = self._old
         self._prefixes = tuple(
-            topic_names.filter_prefix(each)
+            topic_names.filter_prefix(topic_filter)
             for sensor, _ in self._sensors
-            for each in sensor.client_filters
+            for topic_filter in sensor.client_filters
         )
         node.watch_events(self._forget_unread)
         node.subscribe(
@@ -107,7 +107,9 @@ class ClientMessages:
         """Forget the old values that will not be delivered to the sensors."""
         if self._old and isinstance(event, DeliveryEvent) and event.origin == self._node.device:
             self._old -= {
-                each.clock for each in event.messages if not each.topic.startswith(self._prefixes)
+                message.clock
+                for message in event.messages
+                if not message.topic.startswith(self._prefixes)
             }
 
     def _on_delivered(self, batch: list[Delivered]) -> None:

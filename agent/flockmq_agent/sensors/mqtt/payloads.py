@@ -90,9 +90,9 @@ class FieldNotations:
             return text
         if is_id_field(place):
             return None if value_of(text) is None else text
-        known = self._notations.get((topic, place))
-        notation = known or Notation(decimal)
-        has_evidence = notation.note(text) or known is not None
+        stored_notation = self._notations.get((topic, place))
+        notation = stored_notation or Notation(decimal)
+        has_evidence = notation.note(text) or stored_notation is not None
         if has_evidence and len(topic) + len(place) <= PLACE_CHARACTERS_MAX:
             _touch(self._notations, (topic, place), notation)
             if notation.decimal == ",":
@@ -262,12 +262,12 @@ def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any])
             f"it is nested deeper than {READING_LEVELS_MAX} levels; choose values with `fields`"
         )
     if isinstance(value, list):
-        return [_clean(each, levels - 1, place, read) for each in value]
+        return [_clean(child, levels - 1, place, read) for child in value]
     start = f"{place}." if place else ""
     cleaned = {
-        name: _clean(each, levels - 1, f"{start}{name}", read) for name, each in value.items()
+        name: _clean(child, levels - 1, f"{start}{name}", read) for name, child in value.items()
     }
-    return {name: each for name, each in cleaned.items() if each is not None and each != {}}
+    return {name: child for name, child in cleaned.items() if child is not None and child != {}}
 
 
 def _shown(value: object) -> str:

@@ -70,7 +70,7 @@ class HoldingMapper(Mapper):
         scan = None if self._heard_ns is None else self._scan(self._heard_ns)
         since_ns = now_ns - self.period_ns
         self._unplaced = {
-            name: each for name, each in self._unplaced.items() if each[1] >= since_ns
+            name: entry for name, entry in self._unplaced.items() if entry[1] >= since_ns
         }
         unplaced = tuple(kind for kind, _ in self._unplaced.values())
         if scan is None:
@@ -166,10 +166,12 @@ class HeldById(HoldingMapper):
             return False
         if not isinstance(gone := entry.get("gone"), bool | None):
             problems.append(f"`gone` is {gone!r:.40}; give true or false")
-        given = {"objects": [entry]}
+        content = {"objects": [entry]}
         if gone is True:  # the news of a departure has an age, too
-            given = {key: entry[key] for key in entry.keys() & SIGHTING_AGE_KEYS} | {"objects": []}
-        scan, problem = self._reader.scan(given, at_ns)
+            content = {key: entry[key] for key in entry.keys() & SIGHTING_AGE_KEYS} | {
+                "objects": []
+            }
+        scan, problem = self._reader.scan(content, at_ns)
         if scan.sightings and name not in self._entries and len(self._entries) >= TRACKS_MAX:
             problem = (
                 f"over {TRACKS_MAX} ids are held; select fewer, or remove old ones with `gone`"
@@ -179,15 +181,15 @@ class HeldById(HoldingMapper):
         if scan.floor and scan.floor.unplaced:
             self._unplace(name, scan.floor.unplaced, at_ns)
             return False
-        known = self._repetitions[name] = self._repetitions.pop(name, Repetitions())
+        repetitions = self._repetitions[name] = self._repetitions.pop(name, Repetitions())
         if len(self._repetitions) > STAMPS_MAX:
             del self._repetitions[next(iter(self._repetitions))]
-        if known.is_repeated(scan.sightings, read_stamp(entry), at_ns):
+        if repetitions.is_repeated(scan.sightings, read_stamp(entry), at_ns):
             return False
         self._unplaced.pop(name, None)
         self._changed_ns = measured_ns = scan.captured_ns - age_ns
         if scan.sightings:
-            repeated = known.ambiguous(scan.sightings, former_stamps(entry), at_ns)
+            repeated = repetitions.ambiguous(scan.sightings, former_stamps(entry), at_ns)
             ambiguous = *(scan.floor.ambiguous if scan.floor else ()), *repeated
             self._entries[name] = _Entry(scan.sightings[0], measured_ns, at_ns, ambiguous)
         else:
@@ -197,17 +199,19 @@ class HeldById(HoldingMapper):
 
     def _scan(self, heard_ns: int) -> Observation:
         since_ns = heard_ns - self.period_ns
-        self._entries = {n: each for n, each in self._entries.items() if each.heard_ns >= since_ns}
+        self._entries = {
+            n: entry for n, entry in self._entries.items() if entry.heard_ns >= since_ns
+        }
         entries = self._entries.values()
         empty_ns, gone, self._gone = int(max(self._changed_ns, since_ns)), tuple(self._gone), set()
         return Observation(
-            min((each.measured_ns for each in entries), default=empty_ns),
+            min((entry.measured_ns for entry in entries), default=empty_ns),
             None,
-            tuple(each.sighting for each in entries),
+            tuple(entry.sighting for entry in entries),
             floor=self._reader.view._replace(
                 is_whole=heard_ns >= self._whole_ns,
                 gone=gone,
-                ambiguous=tuple(key for each in entries for key in each.ambiguous),
+                ambiguous=tuple(key for entry in entries for key in entry.ambiguous),
             ),
         )
 
@@ -275,15 +279,17 @@ class HeldByTopic(HoldingMapper):
                 self._newest, problem = None, str(error)
                 self._unplace(UNREADABLE, unplaced_by(error), heard_ns)
             self.problem = problem and with_message(problem, topic, payload)
-        if unreadable := next((each for each in self._values.values() if each.problem), None):
+        if unreadable := next((value for value in self._values.values() if value.problem), None):
             self.problem = unreadable.problem
             self._unplace(UNREADABLE, [UNREADABLE], heard_ns)
         return self._newest
 
     def _read(self, topic: str, heard_ns: int) -> tuple[Observation, str]:
-        result = self._expression.one(topic, {t: each.content for t, each in self._values.items()})
+        result = self._expression.one(
+            topic, {t: value.content for t, value in self._values.items()}
+        )
         if result is None:
             raise PlacementError("jq gives nothing; give [] for an empty view")
-        oldest_ns = min((each.at_ns for each in self._values.values()), default=-math.inf)
+        oldest_ns = min((value.at_ns for value in self._values.values()), default=-math.inf)
         at_ns = int(max(oldest_ns, heard_ns - self.period_ns))
         return self._reader.scan(result, at_ns, self._repetitions)

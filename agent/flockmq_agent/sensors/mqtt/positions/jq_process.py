@@ -40,8 +40,8 @@ class JqAnswer(NamedTuple):
 
 def jq_folder() -> Path | None:
     """Return the folder from which the package jq is imported; None if it is not installed, as on 32-bit systems."""
-    found = importlib.util.find_spec("jq")
-    return Path(found.origin).parent if found and found.origin else None
+    spec = importlib.util.find_spec("jq")
+    return Path(spec.origin).parent if spec and spec.origin else None
 
 
 class _JqProcess:

@@ -71,7 +71,7 @@ class ResultReader:
         if meaning.stamp is not None:
             fields["timestamp"] = meaning.stamp
         # The reader of the pose decides on the ambiguous keys.
-        keys = {each.key for each in ambiguous_in_pose(result, frame, meaning.age_ms)}
+        keys = {ambiguity.key for ambiguity in ambiguous_in_pose(result, frame, meaning.age_ms)}
         ambiguous = {key: value for key, value in items_of(result) if key in keys}
         return ambiguous | former_stamps(result) | fields
 
@@ -108,9 +108,9 @@ class ResultReader:
             scan | {"objects": entries}, at_ns, config, faults, self._poses, repetitions
         )
         others = {
-            (each["x"], each["y"]): each["other_m"]
-            for each in entries
-            if self._boxes and isinstance(each, dict)
+            (entry["x"], entry["y"]): entry["other_m"]
+            for entry in entries
+            if self._boxes and isinstance(entry, dict)
         }
         for sighting in observation.sightings or ():
             other_m = others.get((sighting.x_m, sighting.y_m), sighting.other_m)
@@ -150,7 +150,7 @@ class ResultReader:
         if not (self._frames and (scan.frame or scan.pose or scan.covers)):
             return scan
         origin = self._origin(scan.frame)
-        covers = scan.covers and tuple(from_pose(origin, *each) for each in scan.covers)
+        covers = scan.covers and tuple(from_pose(origin, *point) for point in scan.covers)
         return FloorScan(scan.pose and mounted(origin, scan.pose), covers)
 
     def _origin(self, frame: str) -> Pose:

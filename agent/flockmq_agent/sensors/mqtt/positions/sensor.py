@@ -67,7 +67,8 @@ class PositionSensor:
         chosen = read_position_options(options)
         self._topics = chosen.topics
         self._availability = {
-            each.topic: Expression(each.jq, "jq of available") for each in chosen.availabilities
+            availability.topic: Expression(availability.jq, "jq of available")
+            for availability in chosen.availabilities
         }
         self.client_filters: Sequence[str] = (*chosen.topics, *self._availability)
         self._reader = ResultReader(chosen)
