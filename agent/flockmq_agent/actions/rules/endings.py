@@ -38,12 +38,16 @@ def sources_of(rule: Rule, world: Snapshot, now_ns: int) -> Sources:
         matches = (
             path.fresh_matches(world, now_ns, rule.fresh_ms) if path.argument.is_regular else ()
         )
-        return tuple((each.device, each.name) for each in matches)
+        return tuple((match.device, match.name) for match in matches)
     if field.zone:
         return ()
     moment = FloorMoment(world.floors, path.name, world.device, now_ns)
     nearest = next(moment.nearby((field.kind,) if field.kind else ()), None)
-    return tuple((each.device, each.sensor) for each in nearest.source.members) if nearest else ()
+    return (
+        tuple((member.device, member.sensor) for member in nearest.source.members)
+        if nearest
+        else ()
+    )
 
 
 def last_measured_query(rule: Rule) -> TableQuery:
@@ -108,7 +112,9 @@ class Endings:
         if rule.floor_field is not None:
             return self._has_obstacle_ended(rule, rule.floor_field, sources)
         if path.argument.is_regular:
-            return bool(sources) and all(self._has_source_ended(rule, *each) for each in sources)
+            return bool(sources) and all(
+                self._has_source_ended(rule, *source) for source in sources
+            )
         if not self._has_caught_up:
             return False
         if path.kind in {"retained", "setting"}:

@@ -127,15 +127,17 @@ class RulesPart(Part):
     def subscribes(self) -> list[str]:
         # The marks on commands say which of them some device has already published.
         return [
-            each.topic.partition("{")[0] for rule in self._configs.values() for each in rule.publish
+            action.topic.partition("{")[0]
+            for rule in self._configs.values()
+            for action in rule.publish
         ]
 
     def reads(self, topic: str) -> bool:
         return any(matches(topic) for matches in self._matchers)
 
     async def start(self) -> None:
-        known, off_ns = self._state_file.restore(self._here.node.clock())
-        self._engine.restore(known, off_ns, time.monotonic_ns())
+        saved_values, off_ns = self._state_file.restore(self._here.node.clock())
+        self._engine.restore(saved_values, off_ns, time.monotonic_ns())
         self._is_restored = True
 
     async def _warn_of_zero(self) -> None:
@@ -151,7 +153,7 @@ class RulesPart(Part):
                 )  # fmt: skip
 
     def runs(self) -> PartTasks:
-        webhooks = {f"webhook of {name}": each.run for name, each in self._webhooks.items()}
+        webhooks = {f"webhook of {name}": webhook.run for name, webhook in self._webhooks.items()}
         return {
             **webhooks,
             "rules": self._keep_evaluating,
@@ -167,8 +169,8 @@ class RulesPart(Part):
         report["rules"] = {name: self._state(name, rule) for name, rule in self._rules.items()}
 
     def problems(self) -> Iterator[ProblemFinding]:
-        for each in self._left_out:
-            yield from each.problems(self._world.snapshot(), time.monotonic_ns())
+        for readings in self._left_out:
+            yield from readings.problems(self._world.snapshot(), time.monotonic_ns())
 
     def resources(self, resources: Resources) -> Resources:
         return msgspec.structs.replace(resources, rules=tuple(self._rules))
@@ -193,7 +195,9 @@ class RulesPart(Part):
         """Return the time until the next deadline or sweep."""
         expiry_ns = self._world.next_floor_expiry_ns if self._watches_floor else None
         deadlines = (self._engine.next_deadline_ns, expiry_ns)
-        waits_s = [(each - time.monotonic_ns()) / 1e9 for each in deadlines if each is not None]
+        waits_s = [
+            (due_ns - time.monotonic_ns()) / 1e9 for due_ns in deadlines if due_ns is not None
+        ]
         return min([SWEEP_S, *waits_s]) + ROUNDING_S
 
     def _spend(self, checks: int) -> None:
@@ -210,9 +214,11 @@ class RulesPart(Part):
 
     def _on_batch(self, batch: BatchEvent) -> None:
         self._note_marks(batch)
-        topics = [each.topic for each in batch.messages if each.topic.startswith(self._prefixes)]
+        topics = [
+            message.topic for message in batch.messages if message.topic.startswith(self._prefixes)
+        ]
         self._spend(len(topics))
-        if any(matches(each.topic) for matches in self._looked_up for each in batch.messages):
+        if any(matches(message.topic) for matches in self._looked_up for message in batch.messages):
             self._woken.set()
         if not self._woken.is_set() and (any(map(self._matters, topics)) or self._floor_matters()):
             self._woken.set()
@@ -221,17 +227,17 @@ class RulesPart(Part):
         kind = classify(topic).name
         if kind not in self._kinds:
             return False  # the topic has too few or too many levels
-        key, held = self._world.view_item(topic)
-        return held is not None and self._engine.would_act(kind, key, held)
+        key, value = self._world.view_item(topic)
+        return value is not None and self._engine.would_act(kind, key, value)
 
     def _floor_matters(self) -> bool:
         if self._news is None or not self._news.take():
             return False
         floors, now_ns, device = self._world.floors(), time.monotonic_ns(), self._here.device
-        needs = [each.need for each in self._rules.values() if each.floor_field]
+        needs = [rule.need for rule in self._rules.values() if rule.floor_field]
         if all(needs):  # a rule about `watched` has none, so every change is news for it
             self._news.decided(
-                {each: FloorMoment(floors, each.frame, device, now_ns) for each in needs if each}
+                {need: FloorMoment(floors, need.frame, device, now_ns) for need in needs if need}
             )
         return self._engine.would_act_on_floor(floors, now_ns)
 
@@ -244,8 +250,8 @@ class RulesPart(Part):
                 await self._save()
 
     async def _save(self) -> None:
-        known = self._engine.remember(time.monotonic_ns())
-        await self._state_file.write(known, self._here.node.clock())
+        saved_values = self._engine.remember(time.monotonic_ns())
+        await self._state_file.write(saved_values, self._here.node.clock())
 
     def _state(self, name: str, rule: Rule) -> RuleStatus:
         values, on = self._engine.counted(name)
@@ -302,11 +308,11 @@ class RulesPart(Part):
         if path.name != "+" and path.field.startswith(
             ("outputs.", "forecast.", "classes.", "best")
         ):
-            for each in entries(self._world.snapshot(), path.kind):
+            for entry in entries(self._world.snapshot(), path.kind):
                 # A model's only class is `best` only from a score of 0.5.
-                lacking = (None,) if each.message.classes else (None, "")
-                if path.matches(each.device, each.name) and rule.value_in(each) in lacking:
-                    return f"version {each.message.version} of {each.device}/{each.name} gives no {path.field}"
+                lacking = (None,) if entry.message.classes else (None, "")
+                if path.matches(entry.device, entry.name) and rule.value_in(entry) in lacking:
+                    return f"version {entry.message.version} of {entry.device}/{entry.name} gives no {path.field}"
         return ""
 
     def _evaluate(self) -> None:
@@ -344,7 +350,7 @@ class RulesPart(Part):
 
     def _declare_needs(self) -> None:
         self._world.floor_state.needs.update(
-            filter(None, (each.need for each in self._rules.values()))
+            filter(None, (rule.need for rule in self._rules.values()))
         )
 
     def _publish(self, act: RuleAction) -> bool:

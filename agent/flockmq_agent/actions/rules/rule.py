@@ -126,13 +126,13 @@ class Rule:
         if result.object is None:
             return NO_OBJECT
         others = (
-            msgspec.structs.replace(result, **msgspec.structs.asdict(each))
-            for each in result.others
+            msgspec.structs.replace(result, **msgspec.structs.asdict(other))
+            for other in result.others
         )
-        values = (value_at(each, field) for each in (result, *others))
+        values = (value_at(candidate, field) for candidate in (result, *others))
         return min(
-            (each for each in values if each is not None),
-            key=lambda each: (True, None, False).index(self.holds(each)),
+            (value for value in values if value is not None),
+            key=lambda value: (True, None, False).index(self.holds(value)),
             default=None,
         )
 

@@ -96,9 +96,9 @@ class RuleStateFile:
         has_stepped = self._downtime.has_stepped(stored.at_ms, stored.clock, wall_ms_of(clock))
         return time.monotonic() >= (self._next_s if has_changed or has_stepped else self._repeat_s)
 
-    async def write(self, known: Sequence[SavedRuleValue], clock: int) -> None:
+    async def write(self, values: Sequence[SavedRuleValue], clock: int) -> None:
         """Save the most recently received values. A failure is logged, not raised."""
-        newest = sorted(known, key=lambda each: each.heard_s)[:VALUES_MAX]
+        newest = sorted(values, key=lambda value: value.heard_s)[:VALUES_MAX]
         state = _File(
             wall_ms_of(clock), newest, self._downtime.to_save(wall_ms_of(clock)), self._site
         )

@@ -125,7 +125,7 @@ class Webhook:
         has_yielded = True
         while has_yielded:
             has_yielded = False
-            for alert in sorted(self._waiting(None), key=lambda each: alert_number(each.id)):
+            for alert in sorted(self._waiting(None), key=lambda waiting: alert_number(waiting.id)):
                 if alert.id not in tried and self._is_first(alert):
                     has_yielded = True
                     yield alert
@@ -137,7 +137,7 @@ class Webhook:
 
     def _is_superseded(self, alert: Alert) -> bool:
         """Return whether a newer alert about the same value is waiting."""
-        return any(each.id != alert.id for each in self._waiting((alert.device, alert.name)))
+        return any(other.id != alert.id for other in self._waiting((alert.device, alert.name)))
 
     async def _call(self, session: aiohttp.ClientSession, alert: Alert) -> tuple[int, str]:
         """Send an alert. Return the HTTP status (0 without a response) and the error text (empty on success)."""
