@@ -126,7 +126,7 @@ class AgreementPart(Part):
     async def _differing(self, device: str) -> set[str] | None:
         """Return topics on which a device differs; None if it does not answer, as releases up to 0.7.0."""
         buckets = self._buckets()
-        query = msgspec.msgpack.encode([sum(each.values()) for each in buckets])
+        query = msgspec.msgpack.encode([sum(bucket.values()) for bucket in buckets])
         try:
             answer = await self._calls.call(device, SERVICE, query, binary=True, repeatable=True)
             theirs = msgspec.msgpack.decode(answer, type=dict[int, dict[str, int]])

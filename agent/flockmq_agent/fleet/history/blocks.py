@@ -48,10 +48,8 @@ def pack(rows: Mapping[int, ValueSummary]) -> bytes:
     return zlib.compress(b"".join(column.tobytes() for column in columns), _LEVEL)
 
 
-def unpack(
-    block: bytes, wanted: Container[int] | None = None
-) -> Iterator[tuple[int, ValueSummary]]:
-    """Yield the (key, summary) pairs of a block, optionally only those with `wanted` keys.
+def unpack(block: bytes, slots: Container[int] | None = None) -> Iterator[tuple[int, ValueSummary]]:
+    """Yield the (key, summary) pairs of a block, optionally only those with `slots` keys.
 
     Raises:
         ValueError: The block is corrupt.
@@ -69,5 +67,5 @@ def unpack(
         keys.byteswap()
         values.byteswap()
     for at, key in enumerate(keys):
-        if wanted is None or key in wanted:
+        if slots is None or key in slots:
             yield key, ValueSummary(values[at], values[at + number], values[at + 2 * number])

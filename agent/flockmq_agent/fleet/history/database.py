@@ -206,7 +206,9 @@ class HistoryFile:
         for path, slot in zip(added, free, strict=False):
             self._connection.execute("INSERT INTO value VALUES (?, ?, ?)", (slot, path, hour))
             self._slots[path] = slot
-        by_slot = {self._slots[path]: each for path, each in values.items() if path in self._slots}
+        by_slot = {
+            self._slots[path]: summary for path, summary in values.items() if path in self._slots
+        }
         self._connection.executemany(
             "UPDATE value SET hour = ? WHERE slot = ?",
             ((hour, slot) for slot in by_slot.keys() - self._in_hour),
@@ -276,7 +278,7 @@ class HistoryFile:
                     "DELETE FROM stop WHERE id = (SELECT min(id) FROM stop)",
                     "DELETE FROM minute WHERE id = (SELECT min(id) FROM minute)",
                 )
-                return any(connection.execute(each).rowcount for each in oldest)
+                return any(connection.execute(statement).rowcount for statement in oldest)
             hour = hours[0][0]
             connection.execute("DELETE FROM block WHERE id < ?", ((hour + 1) * SLOTS,))
             connection.execute("DELETE FROM event WHERE hour <= ?", (hour,))
@@ -345,19 +347,19 @@ class HistoryFile:
         newest = (
             "SELECT at_ms, content FROM stop WHERE at_ms < ? ORDER BY at_ms DESC, id DESC LIMIT ?"
         )
-        found, size = [], 0
+        stops, size = [], 0
         with closing(self._connection.execute(newest, (before_ms, count))) as rows:
             while size < STOPS_BYTES_MAX and (row := rows.fetchone()):
-                found.append(StoredStop(*row))
-                size += len(found[-1].content)
-        return found[::-1]
+                stops.append(StoredStop(*row))
+                size += len(stops[-1].content)
+        return stops[::-1]
 
     def _minutes(
-        self, wanted: Container[int] | None = None
+        self, slots: Container[int] | None = None
     ) -> Iterator[tuple[int, int, ValueSummary]]:
         """Yield (minute, slot, summary) for the minute rows of the latest hour."""
         for at, content in self._connection.execute("SELECT at, content FROM minute ORDER BY id"):
-            for slot, summary in unpack(content, wanted):
+            for slot, summary in unpack(content, slots):
                 yield at, slot, summary
 
     def _query_int(self, query: str) -> int:

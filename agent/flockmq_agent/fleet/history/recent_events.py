@@ -115,9 +115,9 @@ class EventJournal:
     ) -> None:
         since_ns = before.at_ns if before is not None else current.at_ns - 1_000_000_000
         decisions_ms = (
-            each.message.latency_ms
-            for each in current.world.inferences.values()
-            if each.heard_ns > since_ns
+            heard.message.latency_ms
+            for heard in current.world.inferences.values()
+            if heard.heard_ns > since_ns
         )
         links = [link for link in report["links"] if link["established"]]
         rtts_ms = (link["rtt_ms"] for link in links)
@@ -177,8 +177,8 @@ class EventJournal:
         if now.resources is before.resources:
             return
         for device, heard in now.resources.items():
-            known = before.resources.get(device)
-            was = silent_sensors(known.message.sensors) if known is not None else []
+            previous = before.resources.get(device)
+            was = silent_sensors(previous.message.sensors) if previous is not None else []
             states = heard.message.sensors
             silent = silent_sensors(states)
             for name in silent:
@@ -193,8 +193,8 @@ class EventJournal:
         if now.alerts is before.alerts:
             return
         for key, heard in now.alerts.items():
-            alert, known = heard.message, before.alerts.get(key)
-            if (known.message.state if known is not None else "off") == alert.state:
+            alert, previous = heard.message, before.alerts.get(key)
+            if (previous.message.state if previous is not None else "off") == alert.state:
                 continue
             what = f"{alert.shown_name} of {alert.device} is {alert.value}"
             if alert.state == "on":

@@ -143,9 +143,9 @@ class HistoryRecorder:
             is_number = isinstance(value, int | float) and -_LARGEST < value < _LARGEST
             if not is_number or field == OWN_TIME:
                 continue
-            known = sums.get(field)
-            if known is not None:
-                known.add(value)
+            field_sum = sums.get(field)
+            if field_sum is not None:
+                field_sum.add(value)
             elif self._claim_slot(f"{kind}/{device}/{name}/{field}", _is_item(field)):
                 sums[field] = _Aggregate(value)
 
@@ -159,12 +159,12 @@ class HistoryRecorder:
 
     async def read_stops(self, before_ms: int, count: int) -> list[StoredStop]:
         """Return the newest stops before a time, also unwritten ones. Raise `OSError` if the file cannot be read."""
-        unwritten = [each for minute in self._unwritten for each in minute.stops] + self._stops
+        unwritten = [stop for minute in self._unwritten for stop in minute.stops] + self._stops
         loop = asyncio.get_running_loop()
         stored = await loop.run_in_executor(self._thread, self._read_stops, before_ms, count)
         both = dict.fromkeys(stored + unwritten)  # a minute may have been written meanwhile
-        found = (each for each in both if each.at_ms < before_ms)
-        return sorted(found, key=lambda each: each.at_ms)[-count:]
+        earlier = (stop for stop in both if stop.at_ms < before_ms)
+        return sorted(earlier, key=lambda stop: stop.at_ms)[-count:]
 
     def tick(self) -> None:
         """Write the last minute if it has ended. Call about once a second."""
@@ -196,7 +196,7 @@ class HistoryRecorder:
         series = await loop.run_in_executor(
             self._thread, self._read, paths, now - minutes, now, step >= HOUR
         )
-        return {path: _downsample(each, now, step) for path, each in series.items()}
+        return {path: _downsample(points, now, step) for path, points in series.items()}
 
     def paths(self) -> Collection[str]:
         """Return the paths of the values that have a slot in the history."""
@@ -230,9 +230,9 @@ class HistoryRecorder:
 
     def _end_minute(self) -> None:
         values = {
-            f"{kind}/{device}/{name}/{field}": each.summary()
+            f"{kind}/{device}/{name}/{field}": field_sum.summary()
             for (kind, device, name), fields in self._sums.items()
-            for field, each in fields.items()
+            for field, field_sum in fields.items()
         }
         for name, total in self._world.snapshot().counts.items():
             path = f"count/{name}"
@@ -376,5 +376,6 @@ def _downsample(
         size = _RECENT if step >= HOUR and at > now - HOUR else step
         steps.setdefault((at - at % size, size), []).append(summary)
     return [
-        (max(0, now - at - size // 2), *merged(each)) for (at, size), each in sorted(steps.items())
+        (max(0, now - at - size // 2), *merged(summaries))
+        for (at, size), summaries in sorted(steps.items())
     ]

@@ -31,12 +31,12 @@ class FloorInterest:
     def __init__(self, context: PartContext) -> None:
         self._node, self._world, self._parts = context.node, context.world, context.parts
         config, site, device = context.config, context.here.site, context.here.device
-        commands = [each.for_device(device) for each in config.command]
+        commands = [command.for_device(device) for command in config.command]
         self._surroundings = Surroundings(context.world, commands)
         self._wanted = Wanted({}, set(), {})
-        self._wants_twice = any(each.age_max_ms < ONCE_AGE_MS_MIN for each in commands)
+        self._wants_twice = any(command.age_max_ms < ONCE_AGE_MS_MIN for command in commands)
         self._reports_prefix = f"flock/v1/{site}/tracks/"
-        self._sampled = [each.topic for each in commands]
+        self._sampled = [command.topic for command in commands]
         """The own topics that are sampled besides reports: commands, the result and the pose."""
         if config.model is not None:
             self._sampled.append(
@@ -83,21 +83,23 @@ class FloorInterest:
             node.sample(topic, SAMPLE_MS if self._is_sampling else 0)
         if self._news:
             self._zones = {
-                frame: [(Box.around(each), each) for each in floor.outlines.values()]
+                frame: [(Box.around(outline), outline) for outline in floor.outlines.values()]
                 for frame, floor in world.floors().items()
             }
 
     def _wish(self, until_ns: int) -> None:
         """Renew the wishes. Commands take both ways, since one that is lost may end a lease."""
-        node, wanted = self._node, self._wanted
-        needed = [(origin, topic, self._wants_twice) for topic, origin in wanted.wishes.items()]
+        node, interest = self._node, self._wanted
+        needed = [(origin, topic, self._wants_twice) for topic, origin in interest.wishes.items()]
         needed += [(origin, topic, True) for origin, topic in node.leased_topics.subscribed()]
         self.without_room = {
             origin
             for origin, topic, twice in needed
             if origin != node.device and not node.wishes.add(origin, topic, until_ns, twice=twice)
         }
-        for topic, origin in islice(wanted.nearby.items(), max(NEARBY_WISHES_MAX - len(needed), 0)):
+        for topic, origin in islice(
+            interest.nearby.items(), max(NEARBY_WISHES_MAX - len(needed), 0)
+        ):
             node.wishes.add(origin, topic, until_ns)
 
     def on_report(self, topic: str, origin: str) -> None:

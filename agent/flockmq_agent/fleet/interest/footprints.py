@@ -61,7 +61,7 @@ def footprint_of(observer: Observing) -> Box | None:
     """Return the footprint of one report; None if it is about no ground, like that of a blind observer."""
     report = observer.report
     points = [
-        place for each in report.tracks for place in (each.position, each.detected_at) if place
+        place for track in report.tracks for place in (track.position, track.detected_at) if place
     ]
     if report.covers is not None:
         points += report.covers.outline
@@ -74,7 +74,7 @@ def footprint_of(observer: Observing) -> Box | None:
 
 def kinds_of(observer: Observing) -> frozenset[str]:
     """Return the kinds of the tracks in one report."""
-    return frozenset([each.kind for each in observer.report.tracks])
+    return frozenset([track.kind for track in observer.report.tracks])
 
 
 def slack_m(*, is_robot: bool) -> float:

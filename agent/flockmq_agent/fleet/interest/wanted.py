@@ -84,9 +84,13 @@ class Surroundings:
 
     def __init__(self, world: World, commands: Sequence[ModelCommandConfig]) -> None:
         self._world = world
-        self._required = [name.partition("/")[::2] for each in commands for name in each.requires]
+        self._required = [
+            name.partition("/")[::2] for command in commands for name in command.requires
+        ]
         self._watched = {
-            Need("", Sector(each.watched.range_m), frozenset()) for each in commands if each.watched
+            Need("", Sector(command.watched.range_m), frozenset())
+            for command in commands
+            if command.watched
         }
         self._places: dict[tuple[str, str], _Place] = {}
         self._reading: set[_Area] = set()
@@ -111,17 +115,17 @@ class Surroundings:
             return not _is_bare_pose(sensor, kinds) and self._reads(
                 frame, box.widened(slack), kinds
             )
-        known = self._places.get((observer.device, sensor))
+        place = self._places.get((observer.device, sensor))
         return not (
-            known and known.frame == frame and known.box and known.box.widened(slack).holds(box)
+            place and place.frame == frame and place.box and place.box.widened(slack).holds(box)
         )
 
     def forget_silent(self, now_ns: int) -> None:
         """Forget the observers that have been silent for long."""
         self._places = {
-            key: each
-            for key, each in self._places.items()
-            if now_ns - each.published_ns < SILENT_NS
+            key: place
+            for key, place in self._places.items()
+            if now_ns - place.published_ns < SILENT_NS
         }
 
     def wanted(
@@ -138,28 +142,28 @@ class Surroundings:
         deciding = set(self._areas(needs, 0, now_ns))
         # Lost objects are kept within `REACH_M` at least, and a tracker shares ids with all that see its ground.
         self._reading = set(self._areas(read, REACH_M, now_ns)) | {
-            _Area(each.frame, each.box, self._slack_m(device))
-            for (device, sensor), each in places.items()
-            if device == world.device and sensor != POSE_REPORT and each.box
+            _Area(place.frame, place.box, self._slack_m(device))
+            for (device, sensor), place in places.items()
+            if device == world.device and sensor != POSE_REPORT and place.box
         }
         self._searches = list(self._searches_of(read, now_ns)) if knows_hall else []
-        wanted = Wanted(dict(self._required_topics()), set(), {})
-        for (device, sensor), each in places.items():
-            if device == world.device or each.topic in wanted.wishes:
+        interest = Wanted(dict(self._required_topics()), set(), {})
+        for (device, sensor), place in places.items():
+            if device == world.device or place.topic in interest.wishes:
                 continue
-            box = each.box and each.box.widened(self._slack_m(device))
-            is_bare = _is_bare_pose(sensor, each.kinds)
-            if box is None or is_bare or not self._reads(each.frame, box, each.kinds):
-                wanted.distant.add(each.topic)
-            elif sensor != POSE_REPORT and _touches(deciding, each.frame, box):
-                wanted.wishes[each.topic] = device
+            box = place.box and place.box.widened(self._slack_m(device))
+            is_bare = _is_bare_pose(sensor, place.kinds)
+            if box is None or is_bare or not self._reads(place.frame, box, place.kinds):
+                interest.distant.add(place.topic)
+            elif sensor != POSE_REPORT and _touches(deciding, place.frame, box):
+                interest.wishes[place.topic] = device
             elif (device, POSE_REPORT) not in places:
-                wanted.nearby[each.topic] = device
-        return wanted
+                interest.nearby[place.topic] = device
+        return interest
 
     def _reads(self, frame: str, box: Box, kinds: frozenset[str]) -> bool:
         return _touches(self._reading, frame, box) or any(
-            each.concerns(frame, box, kinds) for each in self._searches
+            search.concerns(frame, box, kinds) for search in self._searches
         )
 
     def _ahead_m(self) -> float:
@@ -171,19 +175,27 @@ class Surroundings:
 
     def _note_places(self) -> None:
         site, places = self._world.site, self._places
-        for key, each in self._world.floor_state.reports.items():
-            known = places.get(key)
-            if known is None and len(places) < TRACK_REPORTS_MAX:
+        for key, observer in self._world.floor_state.reports.items():
+            place = places.get(key)
+            if place is None and len(places) < TRACK_REPORTS_MAX:
                 topic = topic_names.tracks_topic(site=site, device=key[0], sensor=key[1])
                 places[key] = _Place(
-                    topic, each.report.frame, footprint_of(each), kinds_of(each), each.published_ns
+                    topic,
+                    observer.report.frame,
+                    footprint_of(observer),
+                    kinds_of(observer),
+                    observer.published_ns,
                 )
-            elif known is not None and known.published_ns != each.published_ns:
-                box = footprint_of(each) or known.box
-                if each.is_blind and box and known.box:  # it will see its ground again
-                    box = Box.around((box[:2], box[2:], known.box[:2], known.box[2:]))
+            elif place is not None and place.published_ns != observer.published_ns:
+                box = footprint_of(observer) or place.box
+                if observer.is_blind and box and place.box:  # it will see its ground again
+                    box = Box.around((box[:2], box[2:], place.box[:2], place.box[2:]))
                 places[key] = _Place(
-                    known.topic, each.report.frame, box, kinds_of(each), each.published_ns
+                    place.topic,
+                    observer.report.frame,
+                    box,
+                    kinds_of(observer),
+                    observer.published_ns,
                 )
 
     def _required_topics(self) -> Iterator[tuple[str, str]]:
@@ -192,8 +204,8 @@ class Surroundings:
             if device == world.device:
                 continue
             topics = [
-                each.topic
-                for (of, name), each in self._places.items()
+                place.topic
+                for (of, name), place in self._places.items()
                 if of == device and name != POSE_REPORT and sensor in {"", name}
             ]
             if not topics and world.reading(device, level := id_for(sensor)):
@@ -240,4 +252,4 @@ def _is_bare_pose(sensor: str, kinds: frozenset[str]) -> bool:
 
 
 def _touches(areas: Iterable[_Area], frame: str, box: Box) -> bool:
-    return any(each.frame == frame and each.box.gap_m(box) <= each.range_m for each in areas)
+    return any(area.frame == frame and area.box.gap_m(box) <= area.range_m for area in areas)

@@ -73,9 +73,9 @@ class MergedValuesPart(Part):
         """The last list that subscribers have got."""
 
     def listens(self) -> Listeners:
-        kinds = {each: kind for kind in _KINDS.values() for each in kind.classes}
+        kinds = {topic_class: kind for kind in _KINDS.values() for topic_class in kind.classes}
         return {
-            **{each: partial(self._on_replica, kind) for each, kind in kinds.items()},
+            **{topic_class: partial(self._on_replica, kind) for topic_class, kind in kinds.items()},
             **dict.fromkeys(("status", "setting", "device-setting"), self._compare_soon),
             "resources": self._on_resources,
             "obstacle": self._on_obstacle,

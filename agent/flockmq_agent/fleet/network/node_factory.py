@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 
 def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | None) -> BrokerNode:
     """Create the device's node. Raises FlockmqError."""
-    bridges = [each.at(config.site, Path(config.state)) for each in config.bridge if not each.sites]
+    bridges = [
+        bridge.at(config.site, Path(config.state)) for bridge in config.bridge if not bridge.sites
+    ]
     node = BrokerNode(
         config.device,
         store,

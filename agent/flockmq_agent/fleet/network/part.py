@@ -120,6 +120,8 @@ class NetworkPart(Part):
             self._hide_revoked()
         states = world.snapshot().states(time.monotonic_ns())
         self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})
-        others = (world.resources(each) for each in states if each != world.device)
-        all_skip = all(each and supports(each.release, Feature.SKIPPED_BUNDLES) for each in others)
+        others = (world.resources(device) for device in states if device != world.device)
+        all_skip = all(
+            report and supports(report.release, Feature.SKIPPED_BUNDLES) for report in others
+        )
         self._context.node.expect_earlier_release(is_expected=not all_skip)

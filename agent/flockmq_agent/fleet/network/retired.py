@@ -59,17 +59,21 @@ class RetiredDevices:
     def publish_missing(self) -> None:
         """Publish a certificate or a status wherever the retained one would mislead a new device, or not reach it."""
         signers, is_revoked = self._seals.signers, self._seals.models.is_revoked
-        known = {number: each for number in signers if (each := signers.get(number))}
-        revoked = sorted({each.name for each in known.values() if is_revoked(each.serial)})
+        by_number = {number: signer for number in signers if (signer := signers.get(number))}
+        revoked = sorted(
+            {signer.name for signer in by_number.values() if is_revoked(signer.serial)}
+        )
         if revoked:
             self._republish_statuses()
         for name in revoked:
-            numbers = [number for number, each in known.items() if each.name == name]
-            fitting = [each for each in numbers if not is_revoked(known[each].serial)] or numbers
+            numbers = [number for number, signer in by_number.items() if signer.name == name]
+            fitting = [
+                number for number in numbers if not is_revoked(by_number[number].serial)
+            ] or numbers
             if self._retained.get(name) not in fitting:
                 self.take(self._topic(name))  # its message may not have been delivered yet
             if self._retained.get(name) not in fitting:
-                payload = msgspec.json.encode(_Payload(known[fitting[-1]].der))
+                payload = msgspec.json.encode(_Payload(by_number[fitting[-1]].der))
                 with suppress(Refused):  # the next call tries again
                     self._here.node.publish_nowait(self._topic(name), payload)
 

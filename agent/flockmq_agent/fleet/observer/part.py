@@ -87,5 +87,5 @@ class ObserverPart(Part):
             self._has_applied.clear()
             applied, self._applied = self._applied, []
             await self._node.wait_while_stalled()
-            for each in applied:
-                self._observer.obstacle_applied(*each)
+            for arguments in applied:
+                self._observer.obstacle_applied(*arguments)

@@ -97,13 +97,13 @@ class LocalAgents(StateWriter):
         """Note that an agent is alive. On a full device, it takes the place of the agent that was lost first."""
         key = id_for(name)
         if key not in self._agents and len(self._agents) >= AGENTS_MAX:
-            lost = [each for each, agent in self._agents.items() if agent.state == "lost"]
+            lost = [agent_id for agent_id, agent in self._agents.items() if agent.state == "lost"]
             if not lost:
                 raise OperationRefused(
                     f"this device already has {AGENTS_MAX} agents, so {name} is not watched",
                     "keep an agent's name across restarts, and publish a goodbye for agents that have ended",
                 )
-            self.goodbye(min(lost, key=lambda each: self._heard_s.get(each, 0.0)))
+            self.goodbye(min(lost, key=lambda agent_id: self._heard_s.get(agent_id, 0.0)))
         self._heard_s[key] = time.monotonic()
         self._set(key, _Agent(timeout_s, "up", unless_id(name)))
 

@@ -136,7 +136,9 @@ class FleetCounters(StateWriter):
         return {"count": self._on_share, CountEvent: self._on_count}
 
     def others_have_written(self, name: str) -> bool:
-        return any(each != self._here.device for each in self._world.counts.shares(id_for(name)))
+        return any(
+            device != self._here.device for device in self._world.counts.shares(id_for(name))
+        )
 
     def _on_count(self, counted: CountEvent) -> None:
         for name, amount in () if counted.is_published else counted.counts:
@@ -288,13 +290,13 @@ class FleetCounters(StateWriter):
         for name, added in list(self._pending.items()):
             if self._publish_share(id_for(name), added, name):
                 del self._pending[name]
-        for (device, name), known in list(self._world.counts.unsettled.items()):
+        for (device, name), shares in list(self._world.counts.unsettled.items()):
             if device != here.device:
                 self._retain_if_superseded(device, name)
-            elif known.joined.sums != known.newest.sums:
+            elif shares.joined.sums != shares.newest.sums:
                 self._publish_share(name, (0, 0))
-            elif known.newest != Share():
-                for share_id in known.superseded:
+            elif shares.newest != Share():
+                for share_id in shares.superseded:
                     here.delete(self._superseded_topic(device, name, share_id))
 
     def _add_now(self, name: str, change: _Change) -> None:
@@ -324,7 +326,7 @@ class FleetCounters(StateWriter):
         """Raise OperationRefused if a share would make the worlds evict another. A reset grows with the fleet."""
         retained = self._here.node.retained_value
         others = {*self._world.counts.written_by(self._here.device), *self._own} - {counter}
-        payloads = [payload, *(retained(self._prefix + each) or b"" for each in others)]
+        payloads = [payload, *(retained(self._prefix + other) or b"" for other in others)]
         if sum(map(_QUOTA.cost, payloads)) > _QUOTA.safe_bytes:
             raise OperationRefused(
                 f"the counters that this device has set fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
@@ -441,15 +443,15 @@ class FleetCounters(StateWriter):
             mark = Mark(node.device, start + 1, start + 1, *corrections)
             share = share.join(Share(reset=share.reset.with_marks([mark])))
         listed = STARTS_LISTED if node.has_neighbours() else STARTS_LISTED_ALONE
-        share = share.fold(max(listed, sum(each >= start for each in share.starts)))
+        share = share.fold(max(listed, sum(other >= start for other in share.starts)))
         return to_count(share, start, node.incarnation, name), own._replace(reset=share.reset)
 
     def _retain_if_superseded(self, device: str, name: str) -> None:
         """Publish another device's joined share if the retained values lack a part of it."""
-        known = self._world.counts.unsettled.get((device, name))
-        if known is None or known.is_retained:
+        shares = self._world.counts.unsettled.get((device, name))
+        if shares is None or shares.is_retained:
             return
-        message = to_superseded_count(known.joined)
+        message = to_superseded_count(shares.joined)
         share_id = blake2b(repr(message).encode(), digest_size=8).hexdigest()
         topic = self._superseded_topic(device, name, share_id)
         if not self._here.node.retained_value(topic):
@@ -472,7 +474,7 @@ def _as_sums(amount: int) -> Sums:
 
 def _net_of(shares: Iterable[Share]) -> int:
     """Return the total as releases up to 0.9.0 have it."""
-    ups, downs = add_up(each.sums for each in shares)
+    ups, downs = add_up(share.sums for share in shares)
     return ups - downs
 
 
@@ -489,12 +491,12 @@ def _cancel_out(shares: Mapping[str, Share]) -> bool:
     """Return whether a counter at 0 has shares that are not 0 themselves."""
     if newest_setter(shares):
         return not _is_reset_to_zero(shares)
-    return any(_net_of([each]) for each in shares.values())
+    return any(_net_of([share]) for share in shares.values())
 
 
 def _is_void(device: str, shares: Mapping[str, Share]) -> bool:
     """Return whether a device may delete its share of a counter at 0. The newest reset must outlive all others."""
-    others = {each: share for each, share in shares.items() if each != device}
+    others = {writer: share for writer, share in shares.items() if writer != device}
     if others and shares[device].reset:
         return newest_setter(shares) != device and _is_reset_to_zero(shares)
     return not total_of(others)

@@ -44,12 +44,12 @@ def older_device_problems(world: World) -> Iterator[ProblemFinding]:
         return
     snapshot, now_ns = world.snapshot(), time.monotonic_ns()
     obstacles = snapshot.obstacles.values()
-    names = [*snapshot.counts, *snapshot.sets, *(each.name for each in obstacles)]
+    names = [*snapshot.counts, *snapshot.sets, *(seen.name for seen in obstacles)]
     names += [name for _, name in (*snapshot.all_readings, *snapshot.agents(now_ns))]
     in_use = {
         "setting a counter on that device only adds the difference": world.counts.with_resets,
         "it does not support tables, so records use up its quota for retained values": snapshot.tables,
-        "it shows a shared obstacle once for each reporter": any(each.event.has_fleet_id for each in obstacles),
+        "it shows a shared obstacle once for each reporter": any(seen.event.has_fleet_id for seen in obstacles),
         "it shows generated ids in place of some names": not all(map(is_id, names)),
     }  # fmt: skip
     if lacks := "; ".join(text for text, is_used in in_use.items() if is_used):

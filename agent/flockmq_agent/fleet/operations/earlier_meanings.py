@@ -33,7 +33,7 @@ class LiteralPlaceholders(Part):
 
     def __init__(self, context: PartContext) -> None:
         self._world, config = context.world, context.config
-        texts = [each.when for each in config.rule] + [each.count for each in config.hourly]
+        texts = [rule.when for rule in config.rule] + [hourly.count for hourly in config.hourly]
         if config.model and config.model.features == SHORT_FORMS["model"]["inputs"]:
             inputs = config.model.options.get("inputs")
             texts += _paths_in(list(inputs.values())) if isinstance(inputs, dict) else ()
@@ -59,7 +59,7 @@ class LiteralPlaceholders(Part):
     def _has_value(self, path: ValuePath) -> bool:
         matches = path.find(self._world.snapshot(), time.monotonic_ns())
         # The path of a set gives false for an absent element.
-        return any(each.value or path.kind != "set" for each in matches)
+        return any(match.value or path.kind != "set" for match in matches)
 
 
 def _paths_in(source: object) -> Iterator[str]:
@@ -69,8 +69,8 @@ def _paths_in(source: object) -> Iterator[str]:
     elif isinstance(source, dict):
         yield from _paths_in(source.get("of"))
     elif isinstance(source, list):
-        for each in source:
-            yield from _paths_in(each)
+        for part in source:
+            yield from _paths_in(part)
 
 
 class ExpiredPlainValues(Part):

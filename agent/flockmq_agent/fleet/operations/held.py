@@ -146,12 +146,12 @@ class HeldOperations:
 
     def outcome_of(self, operation: Operation) -> asyncio.Future[None] | None:
         """Return a future for the effect or refusal of an operation; None unless the operation is waiting."""
-        for held in reversed(self._queues.get(operation.subject, ())):
-            if held.operation == operation and held.outcome is None:
-                held.outcome = asyncio.get_running_loop().create_future()
+        for pending in reversed(self._queues.get(operation.subject, ())):
+            if pending.operation == operation and pending.outcome is None:
+                pending.outcome = asyncio.get_running_loop().create_future()
                 if self._task is None or self._task.done():  # the device has stopped
-                    held.outcome.cancel()
-                return held.outcome
+                    pending.outcome.cancel()
+                return pending.outcome
         return None
 
     def start(self) -> None:
@@ -169,9 +169,9 @@ class HeldOperations:
         if self._task is not None:
             self._task.cancel()
         for queue in self._queues.values():
-            for held in queue:
-                if held.outcome is not None:
-                    held.outcome.cancel()
+            for pending in queue:
+                if pending.outcome is not None:
+                    pending.outcome.cancel()
 
     def _restore(self) -> None:
         values = self._node.operation_values.restored(_STORED)
@@ -191,11 +191,11 @@ class HeldOperations:
     def _read_clocks(self) -> ClockReading:
         return ClockReading(self._here.now_ms(), self._boot, uptime_ms())
 
-    def _append(self, held: _Held) -> None:
-        self._queues.setdefault(held.operation.subject, deque()).append(held)
-        self._outdated.add(held.operation.subject)
+    def _append(self, pending: _Held) -> None:
+        self._queues.setdefault(pending.operation.subject, deque()).append(pending)
+        self._outdated.add(pending.operation.subject)
         self._node.withhold_values(self.is_outdated)
-        self._size_bytes += ENTRY_BYTES + len(held.payload)
+        self._size_bytes += ENTRY_BYTES + len(pending.payload)
 
     async def _apply_all(self) -> None:
         await self._node.delivered()  # an operation needs the restored state
@@ -218,18 +218,18 @@ class HeldOperations:
             self._outdated.discard(subject)
             self._emit(HeldOperationsAppliedEvent())
 
-    def _is_due(self, held: _Held) -> bool:
-        return self._is_stopping or time.monotonic() >= held.until_s or not self._must_wait()
+    def _is_due(self, pending: _Held) -> bool:
+        return self._is_stopping or time.monotonic() >= pending.until_s or not self._must_wait()
 
     async def _apply_slice(self, queue: deque[_Held]) -> None:
         lags_ms = self._node.neighbour_lags_ms(within_ms=BRIEF_WAIT_MS)
         for _ in range(min(SLICE_OPERATIONS, len(queue))):
-            held, may_lag = queue[0], self._node.clock_may_lag
+            pending, may_lag = queue[0], self._node.clock_may_lag
             accepted = Acceptance.of(
-                held.clocks, self._read_clocks(), held.seen, lags_ms, clock_may_lag=may_lag
+                pending.clocks, self._read_clocks(), pending.seen, lags_ms, clock_may_lag=may_lag
             )
             try:
-                if (unfinished := self._apply(held.operation, accepted)) is not None:
+                if (unfinished := self._apply(pending.operation, accepted)) is not None:
                     await asyncio.shield(unfinished)
             except OperationRefused as refusal:
                 self._end_first(queue, refusal)
@@ -242,16 +242,16 @@ class HeldOperations:
                 self._end_first(queue)
 
     def _end_first(self, queue: deque[_Held], refusal: OperationRefused | None = None) -> None:
-        held = queue.popleft()
+        pending = queue.popleft()
         if not queue:
-            del self._queues[held.operation.subject]
-        self._size_bytes -= ENTRY_BYTES + len(held.payload)
-        self._node.operation_values.set(f"{_STORED}{held.number}", None)
+            del self._queues[pending.operation.subject]
+        self._size_bytes -= ENTRY_BYTES + len(pending.payload)
+        self._node.operation_values.set(f"{_STORED}{pending.number}", None)
         self._node.sync_before_sending()
-        if held.outcome is not None and not held.outcome.done():
+        if pending.outcome is not None and not pending.outcome.done():
             if refusal is None:
-                held.outcome.set_result(None)
+                pending.outcome.set_result(None)
             else:
-                held.outcome.set_exception(refusal)
+                pending.outcome.set_exception(refusal)
         if refusal is not None:
-            self._node.report_refusal(held.operation.topic, held.payload, refusal)
+            self._node.report_refusal(pending.operation.topic, pending.payload, refusal)

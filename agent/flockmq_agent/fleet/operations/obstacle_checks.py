@@ -109,7 +109,9 @@ class ObstacleChecks(Part):
 
     def problems(self) -> Iterator[ProblemFinding]:
         now_s = time.monotonic()
-        self._trails = {topic: each for topic, each in self._trails.items() if now_s < each.ends_s}
+        self._trails = {
+            topic: trail for topic, trail in self._trails.items() if now_s < trail.ends_s
+        }
         trails = self._trails.values()
         # One mistake usually affects all ids of a program, so only the latest is named.
         for check in self._beyond_extent, self._two_positions, self._several_objects:
@@ -162,7 +164,7 @@ class ObstacleChecks(Part):
         clients = self._node.writers_of(f"{PREFIX}obstacle/{trail.name}/report")
         if len(clients) < 2 and not (trail.is_too_fast and trail.returns >= RETURNS_OF_ONE):
             return None
-        names = ", ".join(each or "a client without an id" for each in clients)
+        names = ", ".join(client or "a client without an id" for client in clients)
         return ProblemFinding(
             "operation", f"several objects are reported as the obstacle {trail.name}, so only one is on the map",
             f"it jumps between {trail.left[0]} and {trail.place}" + (names and f", reported by {names}"),

@@ -126,7 +126,7 @@ class ReportedObstacles(StateWriter):
         outrank the reports that it has seen.
         """
         obstacle, (x_m, y_m, frame) = id_for(name), self._place(report)
-        known = self._known(obstacle, by)
+        reported = self._known(obstacle, by)
         newest, _ = (
             self._world.floor_state.shared.newest(obstacle) if report.is_shared else (None, 0)
         )
@@ -141,23 +141,30 @@ class ReportedObstacles(StateWriter):
         )  # fmt: skip
         now_ns = time.monotonic_ns()
         may_wait = not (is_awaited or report.is_shared or self._age_readers.exist)
-        if may_wait and known and now_ns < known.renewal_ns and known.is_unchanged_by(event):
+        if (
+            may_wait
+            and reported
+            and now_ns < reported.renewal_ns
+            and reported.is_unchanged_by(event)
+        ):
             self._deferred[obstacle] = event, now_ns
-            self._wake_by(known.renewal_ns)
+            self._wake_by(reported.renewal_ns)
         else:
-            self._publish(obstacle, event, known)
-            if known is not None:  # a new obstacle waits for nothing
+            self._publish(obstacle, event, reported)
+            if reported is not None:  # a new obstacle waits for nothing
                 self._join_packet(now_ns)
-        return newest is None and (known is None or known.event.state == "gone")
+        return newest is None and (reported is None or reported.event.state == "gone")
 
     def _remove(self, name: str, by: str) -> None:
         """Remove this device's report of an obstacle, if it has one."""
-        known = self._known(obstacle := id_for(name), by)
-        if known is not None and known.event.state == "present":
-            self._publish_removal(obstacle, known)
-        elif known is None:
+        reported = self._known(obstacle := id_for(name), by)
+        if reported is not None and reported.event.state == "present":
+            self._publish_removal(obstacle, reported)
+        elif reported is None:
             owners = [
-                device for device, each in self._world.snapshot().obstacles if each == obstacle
+                device
+                for device, obstacle_id in self._world.snapshot().obstacles
+                if obstacle_id == obstacle
             ]
             if owners:
                 raise OperationRefused(
@@ -193,21 +200,21 @@ class ReportedObstacles(StateWriter):
             return
         if not (message.rebuild or message.incarnation < self._first_incarnation):
             return
-        held = self._world.obstacle_event(message.topic)
+        stored = self._world.obstacle_event(message.topic)
         obstacle = message.topic.rpartition("/")[2]
-        if held is None or not held[0].reported_by:
+        if stored is None or not stored[0].reported_by:
             return
-        event, kept_until_ns = held
-        known = self._reported.get(obstacle)
-        if known is not None and known.report is not None:
-            known = known._replace(
-                must_repeat=known.must_repeat or known.event.version < event.version
+        event, kept_until_ns = stored
+        reported = self._reported.get(obstacle)
+        if reported is not None and reported.report is not None:
+            reported = reported._replace(
+                must_repeat=reported.must_repeat or reported.event.version < event.version
             )
-        elif known is None or known.event.version < event.version:
+        elif reported is None or reported.event.version < event.version:
             ends_ns = (message.made_ns or time.monotonic_ns()) + lifetime_ms(event) * _MS
-            known = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
-        self._reported[obstacle] = known._replace(
-            kept_until_ns=max(known.kept_until_ns, kept_until_ns)
+            reported = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
+        self._reported[obstacle] = reported._replace(
+            kept_until_ns=max(reported.kept_until_ns, kept_until_ns)
         )
 
     def check(self) -> None:
@@ -216,22 +223,24 @@ class ReportedObstacles(StateWriter):
         before_ms, self._offset_ms = self._offset_ms, self._here.now_ms() - now_ns // _MS
         if self._offset_ms - before_ms > CLOCK_STEP_MS:
             self._reported = {
-                key: each._replace(must_repeat=True) for key, each in self._reported.items()
+                key: reported._replace(must_repeat=True) for key, reported in self._reported.items()
             }
         self._publish_deferred(now_ns)  # those that a full mesh has refused
         self._end_overdue(now_ns)
-        for obstacle, known in list(self._reported.items()):
+        for obstacle, reported in list(self._reported.items()):
             if obstacle in self._deferred:
                 continue
-            if known.kept_until_ns <= now_ns:
+            if reported.kept_until_ns <= now_ns:
                 del self._reported[obstacle]
-            elif known.ends_ns <= now_ns and known.event.state == "present":
+            elif reported.ends_ns <= now_ns and reported.event.state == "present":
                 with suppress(Refused):  # the next call tries again
-                    self._publish_removal(obstacle, known)
-            elif known.must_repeat and known.report is not None:
-                left_ms = max((known.ends_ns - now_ns) // _MS, 1)
+                    self._publish_removal(obstacle, reported)
+            elif reported.must_repeat and reported.report is not None:
+                left_ms = max((reported.ends_ns - now_ns) // _MS, 1)
                 with suppress(Refused, OperationRefused):
-                    self._publish(obstacle, known.report, known, known.report.ttl_ms - left_ms)
+                    self._publish(
+                        obstacle, reported.report, reported, reported.report.ttl_ms - left_ms
+                    )
 
     async def stop(self) -> None:
         """Publish all deferred reports."""
@@ -272,7 +281,9 @@ class ReportedObstacles(StateWriter):
             return
         self._publish_deferred(until_ns)
         later = [
-            due for each in self._deferred if (due := self._reported[each].renewal_ns) > until_ns
+            due
+            for obstacle in self._deferred
+            if (due := self._reported[obstacle].renewal_ns) > until_ns
         ]
         if later:
             self._wake_by(min(later))
@@ -280,40 +291,40 @@ class ReportedObstacles(StateWriter):
     def _publish_deferred(self, until_ns: float) -> None:
         """Publish the deferred reports that are due by then, each with the rest of its lifetime."""
         for obstacle, (event, made_ns) in list(self._deferred.items()):
-            if (known := self._reported[obstacle]).renewal_ns > until_ns:
+            if (reported := self._reported[obstacle]).renewal_ns > until_ns:
                 continue
             waited_ms = (time.monotonic_ns() - made_ns) // _MS
             with suppress(Refused, OperationRefused):  # `check` tries again
                 if waited_ms < event.ttl_ms:
-                    self._publish(obstacle, event, known, waited_ms)
+                    self._publish(obstacle, event, reported, waited_ms)
                 self._deferred.pop(obstacle, None)
 
     def _known(self, obstacle: str, by: str) -> _Reported | None:
         """Return what was last reported of an obstacle. Raises OperationRefused if `by` may not change it."""
-        known, held = (
+        reported, stored = (
             self._reported.get(obstacle),
             self._world.obstacle_event(self._prefix + obstacle),
         )
-        if held and held[0].state == "present" and not held[0].reported_by:
+        if stored and stored[0].state == "present" and not stored[0].reported_by:
             raise OperationRefused(
                 f"the id {obstacle} is in use by a sensor or for raw events", "choose another id"
             )
-        if known and by not in {self._here.device, known.event.reported_by}:
+        if reported and by not in {self._here.device, reported.event.reported_by}:
             raise OperationRefused(
-                f"the obstacle {obstacle} was reported by {known.event.reported_by}",
+                f"the obstacle {obstacle} was reported by {reported.event.reported_by}",
                 "choose another id",
             )
-        return known
+        return reported
 
-    def _publish_removal(self, obstacle: str, known: _Reported) -> None:
-        at_ms = max(self._here.now_ms(), known.event.at_ms if known.event.has_fleet_id else 0)
+    def _publish_removal(self, obstacle: str, reported: _Reported) -> None:
+        at_ms = max(self._here.now_ms(), reported.event.at_ms if reported.event.has_fleet_id else 0)
         removal = replace(
-            known.event, state="gone", at_ms=at_ms, ttl_ms=1, shortened_ms=0, further_fields={}
+            reported.event, state="gone", at_ms=at_ms, ttl_ms=1, shortened_ms=0, further_fields={}
         )
-        self._publish(obstacle, removal, known)
+        self._publish(obstacle, removal, reported)
 
     def _publish(
-        self, obstacle: str, report: Obstacle, known: _Reported | None, waited_ms: int = 0
+        self, obstacle: str, report: Obstacle, reported: _Reported | None, waited_ms: int = 0
     ) -> None:
         """Publish a report with the next version, and with at least the rest of its lifetime."""
         event = replace(report, ttl_ms=report.ttl_ms - waited_ms) if waited_ms else report
@@ -321,7 +332,7 @@ class ReportedObstacles(StateWriter):
         version = max(here.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
         ends_ns = kept_until_ns = now_ns + event.ttl_ms * _MS
         renewal_ns = now_ns + _deferral_ms(event.ttl_ms) * _MS
-        own = known and (known.event, known.kept_until_ns)
+        own = reported and (reported.event, reported.kept_until_ns)
         for earlier, until_ns in filter(None, (own, self._world.obstacle_event(topic))):
             version, kept_until_ns = max(version, earlier.version + 1), max(kept_until_ns, until_ns)
         if (ttl_ms := min((kept_until_ns - now_ns) // _MS, TTL_MS_MAX)) > event.ttl_ms:
@@ -329,9 +340,9 @@ class ReportedObstacles(StateWriter):
             event = replace(event, ttl_ms=ttl_ms, shortened_ms=shortened_ms)
         payload = encode(event := replace(event, version=version))
         cost = _QUOTA.cost(payload)
-        if event.state == "present" and (known is None or cost > known.cost):
+        if event.state == "present" and (reported is None or cost > reported.cost):
             self._make_room(obstacle, cost)
-        shown = known.event if known and now_ns < known.ends_ns else None
+        shown = reported.event if reported and now_ns < reported.ends_ns else None
         is_update = shown is not None and (shown.state, shown.kind) == ("present", event.kind)
         here.publish_effect(topic, payload, is_update=is_update)
         self._deferred.pop(obstacle, None)
@@ -341,10 +352,12 @@ class ReportedObstacles(StateWriter):
 
     def _make_room(self, obstacle: str, cost: int) -> None:
         """Forget removed obstacles until an event fits the limits. Raises OperationRefused."""
-        others = {key: each for key, each in self._reported.items() if key != obstacle}
-        cost += sum(each.cost for each in others.values())
+        others = {key: other for key, other in self._reported.items() if key != obstacle}
+        cost += sum(other.cost for other in others.values())
         while len(others) >= REPORTED_OBSTACLES_MAX or cost > _QUOTA.safe_bytes:
-            removed = next((key for key, each in others.items() if each.event.state == "gone"), "")
+            removed = next(
+                (key for key, other in others.items() if other.event.state == "gone"), ""
+            )
             if not removed:
                 raise OperationRefused(
                     f"this device has {len(others)} obstacles, which fill its quota",

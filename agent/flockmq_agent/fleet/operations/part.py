@@ -223,7 +223,9 @@ class OperationsPart(Part):
     def _on_catch_up(self, _: CatchUpEvent) -> None:
         if self._world.catch_up == CAUGHT_UP:
             self._partitions.review(
-                lambda each: self.writers[each.kind].others_have_written(each.arguments[0])
+                lambda operation: self.writers[operation.kind].others_have_written(
+                    operation.arguments[0]
+                )
             )
 
     def _on_message(self, topic: str, payload: bytes, is_awaited: bool, /) -> Unfinished:  # noqa: FBT001 - the node passes it by position

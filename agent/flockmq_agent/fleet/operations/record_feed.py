@@ -38,8 +38,8 @@ class RecordFeed:
 
     def of_table(self, table: str) -> dict[str, Any]:
         """Return the decoded records of a table, in the order of their keys."""
-        held = self._tables.records(normal_text(table))
-        return {key: decode_value(held[key].payload) for key in sorted(held)}
+        records = self._tables.records(normal_text(table))
+        return {key: decode_value(records[key].payload) for key in sorted(records)}
 
     def _on_event(self, event: Event) -> None:
         if isinstance(event, RecordsEnded):

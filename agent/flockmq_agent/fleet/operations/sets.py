@@ -78,7 +78,7 @@ class SharedSets(StateWriter):
 
     def others_have_written(self, name: str) -> bool:
         own = self._sets.replicas.replica(key := id_for(name), self._here.device)
-        return any(each is not own for each in self._sets.replicas.replicas(key))
+        return any(replica is not own for replica in self._sets.replicas.replicas(key))
 
     def seen_by(self, operation: Operation) -> SeenWrites:
         name, element = operation.arguments
@@ -198,10 +198,12 @@ class SharedSets(StateWriter):
     def _make_room(self, key: str, cost: int) -> None:
         """Delete the oldest replicas of empty sets until another replica fits the quota. Raises OperationRefused."""
         while sum(self._costs.values()) - self._costs.get(key, 0) + cost > _QUOTA.safe_bytes:
-            empty = next((each for each in self._costs if each != key and self._is_void(each)), "")
+            empty = next(
+                (other for other in self._costs if other != key and self._is_void(other)), ""
+            )
             if not empty:
                 is_any_empty = any(
-                    not self._joined(each).elements for each in self._costs if each != key
+                    not self._joined(other).elements for other in self._costs if other != key
                 )
                 raise OperationRefused(
                     f"this device's {len(self._costs)} sets fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
@@ -216,7 +218,7 @@ class SharedSets(StateWriter):
 
     def _is_void(self, key: str) -> bool:
         replicas = self._own_replica(key), *self._sets.replicas.replicas(key)
-        return not any(each.elements for each in replicas)
+        return not any(replica.elements for replica in replicas)
 
     def _own_replica(self, key: str) -> OrSet:
         if key in self._unapplied:

@@ -82,7 +82,7 @@ class SharedTables(StateWriter):
     def others_have_written(self, name: str) -> bool:
         topics = (self._topic(name, key) for key in self._tables.records(name))
         entries = map(self._node.retained_entry, topics)
-        return any(each.origin != self._here.device for each in entries if each)
+        return any(entry.origin != self._here.device for entry in entries if entry)
 
     def seen_by(self, operation: Operation) -> SeenWrites:
         table, stamps = operation.arguments[0], dict[str, int]()

@@ -46,8 +46,8 @@ class PowerSensor(NamedTuple):
 
 def find_sensor(folder: Path) -> PowerSensor | None:
     """Return the sensor of the board's supply; None if there is none, or if it is not clear which one it is."""
-    found = [sensor for chip in sorted(folder.glob("hwmon*")) for sensor in _channels(chip)]
-    candidates = [each for each in found if each.label in SUPPLY_LABELS] or found
+    sensors = [sensor for chip in sorted(folder.glob("hwmon*")) for sensor in _channels(chip)]
+    candidates = [sensor for sensor in sensors if sensor.label in SUPPLY_LABELS] or sensors
     return candidates[0] if len(candidates) == 1 else None
 
 

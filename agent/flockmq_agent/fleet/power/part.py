@@ -59,7 +59,10 @@ class PowerPart(Part):
 
     def _status(self) -> PowerStatus:
         first, last = self._samples[0], self._samples[-1]
-        watts, results = fmean(each.watts for each in self._samples), last.results - first.results
+        watts, results = (
+            fmean(sample.watts for sample in self._samples),
+            last.results - first.results,
+        )
         result_mj = (
             round(1e3 * watts * (last.at_s - first.at_s) / results, 3) if results > 0 else None
         )
@@ -67,7 +70,9 @@ class PowerPart(Part):
 
     def _results(self) -> int:
         sources = (self._context.parts.find(CountsResults), *self._context.sensors.values())
-        return sum(each.count_results() for each in sources if isinstance(each, CountsResults))
+        return sum(
+            source.count_results() for source in sources if isinstance(source, CountsResults)
+        )
 
     async def _sample(self) -> None:
         while True:

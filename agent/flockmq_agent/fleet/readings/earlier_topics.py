@@ -32,8 +32,8 @@ class EarlierTopicsPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         self._context, config = context, context.config
-        texts = {f"the rule {each.name}": each.when for each in config.rule}
-        texts |= {f"the hourly count {each.name}": each.count for each in config.hourly}
+        texts = {f"the rule {rule.name}": rule.when for rule in config.rule}
+        texts |= {f"the hourly count {hourly.name}": hourly.count for hourly in config.hourly}
         # A path with a function was written for 0.10.0 or later, and does not count as a wildcard.
         self._wildcards = {
             reader: path
@@ -60,7 +60,7 @@ class EarlierTopicsPart(Part):
         if self._context.parts.has_listeners(ProgramReadingEvent):
             yield "the model's Python features"  # their snapshot has the readings of all devices
         prefix = f"flock/v1/{here.site}/sensor/{device}/"
-        if all(here.node.has_subscribers(prefix + each) for each in (name, id_for(name))):
+        if all(here.node.has_subscribers(prefix + spelling) for spelling in (name, id_for(name))):
             yield _SUBSCRIBER
 
 

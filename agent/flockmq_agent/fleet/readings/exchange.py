@@ -94,7 +94,7 @@ class ReadingsExchange:
         replica, returned = self._replica, list[Reading]()
         may_repeat = True
         for _ in range(PAGES_MAX):
-            query = _Query({each: replica.versions(each) for each in origins}, returned)
+            query = _Query({origin: replica.versions(origin) for origin in origins}, returned)
             asked_ns = time.monotonic_ns()  # ages count from here, so they are never too low
             body = await self._calls.call(
                 device, SERVICE, msgspec.msgpack.encode(query), binary=True, repeatable=True
@@ -103,11 +103,15 @@ class ReadingsExchange:
             if may_repeat and answer.newer and time.monotonic_ns() - asked_ns > LATE_NS:
                 may_repeat = False  # on a slow link, every answer is late
                 continue
-            declined = {each.name: each.version for each in returned if each.name in answer.lacks}
+            declined = {
+                reading.name: reading.version
+                for reading in returned
+                if reading.name in answer.lacks
+            }
             replica.discard(device, declined)
             listed = replica.listed(origins)  # a device may have been removed during the call
-            newer = [each for each in answer.newer if each.device in {device, *listed}]
-            refused = [each for each in newer if not replica.merge(each, asked_ns)]
+            newer = [reading for reading in answer.newer if reading.device in {device, *listed}]
+            refused = [reading for reading in newer if not replica.merge(reading, asked_ns)]
             quiet = replica.versions(device, before)
             returned, _ = self._page((device, name) for name in answer.lacks if name in quiet)
             if not (returned or declined or (answer.has_more and len(refused) < len(newer))):
@@ -122,15 +126,15 @@ class ReadingsExchange:
         query = msgspec.msgpack.decode(request.payload, type=_Query)
         replica, own = self._replica, self._here.device
         before = quiet_before(self._here.node.incarnation, self._here.now_ms())
-        for each in query.returned if self._trusts_copies else ():
-            if each.device == own and each.version < before:
-                replica.merge_own(each, time.monotonic_ns())
+        for reading in query.returned if self._trusts_copies else ():
+            if reading.device == own and reading.version < before:
+                replica.merge_own(reading, time.monotonic_ns())
                 self.has_recovered = True
         newer, has_more = self._page(
             (origin, name)
-            for origin, held in query.held.items()
+            for origin, peer_versions in query.held.items()
             for name in _newer(
-                replica.versions(origin, before if origin == own else ALL_QUIET), held
+                replica.versions(origin, before if origin == own else ALL_QUIET), peer_versions
             )
         )
         lacks = _newer(query.held.get(own, {}), replica.versions(own))

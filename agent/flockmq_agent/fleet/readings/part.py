@@ -124,11 +124,11 @@ class ReadingsPart(Part):
         return msgspec.structs.replace(resources, quiet=quiet, absent=self._absent_checksum)
 
     def problems(self) -> Iterator[ProblemFinding]:
-        failed = [each for each in self._mismatches.values() if each.topics]
+        failed = [mismatch for mismatch in self._mismatches.values() if mismatch.topics]
         if failed:
-            topics = {topic for each in failed for topic in each.topics}
+            topics = {topic for mismatch in failed for topic in mismatch.topics}
             yield disagreement(
-                "readings", {each.device for each in failed}, topics, after_s=RETRY_S
+                "readings", {mismatch.device for mismatch in failed}, topics, after_s=RETRY_S
             )
         now_ns = time.monotonic_ns()
         for (device, _), sensor in self._world.readings.failures.sensors.items():
@@ -149,7 +149,7 @@ class ReadingsPart(Part):
         self._absent = sorted(world.status.keys() - present) if self._trusts_copies else []
         self._absent_checksum = self._replica.checksum_of_absent(self._absent)
         self._mismatches = {
-            key: each for key, each in self._mismatches.items() if key[0] in present
+            key: mismatch for key, mismatch in self._mismatches.items() if key[0] in present
         }
 
     def _on_resources(self, message: Delivered, outcome: Outcome) -> None:
@@ -181,12 +181,12 @@ class ReadingsPart(Part):
             mismatch.incarnation, mismatch.fetched = message.incarnation, 0
         # A recent reading may have overtaken the checksum, and devices notice an absence at different times.
         may_pass = is_of_absent or any(
-            each >= before for each in self._replica.versions(device).values()
+            version >= before for version in self._replica.versions(device).values()
         )
         is_settled = difference == mismatch.difference or not may_pass
         mismatch.difference, mismatch.before = difference, before
         is_due = now_s >= mismatch.retry_s or (is_settled and difference != mismatch.fetched)
-        if is_due and not any(each.is_queued for each in self._alike(mismatch)):
+        if is_due and not any(other.is_queued for other in self._alike(mismatch)):
             mismatch.is_queued = True
             self._due.put_nowait(mismatch)
 
@@ -196,7 +196,9 @@ class ReadingsPart(Part):
             return [mismatch]
         others = self._mismatches.values()
         return [
-            each for each in others if each.is_of_absent and each.difference == mismatch.difference
+            other
+            for other in others
+            if other.is_of_absent and other.difference == mismatch.difference
         ]
 
     async def _keep_fetching(self) -> None:
@@ -213,10 +215,12 @@ class ReadingsPart(Part):
         try:
             mismatch.topics = await self._exchange.fetch(mismatch.device, origins, mismatch.before)
         except (CallError, Refused, msgspec.DecodeError):  # the next checksum repeats the attempt
-            mismatch.topics = [f"flock/v1/{self._here.site}/sensor/{each}/+" for each in origins]
+            mismatch.topics = [
+                f"flock/v1/{self._here.site}/sensor/{origin}/+" for origin in origins
+            ]
             return
-        for each in alike:
-            each.fetched, each.retry_s = difference, time.monotonic() + RETRY_S
+        for other in alike:
+            other.fetched, other.retry_s = difference, time.monotonic() + RETRY_S
         if mismatch.is_of_absent:
             self._review_devices()
 

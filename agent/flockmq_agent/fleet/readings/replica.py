@@ -81,7 +81,11 @@ class ReadingsReplica:
     def versions(self, device: str, before: Version = ALL_QUIET) -> Versions:
         """Return the versions of a device's readings that are below `before`."""
         registers = self._world.readings.registers(device)
-        return {name: each.stamp[:2] for name, each in registers.items() if each.stamp < before}
+        return {
+            name: register.stamp[:2]
+            for name, register in registers.items()
+            if register.stamp < before
+        }
 
     def is_full(self, device: str) -> bool:
         """Return whether a further reading of a device would evict one."""
@@ -94,8 +98,8 @@ class ReadingsReplica:
     def checksum_of_absent(self, devices: Iterable[str]) -> int:
         """Return one checksum for several origins. Full tables count as equal, since devices evict independently."""
         terms = (
-            crc32(each.encode()) * (1 if self.is_full(each) else self.checksum(each))
-            for each in devices
+            crc32(device.encode()) * (1 if self.is_full(device) else self.checksum(device))
+            for device in devices
         )
         return sum(terms) % CHECKSUM_MODULUS
 
@@ -144,12 +148,14 @@ class ReadingsReplica:
                     self._copied[own.name] = version
                 return
         self.merge(reading, now_ns)
-        held = self.versions(reading.device)
-        known = (*self._copied.items(), (reading.name, reading.version))
-        self._copied = {name: version for name, version in known if held.get(name) == version}
+        stored_versions = self.versions(reading.device)
+        copies = (*self._copied.items(), (reading.name, reading.version))
+        self._copied = {
+            name: version for name, version in copies if stored_versions.get(name) == version
+        }
 
     def discard(self, device: str, versions: Mapping[str, Version]) -> None:
         """Remove readings, unless they have been replaced."""
-        held = self.versions(device)
-        names = [name for name, version in versions.items() if held.get(name) == version]
+        stored_versions = self.versions(device)
+        names = [name for name, version in versions.items() if stored_versions.get(name) == version]
         self._world.remove_readings(device, names)

@@ -76,10 +76,12 @@ class ReadingsFile:
         if stored.site not in {"", here.site}:
             stored = _File(0, [])
         self._downtime = Downtime(stored.at_ms, stored.clock, here.node.ran_until_ms)
-        self._earlier = [(each, Downtime(each.at_ms, each.clock)) for each in stored.waiting]
+        self._earlier = [(batch, Downtime(batch.at_ms, batch.clock)) for batch in stored.waiting]
         """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
         waiting = _versions(*stored.waiting)
-        others = [each for each in stored.readings if waiting.get(each.name) != each.version]
+        others = [
+            reading for reading in stored.readings if waiting.get(reading.name) != reading.version
+        ]
         self._earlier.append((_Batch(stored.at_ms, others, stored.clock), self._downtime))
         self._is_restored = False
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_S)
@@ -99,15 +101,15 @@ class ReadingsFile:
             return
         changes = [downtime.settle(self._here.now_ms()) for _, downtime in self._earlier]
         if any(changes):
-            held = self._replica.versions(node.device)
-            for each in self._aged():
-                if each.device != node.device or each.version[0] >= node.incarnation:
+            versions = self._replica.versions(node.device)
+            for reading in self._aged():
+                if reading.device != node.device or reading.version[0] >= node.incarnation:
                     continue
                 if not self._is_restored:
-                    self._replica.merge_own(each, time.monotonic_ns())
-                elif held.get(each.name) == each.version:
-                    self._replica.discard(node.device, {each.name: each.version})
-                    self._replica.merge(each, time.monotonic_ns())
+                    self._replica.merge_own(reading, time.monotonic_ns())
+                elif versions.get(reading.name) == reading.version:
+                    self._replica.discard(node.device, {reading.name: reading.version})
+                    self._replica.merge(reading, time.monotonic_ns())
         self._is_restored = True
 
     async def save_changes(self) -> None:
@@ -139,7 +141,7 @@ class ReadingsFile:
         node = self._here.node
         return not node.clock_may_lag or (
             bool(node.progress().neighbours)
-            and all(each.age_ms >= UNCERTAIN_AGE_MS for each in self._aged())
+            and all(reading.age_ms >= UNCERTAIN_AGE_MS for reading in self._aged())
         )
 
     async def _save(self, versions: Versions) -> None:
@@ -149,10 +151,12 @@ class ReadingsFile:
             return
         device, now_ns = self._here.device, time.monotonic_ns()
         copies = (self._replica.copy(device, name, now_ns) for name in versions)
-        readings = [each for each in copies if len(each.payload) <= STORED_BYTES_MAX]
+        readings = [reading for reading in copies if len(reading.payload) <= STORED_BYTES_MAX]
         batches = self._waiting()
         if waiting := _versions(*batches):
-            readings += [each for each in self._aged() if waiting.get(each.name) == each.version]
+            readings += [
+                reading for reading in self._aged() if waiting.get(reading.name) == reading.version
+            ]
         state = _File(now_ms, readings, self._downtime.to_save(now_ms), batches, self._here.site)
         if has_stepped or _versions(state) != _versions(stored):
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
@@ -164,9 +168,13 @@ class ReadingsFile:
         """Return the readings of earlier starts that are neither restored nor replaced."""
         if self._is_restored or self._replica.is_full(self._here.device):
             return []
-        held, waiting = self._replica.versions(self._here.device), []
+        versions, waiting = self._replica.versions(self._here.device), []
         for batch, _ in self._earlier:
-            left = [each for each in batch.readings if each.version > held.get(each.name, (-1, 0))]
+            left = [
+                reading
+                for reading in batch.readings
+                if reading.version > versions.get(reading.name, (-1, 0))
+            ]
             if left:
                 waiting.append(_Batch(batch.at_ms, left, batch.clock))
         return waiting
@@ -175,11 +183,11 @@ class ReadingsFile:
         """Return the readings of earlier starts with their present age."""
         now_ms = self._here.now_ms()
         return [
-            msgspec.structs.replace(each, age_ms=downtime.age_ms(each.age_ms, now_ms))
+            msgspec.structs.replace(reading, age_ms=downtime.age_ms(reading.age_ms, now_ms))
             for batch, downtime in self._earlier
-            for each in batch.readings
+            for reading in batch.readings
         ]
 
 
 def _versions(*batches: _Batch) -> Versions:
-    return {each.name: each.version for batch in batches for each in batch.readings}
+    return {reading.name: reading.version for batch in batches for reading in batch.readings}

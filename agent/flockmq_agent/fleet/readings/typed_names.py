@@ -29,7 +29,7 @@ class TypedReadings:
     def __init__(self, here: LocalDevice, world: World, excluded: Iterable[str]) -> None:
         self._here, self._world = here, world
         self.prefix = f"flock/v1/{here.site}/sensor/{here.device}/"
-        self._excluded = {self.prefix + id_for(read_name(each)) for each in excluded}
+        self._excluded = {self.prefix + id_for(read_name(name)) for name in excluded}
         """The topics that their copies would have."""
         self._may_exist: dict[str, bool] = {}
         """By the topic of a copy: whether the last message under its name was a reading. Until the first message, a

@@ -30,12 +30,12 @@ def hall_in_force(floor: FloorConfig, plan: HallPlan, *, is_confirmed: bool = Tr
     if is_confirmed and not (walls or solids or plan.zones):
         return NO_HALL
     shelves = [
-        Shelf(opened(each.outline), each.height_m or math.inf)
-        if isinstance(each, SolidPlan)
-        else Shelf(opened(each))
-        for each in solids
+        Shelf(opened(solid.outline), solid.height_m or math.inf)
+        if isinstance(solid, SolidPlan)
+        else Shelf(opened(solid))
+        for solid in solids
     ]
-    zones = {name: opened(each) for name, each in plan.zones.items()}
+    zones = {name: opened(outline) for name, outline in plan.zones.items()}
     return Hall(walls, shelves, zones, is_confirmed=is_confirmed)
 
 
@@ -86,9 +86,12 @@ class Halls:
             else:
                 heard.pop(topic, None)
             signed = heard.get(f"flock/v1/{site}/setting/{name}")
-            work = [each for each in heard.values() if each != signed]
+            work = [document for document in heard.values() if document != signed]
             confirmed = None if signed is None else signed.version
-            shown = without_successor(work, confirmed, (each.version for each in work)) or signed
+            shown = (
+                without_successor(work, confirmed, (document.version for document in work))
+                or signed
+            )
             if shown is None:  # the mesh has dropped a revoked operator's setting
                 self.put(name, self._plans.get(name), is_confirmed=False)
                 return

@@ -89,4 +89,4 @@ def _usable_rest(value: Any, error: AgentError) -> dict[str, Any] | None:
     """Return a value without its refused keys; None if it is refused as a whole."""
     if not isinstance(error, SettingKeysError) or value.keys().isdisjoint(error.keys):
         return None
-    return {key: each for key, each in value.items() if key not in error.keys}
+    return {key: setting for key, setting in value.items() if key not in error.keys}

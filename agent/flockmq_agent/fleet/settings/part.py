@@ -83,7 +83,7 @@ class SettingsPart(Part, OverridesConfig):
     def report(self, report: dict[str, Any]) -> None:
         keys: dict[str, list[str]] = {name: [] for name in self._followers if name != ZONES_SETTING}
         keys |= self._overrides.in_force() if self._overrides else {}
-        keys |= {name: each for name, each in self._hall_keys.items() if each}
+        keys |= {name: hall_key for name, hall_key in self._hall_keys.items() if hall_key}
         report |= {"overrides": keys} if keys else {}
 
     async def stop(self) -> None:

@@ -172,9 +172,9 @@ def _checked(change: SettingChange) -> bytes:
 
 def _unconfirmed_at_device(topic: str, report: bytes) -> _Unconfirmed | None:
     with contextlib.suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
-        known = msgspec.json.decode(report, type=dict[str, KnownSetting]).get(key_of(topic))
-        if known is not None and (version := known.unconfirmed) is not None:
-            return _Unconfirmed(version.sha256, version.counter, json.loads(bytes(known.value)))
+        setting = msgspec.json.decode(report, type=dict[str, KnownSetting]).get(key_of(topic))
+        if setting is not None and (version := setting.unconfirmed) is not None:
+            return _Unconfirmed(version.sha256, version.counter, json.loads(bytes(setting.value)))
     return None
 
 
@@ -192,9 +192,11 @@ def _unconfirmed_at_backbone(
 
 def _check_capacity(topics: Iterable[str], retained: Mapping[str, bytes]) -> None:
     """Raise `SettingError` if one of these settings is new and its site already has SETTINGS_MAX."""
-    known = {each for each in retained if classify(each).name in {"setting", "device-setting"}}
-    counts = Counter(parse(each)["site"] for each in known)
-    for site in (parse(topic)["site"] for topic in topics if topic not in known):
+    setting_topics = {
+        topic for topic in retained if classify(topic).name in {"setting", "device-setting"}
+    }
+    counts = Counter(parse(topic)["site"] for topic in setting_topics)
+    for site in (parse(topic)["site"] for topic in topics if topic not in setting_topics):
         if counts[site] >= SETTINGS_MAX:
             raise SettingError(f"site {site} has {SETTINGS_MAX:,} settings already; {WHEN_FULL}")
 
@@ -202,9 +204,11 @@ def _check_capacity(topics: Iterable[str], retained: Mapping[str, bytes]) -> Non
 def _check_device(change: SettingChange, site: str, retained: Mapping[str, bytes]) -> None:
     """Raise `SettingError` if the change names a device that the site does not have."""
     topics = (parse(topic) for topic in retained if classify(topic).name == "status")
-    known = sorted(ids["device"] for ids in topics if ids["site"] == site)
-    if change.device and change.device not in known:
-        others = ", ".join(known[:DEVICES_SHOWN]) + (" and others" * (len(known) > DEVICES_SHOWN))
+    devices = sorted(ids["device"] for ids in topics if ids["site"] == site)
+    if change.device and change.device not in devices:
+        others = ", ".join(devices[:DEVICES_SHOWN]) + (
+            " and others" * (len(devices) > DEVICES_SHOWN)
+        )
         raise SettingError(
             f"site {site} has no device {change.device[:40]!r}; it has: {others or 'none'}"
         )

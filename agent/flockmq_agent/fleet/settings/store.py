@@ -145,30 +145,31 @@ class SettingStore:
         """Return by topic what identifies each current setting, for comparison with other devices."""
         current = self._current.items()
         return {
-            self._topic(key): f"{each.version.sha256} {each.is_confirmed}" for key, each in current
+            self._topic(key): f"{setting.version.sha256} {setting.is_confirmed}"
+            for key, setting in current
         }
 
     def report(self) -> bytes:
         """Return all settings with their history, as JSON."""
         past = self._history.past()
-        known = {}
+        settings = {}
         for key in sorted({*past, *self._current}):
             current = self._current.get(key)
-            known[key] = KnownSetting(
+            settings[key] = KnownSetting(
                 current.setting.value if current else msgspec.Raw(b"null"),
                 past.get(key, []),
                 current.setting.counter if current else 0,
-                {digest: msgspec.Raw(each) for digest, each in self._history.values(key).items()},
+                {digest: msgspec.Raw(value) for digest, value in self._history.values(key).items()},
                 current.version if current and not current.is_confirmed else None,
             )
-        return msgspec.json.encode(known)
+        return msgspec.json.encode(settings)
 
     def problems(self) -> list[ProblemFinding]:
         """Return problems for settings of revoked operators, for those that cannot be used, and for a full table."""
-        found = self._documents.problems(self._own_problems())
+        findings = self._documents.problems(self._own_problems())
         if len(self._current) >= SETTINGS_MAX:
             what = "the table of settings is full"
-            found.append(
+            findings.append(
                 ProblemFinding(
                     "table",
                     what,
@@ -178,7 +179,7 @@ class SettingStore:
                     about="settings",
                 )
             )
-        return found
+        return findings
 
     async def close(self) -> None:
         """Cancel all background tasks, and store the settings in use."""
@@ -220,13 +221,13 @@ class SettingStore:
         revoked = self._history.of_revoked()
         for key in sorted({*self._history.past(), *ended} - self._current.keys()):
             unconfirmed = revoked.get(key) if is_saved_work(_name_of(key)) else None
-            wanted = unconfirmed or self._history.highest_counter(key)
+            awaited = unconfirmed or self._history.highest_counter(key)
             for payload in self._history.taken(key):
                 with suppress(
                     SettingError, ManifestSignatureError
                 ):  # the device's site may have changed
                     document = read_document(None, self._topic(key), payload)
-                    if wanted is not None and document.version.sha256 == wanted.sha256:
+                    if awaited is not None and document.version.sha256 == awaited.sha256:
                         _check_hall(key, document)
                         self._current[key] = self._decode(key, document)._replace(
                             version=self._signed(key, document), is_confirmed=unconfirmed is None
@@ -288,7 +289,7 @@ class SettingStore:
 
     def _on_revocation(self) -> None:
         """Withdraw the settings of revoked operators, and mark their saved work as unconfirmed."""
-        ended = [key for key, each in self._current.items() if self._is_revoked(key, each)]
+        ended = [key for key, setting in self._current.items() if self._is_revoked(key, setting)]
         for key in ended:
             if not is_saved_work(_name_of(key)):
                 topic, withdrawn = self._topic(key), self._current.pop(key)
@@ -303,7 +304,7 @@ class SettingStore:
     def _signed(self, key: str, document: Document) -> PastVersion:
         """Return the history's entry of a stored document, which names its operator."""
         past, version = self._history.past().get(key, []), document.version
-        return next((each for each in past if each.sha256 == version.sha256), version)
+        return next((earlier for earlier in past if earlier.sha256 == version.sha256), version)
 
     def _is_revoked(self, key: str, current: _CurrentSetting) -> bool:
         try:
@@ -406,12 +407,12 @@ class SettingStore:
     def _expose(self, key: str) -> None:
         """Expose the effective value of a changed setting to programs. A device-specific value takes precedence."""
         name = _name_of(key)
-        own, general = (self._current.get(each) for each in (f"{self._node.device}/{name}", name))
+        own, general = (self._current.get(key) for key in (f"{self._node.device}/{name}", name))
         effective = own if own is not None and own.setting.read() is not None else general
         value = None if effective is None else effective.setting.read()
         self._world.settings.set(name, value)
         self._world.unconfirmed.discard(name)
-        if any(each and not each.is_confirmed for each in (own, effective)):
+        if any(setting and not setting.is_confirmed for setting in (own, effective)):
             self._world.unconfirmed.add(name)
         self._on_value(name, value)
         payload = b"" if value is None or effective is None else bytes(effective.setting.value)

@@ -68,10 +68,10 @@ class UnconfirmedWork:
 
     def add(self, key: str, document: Document) -> None:
         """Add a document from `read`."""
-        known = self.documents.setdefault(key, {})
-        known[document.version.sha256] = document
-        if len(known) > DOCUMENTS_MAX:
-            del known[min(known, key=lambda digest: known[digest].version.made_ms)]
+        by_digest = self.documents.setdefault(key, {})
+        by_digest[document.version.sha256] = document
+        if len(by_digest) > DOCUMENTS_MAX:
+            del by_digest[min(by_digest, key=lambda digest: by_digest[digest].version.made_ms)]
 
     def topic(self, key: str, version: PastVersion) -> str:
         """Return the topic that retains a document."""
@@ -81,9 +81,9 @@ class UnconfirmedWork:
     def of_revoked(self, key: str) -> dict[str, Document]:
         """Return a setting's documents whose operators are revoked, by digest."""
         return {
-            digest: each
-            for digest, each in self.documents.get(key, {}).items()
-            if each.signature is not None and self._trust.is_revoked(each.signature.serial)
+            digest: document
+            for digest, document in self.documents.get(key, {}).items()
+            if document.signature is not None and self._trust.is_revoked(document.signature.serial)
         }
 
     def awaiting(
@@ -99,21 +99,25 @@ class UnconfirmedWork:
             confirmed: The setting of an operator who is not revoked, if there is one.
             past: The setting's history on this device.
         """
-        ordered = sorted(self.of_revoked(key).values(), key=lambda each: each.version.order)
-        last = {each.signature.serial: each for each in ordered if each.signature is not None}
-        shared = (each.version for each in self.documents.get(key, {}).values())
+        ordered = sorted(self.of_revoked(key).values(), key=lambda document: document.version.order)
+        last = {
+            document.signature.serial: document
+            for document in ordered
+            if document.signature is not None
+        }
+        shared = (document.version for document in self.documents.get(key, {}).values())
         return without_successor(last.values(), confirmed, (*past, *shared))
 
 
 def without_successor(
-    work: Iterable[Document], confirmed: PastVersion | None, known: Iterable[PastVersion]
+    work: Iterable[Document], confirmed: PastVersion | None, versions: Iterable[PastVersion]
 ) -> Document | None:
     """Return the last of these documents that `confirmed` does not exceed, and that no setting names as replaced."""
-    replaced = {each.replaces for each in (confirmed, *known) if each is not None}
+    replaced = {version.replaces for version in (confirmed, *versions) if version is not None}
     counter = 0 if confirmed is None else confirmed.counter
     waiting = (
-        each
-        for each in work
-        if each.version.sha256 not in replaced and each.version.counter >= counter
+        document
+        for document in work
+        if document.version.sha256 not in replaced and document.version.counter >= counter
     )
-    return max(waiting, key=lambda each: each.version.order, default=None)
+    return max(waiting, key=lambda document: document.version.order, default=None)

@@ -75,8 +75,12 @@ class LinkUpdates:
 
     def _has_changed(self, link: LinkState, world: Snapshot, now_s: float) -> bool:
         # The world's state may have become `down` since the entry in `_published`.
-        known = world.links.get((self._device, link.peer))
-        if link.peer not in self._published or known is None or known.message.state != link.state:
+        stored_link = world.links.get((self._device, link.peer))
+        if (
+            link.peer not in self._published
+            or stored_link is None
+            or stored_link.message.state != link.state
+        ):
             return True
         published, at_s = self._published[link.peer]
         if now_s - at_s >= REFRESH_S:
@@ -95,8 +99,8 @@ class LinkUpdates:
             if device == self._device:
                 old = heard.message.state == "down" and _age_s(heard.heard_ns, now_ns) >= FORGET_S
             else:
-                known = world.peers.get(device)
-                last_ns = max(heard.heard_ns, known.heard_ns if known is not None else 0)
+                liveness = world.peers.get(device)
+                last_ns = max(heard.heard_ns, liveness.heard_ns if liveness is not None else 0)
                 old = device not in alive and _age_s(last_ns, now_ns) >= delay_s
             if old:
                 links.append((device, peer))

@@ -63,7 +63,7 @@ class TelemetryPart(Part):
         self._links = LinkTopics(here, world)
         self._links_up: set[str] = set()
         self._links_lost: dict[str, None] = dict.fromkeys(
-            each.name for each in context.config.neighbour
+            neighbour.name for neighbour in context.config.neighbour
         )
         """Neighbours without a link, which this device declares lost if they are silent."""
         self._counters = context.parts.require(FleetCounters)

@@ -65,27 +65,27 @@ class Presence:
             by=self._device,
         )
 
-    def refute(self, known: Status | None, at_ms: int) -> Status | None:
+    def refute(self, stored_status: Status | None, at_ms: int) -> Status | None:
         """Return the status to publish if the fleet's status of this device is wrong; None if it is right.
 
         If the known status has a later incarnation, or its refutation number is at the limit, the device continues with
         a higher incarnation.
 
         Args:
-            known: This device's status as the fleet knows it; None if there is none.
+            stored_status: This device's status as the fleet knows it; None if there is none.
             at_ms: Wall time for the new status.
         """
         mine = self._incarnation()
-        if known is not None and (
-            known.incarnation > mine
-            or (known.incarnation == mine and known.refutation >= REFUTATION_MAX)
+        if stored_status is not None and (
+            stored_status.incarnation > mine
+            or (stored_status.incarnation == mine and stored_status.refutation >= REFUTATION_MAX)
         ):
-            self._rise_above(known.incarnation)
+            self._rise_above(stored_status.incarnation)
             mine = self._incarnation()
-        if known is not None and known.incarnation == mine:
-            if known.state == "up":
+        if stored_status is not None and stored_status.incarnation == mine:
+            if stored_status.state == "up":
                 return None
-            self._refutation = max(self._refutation, known.refutation) + 1
+            self._refutation = max(self._refutation, stored_status.refutation) + 1
         return self.own_status("up", at_ms)
 
     def lost(
@@ -100,11 +100,11 @@ class Presence:
                 continue
             if status.incarnation > INCARNATION_KNOWN_MAX:
                 continue  # no device would accept a status that cannot be refuted
-            known = (status.incarnation, status.refutation)
+            version = (status.incarnation, status.refutation)
             before, at_ns = self._declared_lost.get(name, ((-1, -1), 0))
-            if before >= known and now_ns - at_ns < LOST_AGAIN_NS:
+            if before >= version and now_ns - at_ns < LOST_AGAIN_NS:
                 continue
-            self._declared_lost[name] = known, now_ns
+            self._declared_lost[name] = version, now_ns
             declarations.append(
                 (
                     name,

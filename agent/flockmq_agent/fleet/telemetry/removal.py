@@ -60,9 +60,9 @@ def remove_device(
         if device in world.status:
             topics.append(topic_names.status_topic(site=site, device=device))
         if topic_names.is_id(device):  # the device may have been the site's gateway
-            wanted = topic_names.wanted_topic(site=site, device=device)
-            if here.node.retained_value(wanted):
-                topics.append(wanted)
+            wanted_topic = topic_names.wanted_topic(site=site, device=device)
+            if here.node.retained_value(wanted_topic):
+                topics.append(wanted_topic)
         topics += [topic for _, _, topic in _named(world, site, device)]
     removed = sum(here.delete(topic) for topic in topics)
     return {"device": device, "topics": removed, "alive": alive}
@@ -96,7 +96,7 @@ def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]
 def _rules_of(world: Snapshot, devices: Iterable[str]) -> set[str]:
     """Return the names of the rules that these devices have announced."""
     heard_of = map(world.resources.get, devices)
-    return {rule for each in heard_of if each is not None for rule in each.message.rules}
+    return {rule for heard in heard_of if heard is not None for rule in heard.message.rules}
 
 
 def _named(world: Snapshot, site: str, device: str) -> Iterator[tuple[str, str, str]]:

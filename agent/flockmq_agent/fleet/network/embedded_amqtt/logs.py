@@ -36,11 +36,11 @@ class PluginLog(logging.Filter):
 
     def __init__(self, level: str = "warning", plugins: Iterable[str] = ()) -> None:
         super().__init__()
-        names = [PLUGINS_LOGGER, *(each.rpartition(".")[0] for each in plugins)]
+        names = [PLUGINS_LOGGER, *(plugin.rpartition(".")[0] for plugin in plugins)]
         loggers = [] if level == "warning" else list(map(logging.getLogger, names))
-        self._earlier_levels = {each: each.level for each in loggers}
-        for each in loggers:
-            each.setLevel(level.upper())
+        self._earlier_levels = {log: log.level for log in loggers}
+        for log in loggers:
+            log.setLevel(level.upper())
         self.is_muted = False
         """Whether the warnings of libraries are dropped, since the caller reports the failure itself."""
         self._thread = threading.get_ident()
@@ -51,18 +51,18 @@ class PluginLog(logging.Filter):
     def attach(self) -> None:
         """Filter the loggers that exist by now."""
         names = [
-            each for each in list(logging.root.manager.loggerDict) if each.startswith(_LOGGERS)
+            name for name in list(logging.root.manager.loggerDict) if name.startswith(_LOGGERS)
         ]
         self._loggers |= set(map(logging.getLogger, names))
-        for each in self._loggers:
-            each.addFilter(self)
+        for log in self._loggers:
+            log.addFilter(self)
 
     def detach(self) -> None:
         """Undo `attach`, and restore the levels."""
-        for each, level in self._earlier_levels.items():
-            each.setLevel(level)
-        for each in self._loggers:
-            each.removeFilter(self)
+        for log, level in self._earlier_levels.items():
+            log.setLevel(level)
+        for log in self._loggers:
+            log.removeFilter(self)
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether a record is logged, and shorten it."""

@@ -47,7 +47,9 @@ _LOGIN_RETRY_S: Final = 10.0
 def _filters(entries: Crossings) -> list[CrossingFilter] | None:
     if entries is EVERYTHING:
         return None
-    return [CrossingFilter(each.filter, each.qos, each.retain, each.keep_s) for each in entries]
+    return [
+        CrossingFilter(entry.filter, entry.qos, entry.retain, entry.keep_s) for entry in entries
+    ]
 
 
 class AmqttPart(Part):
@@ -260,7 +262,7 @@ class AmqttPart(Part):
         self._log.is_muted = False
 
     def _listener_problem(self, cause: object) -> ConfigError | None:
-        closed = [each for each in self._settings.addresses if each not in self.ports]
+        closed = [address for address in self._settings.addresses if address not in self.ports]
         if not closed or not isinstance(cause, OSError):
             return None
         (host, port), key = self._settings.addresses[closed[0]], self._settings.key(closed[0])

@@ -86,7 +86,7 @@ def read_settings(table: AmqttConfig, config: Config) -> Settings:
     public = [name for name, (host, _) in addresses.items() if not (is_closed or is_loopback(host))]
     file = table.password_file
     passwords = () if file is None else read_passwords(Path(file), "password for amqtt")
-    texts = [each.decode(errors="replace") for each in passwords]
+    texts = [password.decode(errors="replace") for password in passwords]
     settings = Settings(source, broker, addresses, public, texts)
     _check_listeners(settings, config)
     return settings
@@ -142,11 +142,11 @@ def _is_shallow(options: object) -> bool:
     """Return whether the values are within `_DEPTH_MAX` and `_VALUES_MAX`, with aliases expanded."""
     level, count = [options], 0
     for _ in range(_DEPTH_MAX):
-        parents = [each for each in level if isinstance(each, dict | list | tuple)]
+        parents = [node for node in level if isinstance(node, dict | list | tuple)]
         count += sum(map(len, parents))
         if count > _VALUES_MAX:
             return False
-        level = [v for each in parents for v in (each.values() if isinstance(each, dict) else each)]
+        level = [v for node in parents for v in (node.values() if isinstance(node, dict) else node)]
     return not level
 
 
