@@ -92,7 +92,7 @@ def _may_read_results(context: PartContext) -> bool:
     config = context.config
     paths = [rule.when for rule in config.rule] + [command.input for command in config.command]
     return _has_inference(context) or any(
-        str(each).lstrip().startswith("inference/") for each in paths
+        str(path).lstrip().startswith("inference/") for path in paths
     )
 
 
@@ -161,7 +161,9 @@ _CORE_PARTS: Final = (
 def _all_parts() -> list[_PartSpec]:
     """Return the parts of the core and of the installed features, in start order."""
     specs = {spec.name: spec for spec in _CORE_PARTS}
-    order = in_order(specs, {part.name: part.after for each in FEATURES for part in each.parts})
+    order = in_order(
+        specs, {part.name: part.after for feature in FEATURES for part in feature.parts}
+    )
     for feature in FEATURES:
         for name, path, _, is_needed in feature.parts if feature.is_installed else ():
             specs[name] = _PartSpec(name, f"optional.{feature.folder}.{path}", is_needed)

@@ -109,7 +109,7 @@ FEATURES: Final = (
                 "calibration.part:CalibrationPart",
                 "model pictures",
                 lambda context: any(
-                    hasattr(each, "newest_boxes") for each in context.sensors.values()
+                    hasattr(sensor, "newest_boxes") for sensor in context.sensors.values()
                 ),
             ),
         ),
@@ -256,7 +256,7 @@ FEATURES: Final = (
     ),
     OptionalFeature(
         "sites",
-        keys={"sites in [[bridge]]": lambda config: any(each.sites for each in config.bridge)},
+        keys={"sites in [[bridge]]": lambda config: any(bridge.sites for bridge in config.bridge)},
         parts=(
             OptionalPart("sites", "part:SitesPart", "refit"),
             OptionalPart(
@@ -275,7 +275,7 @@ FEATURES: Final = (
 
 def require_feature(folder: str, asked_by: str) -> None:
     """Raise a `ConfigError` that begins with `asked_by` if the feature in this folder is not installed."""
-    next(each for each in FEATURES if each.folder == folder).require(asked_by)
+    next(feature for feature in FEATURES if feature.folder == folder).require(asked_by)
 
 
 def load_hook(name: str, asked_by: str = "") -> Any:
@@ -284,20 +284,23 @@ def load_hook(name: str, asked_by: str = "") -> Any:
     Raises:
         ConfigError: The feature is not installed. The message begins with `asked_by`, or else with the hook's name.
     """
-    (feature,) = (each for each in FEATURES if name in each.hooks)
+    (feature,) = (candidate for candidate in FEATURES if name in candidate.hooks)
     feature.require(asked_by or name)
     return feature.load(feature.hooks[name])
 
 
 def load_hooks(name: str) -> list[Any]:
     """Import the objects that the installed features offer under this name."""
-    offering = (each for each in FEATURES if name in each.hooks and each.is_installed)
-    return [each.load(each.hooks[name]) for each in offering]
+    offering = (feature for feature in FEATURES if name in feature.hooks and feature.is_installed)
+    return [feature.load(feature.hooks[name]) for feature in offering]
 
 
 def in_order(names: Iterable[str], after: Mapping[str, str]) -> list[str]:
     """Return the core's names, with each key of `after` inserted behind the name that it maps to."""
     ordered = []
     for name in names:
-        ordered += [name, *in_order((each for each in after if after[each] == name), after)]
+        ordered += [
+            name,
+            *in_order((follower for follower in after if after[follower] == name), after),
+        ]
     return ordered
