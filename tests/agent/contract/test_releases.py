@@ -6,6 +6,7 @@ from flockmq.version import version
 from flockmq_agent.contract.releases import Feature, supports
 
 HEARTBEATS = {Feature.SLOW_HEARTBEATS}
+OF_0_11 = set(Feature) - {Feature.FAILED_MEASUREMENTS}
 
 
 @pytest.mark.parametrize(
@@ -17,9 +18,10 @@ HEARTBEATS = {Feature.SLOW_HEARTBEATS}
         ("0.3.0.dev0", HEARTBEATS),
         ("0.6.0.dev202612010000+g7b381282", HEARTBEATS),
         ("0.7.0.dev0", {*HEARTBEATS, Feature.SKIPPED_BUNDLES}),
-        ("0.8.0", set(Feature) - {Feature.SHARED_STATE, Feature.NEGATIVE_RESETS}),
-        ("0.9.0", set(Feature) - {Feature.SHARED_STATE, Feature.NEGATIVE_RESETS}),
-        ("0.10.0", set(Feature) - {Feature.NEGATIVE_RESETS}),
+        ("0.8.0", OF_0_11 - {Feature.SHARED_STATE, Feature.NEGATIVE_RESETS}),
+        ("0.9.0", OF_0_11 - {Feature.SHARED_STATE, Feature.NEGATIVE_RESETS}),
+        ("0.10.0", OF_0_11 - {Feature.NEGATIVE_RESETS}),
+        ("0.11.0", OF_0_11),
         ("1.0.0", set(Feature)),
         pytest.param(version(), set(Feature), id="this release"),
     ],

@@ -70,12 +70,12 @@ class VersionErrors:
         self._next: _ShadowInput | None = None
         self._arrived = asyncio.Event()
 
-    def save_input(self, given: Any) -> None:
+    def save_input(self, model_input: Any) -> None:
         """Save a copy of the next input, if the previous version must also run on it."""
         if self._follower.compared is None:
             self._given = None
         else:
-            self._given = copy_input(given)
+            self._given = copy_input(model_input)
 
     def add_forecast(
         self,

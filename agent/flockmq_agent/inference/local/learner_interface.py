@@ -18,7 +18,7 @@ class TeachingResult(NamedTuple):
 class LearnsLabels(Protocol):
     """Learns labels for a model's inputs, and recognises them in its results."""
 
-    def save_input(self, given: Any) -> None:
+    def save_input(self, model_input: Any) -> None:
         """Keep the input of the running inference."""
 
     def recognise(self, decision: Decision[Any]) -> str:

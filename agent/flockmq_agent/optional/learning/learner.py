@@ -127,9 +127,9 @@ class Learner:
 
     # Called for each reading.
 
-    def save_input(self, given: Any) -> None:
+    def save_input(self, model_input: Any) -> None:
         """Save a copy of the input that the model is about to run on."""
-        self._input = copy_input(given)
+        self._input = copy_input(model_input)
 
     def recognise(self, decision: Decision[Any]) -> str:
         """Return a result's label, or an empty string. Publish the label to local clients if it has changed."""
