@@ -9,6 +9,7 @@ from importlib import metadata
 import pytest
 from packaging.requirements import Requirement
 
+from tests.project.docs.pages import edit
 from tests.release.deploy.machine import INSTALL, Machine, make_source, make_wheel
 from tests.support.paths import ROOT
 
@@ -122,6 +123,27 @@ def test_upgrade_that_would_end_a_running_device_changes_nothing(machine, tmp_pa
     assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq; ! ls /opt/flockmq.next"))
     machine.set_service("inactive")  # then nothing runs that it could end
     assert "the device is not running" in done(machine.install(stricter))
+
+
+ADD_WORKING_AGENT = """
+echo User=flockmq >/etc/systemd/system/flockmq-agent.service
+echo /etc/systemd/system/flockmq-agent.service >>/var/lib/flockmq.made
+cd /opt/flockmq/lib/*/site-packages
+mkdir -p flockmq_agent/cli/board
+echo 'print("heartbeats")' >flockmq_agent/cli/board/installer_steps.py
+"""
+
+
+@pytest.mark.slow
+def test_previous_version_returns_if_the_agent_ends_with_the_new_one(machine, tmp_path):
+    done(machine.install(make_wheel(tmp_path, "1")))
+    done(machine.shell(ADD_WORKING_AGENT))
+    machine.set_service("active")
+    needs_version_1 = '*"is-active flockmq-agent") flockmq | grep -q 1; exit ;;'
+    edit(machine.folder / "bin/systemctl", "esac", f"{needs_version_1} esac")
+    assert "the agent does not keep running" in failed(machine.install(make_wheel(tmp_path, "2")))
+    assert "flockmq 1" in done(machine.shell("flockmq"))
+    assert machine.calls()[-1] == "systemctl start flockmq-agent"
 
 
 @pytest.mark.slow
