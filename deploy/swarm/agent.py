@@ -83,15 +83,17 @@ def main(arguments: list[str]) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: sys.exit())
     rover = Rover(arguments[0] if arguments else socket.gethostname())
-    rover.stop()  # the previous agent may have been killed at full speed
-    while True:
-        try:
-            asyncio.run(drive(rover, arguments))
-        except aiomqtt.MqttError as error:
-            print(f"waiting for the device: {error}")
-        finally:
-            rover.stop()
-        time.sleep(1)
+    try:
+        rover.stop()  # the previous agent may have been killed at full speed
+        while True:
+            try:
+                asyncio.run(drive(rover, arguments))
+            except aiomqtt.MqttError as error:
+                rover.stop()
+                print(f"waiting for the device: {error}")
+                time.sleep(1)
+    finally:
+        rover.stop()
 
 
 if __name__ == "__main__":

@@ -40,13 +40,17 @@ def test_importing_the_agent_does_not_start_it():
 
 
 HARDWARE = """
-import time
+import signal, time
 
 class Rover:
     def __init__(self, name): self.speed = 0
     def pose(self): return {"x_m": 0, "y_m": 0}
     def visible_rocks(self): return {}
-    def stop(self): self.drive(0)
+    def stop(self):
+        if self.speed == 4:  # the agent is ended together with its device
+            self.speed = 1
+            signal.raise_signal(signal.SIGINT)
+        self.drive(0)
     def drive(self, speed):
         if speed != self.speed:
             self.speed = speed
@@ -61,7 +65,15 @@ class Rover:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("cause", "speed"),
-    [("silence", 1), ("no device", 1), ("SIGINT", 1), ("SIGTERM", 1), ("SIGINT", 2), ("error", 3)],
+    [
+        ("silence", 1),
+        ("no device", 1),
+        ("no device", 4),
+        ("SIGINT", 1),
+        ("SIGTERM", 1),
+        ("SIGINT", 2),
+        ("error", 3),
+    ],
 )
 async def test_rover_follows_a_result_and_stops(tmp_path, cause, speed):
     async def read(text):
