@@ -86,6 +86,7 @@ class _LiveSwarm:
     async def _follow_edits(self) -> None:
         """Act on each edit, and return when the devices have to restart."""
         saved_files: list[Path] = []
+        devices_are_outdated = False
         while True:
             try:
                 await self._provide_model(saved_files)
@@ -93,7 +94,9 @@ class _LiveSwarm:
                 self._report(error)
             edit = await self._next_edit()
             saved_files = edit.files
-            if edit.concerns_devices and self._configure_devices():
+            # Refused settings are tried again with each edit, which may bring a file that they lack.
+            devices_are_outdated |= edit.concerns_devices
+            if devices_are_outdated and self._configure_devices():
                 return
             if edit.concerns_agents:
                 write_line("The agents restart.")

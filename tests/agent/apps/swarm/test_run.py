@@ -162,6 +162,16 @@ def test_swarm_follows_edits_and_survives_broken_ones(folder):
 
 
 @slow
+def test_refused_settings_apply_once_their_missing_file_is_saved(folder):
+    with own_swarm(folder) as swarm:
+        swarm.read("--wait-for")
+        edit(folder / "rover.toml", '"drive"', '"dose"')
+        swarm.read("has no dose-1.tflite")
+        (folder / "drive-1.tflite").rename(folder / "dose-1.tflite")
+        swarm.read("r1 | device: runs version 1 of dose")
+
+
+@slow
 def test_folder_of_an_earlier_release_runs_and_obeys_the_pages_button(tmp_path):
     command = ["git", "archive", COMMITS["0.11.0"], "deploy/swarm"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
