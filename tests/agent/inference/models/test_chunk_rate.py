@@ -3,7 +3,13 @@
 import pytest
 
 from flockmq_agent.inference.models.content import content_of
-from flockmq_agent.inference.models.limits import BURST_CHUNKS, LATE_NS, REST_FACTOR, REST_MAX_NS
+from flockmq_agent.inference.models.limits import (
+    BURST_CHUNKS,
+    LATE_NS,
+    REST_FACTOR,
+    REST_MAX_NS,
+    SMALL_CHUNKS,
+)
 from flockmq_agent.inference.models.transfer.chunk_rate import ChunkRateLimit
 from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 
@@ -46,9 +52,10 @@ def test_pause_is_limited():
     assert REST_MAX_NS / 2 < rest_ns(60 * S) <= REST_MAX_NS
 
 
-def fetch(late_ns, latency_ns=S // 50):
+def fetch(late_ns, latency_ns=S // 50, missing=CONTENT.count):
     """Return the seconds of a fetch from a neighbour with this latency if each timer is this late."""
-    pull, now_ns = ChunkScheduler(CONTENT, 0, "me", 0), 0
+    have = (1 << CONTENT.count - missing) - 1
+    pull, now_ns = ChunkScheduler(CONTENT, have, "me", 0), 0
     pull.link_up("peer", 0)
     while not pull.whole:
         asks = pull.queries(now_ns)
@@ -89,3 +96,9 @@ def test_slow_chunk_during_a_wait_does_not_empty_the_next_burst():
     pace.spend(pace.chunks(0), 0)
     pace.on_chunk(S)
     assert pace.chunks(pace.next_ns) == BURST_CHUNKS
+
+
+def test_small_fetch_does_not_wait_for_the_rate_limit():
+    assert (
+        fetch(4 * LATE_NS, missing=SMALL_CHUNKS) < fetch(4 * LATE_NS, missing=SMALL_CHUNKS + 1) / 3
+    )

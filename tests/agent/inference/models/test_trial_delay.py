@@ -1,4 +1,4 @@
-"""Devices spread their trials after a slow fetch, and lose little time after a quick one."""
+"""Devices spread their trials after a slow fetch, and lose no time after a quick one."""
 
 from types import SimpleNamespace
 
@@ -12,7 +12,7 @@ from flockmq_agent.inference.models.rollout import trial_runner
 @pytest.mark.parametrize(
     ("rollout", "waited_s", "longest_s"),
     [
-        (RolloutPolicy(), 0, 0),
+        (RolloutPolicy(), 0.9, 0),
         (RolloutPolicy(), 1, 0.25),
         (RolloutPolicy(), 600, 0.9),
         (AT_ONCE, 600, 0),
