@@ -79,14 +79,14 @@ def test_busy_device_fetches_more_slowly_and_completes():
 
 
 def test_fetch_is_faster_only_if_its_chunks_arrive_quickly():
-    cable, radio, slow_radio = (fetch(0, ms * S // 1000) for ms in (2, 20, 50))
+    cable, radio, slow_radio = (fetch(0, ms * S // 1000) for ms in (2, 55, 80))
     assert cable < radio / 3
     assert radio == pytest.approx(slow_radio, rel=0.1)
     assert len(DATA) / radio < 1_300_000
 
 
 def test_busy_device_backs_off_on_a_fast_link_too():
-    assert fetch(4 * LATE_NS, S // 500) > 2 * fetch(0)
+    assert fetch(4 * LATE_NS, S // 500) > 2 * fetch(0, S // 20)
 
 
 def test_slow_chunk_during_a_wait_does_not_empty_the_next_burst():
@@ -102,3 +102,7 @@ def test_small_fetch_does_not_wait_for_the_rate_limit():
     assert (
         fetch(4 * LATE_NS, missing=SMALL_CHUNKS) < fetch(4 * LATE_NS, missing=SMALL_CHUNKS + 1) / 3
     )
+
+
+def test_fetch_sends_about_one_chunk_per_latency():
+    assert fetch(0, S // 50) == pytest.approx(CONTENT.count / 50, rel=0.4)
