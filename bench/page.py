@@ -2,7 +2,7 @@
 
 Takes what benchmarks print with `--json`. `bench/figures.toml` says which figure each cell shows. If several runs have
 measured a figure, the cell gets their median and range. A figure that was not measured keeps its value and its origin.
-A run with problems is left out.
+A run with problems is left out. The README gets only the medians, and leaves ranges and origins to the manual.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.checkouts import ROOT
-from bench.common.page_table import Table, summary
+from bench.common.page_table import AnnotatedTable, Table
 from bench.common.result import text
 from bench.common.targets import TARGETS
 
@@ -32,14 +32,15 @@ Sections = dict[str, dict[str, list[str]]]
 """The sources of a page's figures, by heading and row."""
 
 
-def tables_of(paragraphs: list[str], sections: Sections) -> Iterator[tuple[int, Table]]:
-    """Yield each table that shows figures of a benchmark, with the index of its paragraph."""
+def tables_of(page: str, paragraphs: list[str], sections: Sections) -> Iterator[tuple[int, Table]]:
+    """Yield each table of a page that shows figures of a benchmark, with the index of its paragraph."""
+    table_class = Table if page == "README.md" else AnnotatedTable
     heading = ""
     for index, paragraph in enumerate(paragraphs[:-1]):
         if paragraph.startswith("#"):
             heading = paragraph.lstrip("# ")
         elif paragraph.startswith("|"):
-            table = Table(paragraph, paragraphs[index + 1], sections.get(heading, {}))
+            table = table_class(paragraph, paragraphs[index + 1], sections.get(heading, {}))
             if table.sources:
                 yield index, table
 
@@ -69,18 +70,19 @@ def _origin(runs: list[Run]) -> str:
     return f"`{runs[0]['name']}` ({runs[0]['machine']['flockmq']}, {count}, loop {loop_ms:.0f} ms)"
 
 
-def _update(page: Path, sections: Sections, runs: list[Run]) -> Iterator[str]:
+def _update(page: str, sections: Sections, runs: list[Run]) -> Iterator[str]:
     """Put the runs' figures into a page. Yields the sources of the figures that stay as they are."""
-    paragraphs = page.read_text().split("\n\n")
-    for index, table in tables_of(paragraphs, sections):
+    path = ROOT / page
+    paragraphs = path.read_text().split("\n\n")
+    for index, table in tables_of(page, paragraphs, sections):
         for cell, source in table.sources.items():
-            if found := _measured(source, runs):
-                figure = summary([value for value, _ in found])
-                table.replace(cell, figure, _origin([run for _, run in found]))
+            if measurements := _measured(source, runs):
+                values = [value for value, _ in measurements]
+                table.replace(cell, values, _origin([run for _, run in measurements]))
             else:
                 yield source
         paragraphs[index : index + 2] = table.paragraphs()
-    page.write_text("\n\n".join(paragraphs))
+    path.write_text("\n\n".join(paragraphs))
 
 
 def _findings(benchmark: str, runs: list[Run], kept: set[str]) -> Iterator[str]:
@@ -107,7 +109,7 @@ def main() -> int:
         return 2
     kept: set[str] = set()
     for page, sections in tomllib.loads(SOURCES.read_text()).items():
-        kept.update(_update(ROOT / page, sections, runs))
+        kept.update(_update(page, sections, runs))
     for name in dict.fromkeys(run["name"] for run in runs):
         sys.stdout.writelines(f"{name}: {finding}\n" for finding in _findings(name, runs, kept))
     return 0

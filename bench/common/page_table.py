@@ -1,4 +1,4 @@
-"""A Markdown table of measured figures, together with the note below it that says where they come from.
+"""Markdown tables of measured figures: plain ones, and those with a note below them that says where they come from.
 
 The note reads: From `heal` (0.10.0, one run, loop 8 ms). If a table's figures come from different measurements, a
 superscript letter links each figure to its origin in the note. Further sentences may follow the origins.
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-__all__ = ["ORIGIN", "Table", "summary"]
+__all__ = ["ORIGIN", "AnnotatedTable", "Table", "summary"]
 
 ORIGIN: Final = r"`(\w+)`\s+\([^)]*\)"
 """Matches one origin in a note, and captures its benchmark."""
@@ -23,10 +23,11 @@ _NOTE: Final = re.compile(rf"From\s(?:{_MARKED_ORIGIN}(?:,\s)?)+")
 
 
 class Table:
-    """A table whose figures can be replaced one by one. A cell is addressed by its line and its column."""
+    """A table with one number in each cell: the median of its runs. A cell is addressed by its line and its column."""
 
     def __init__(self, table: str, note: str, sources: Mapping[str, Sequence[str]]) -> None:
-        """Parse a table and its note. `sources` names each row's figures, as in `bench/figures.toml`."""
+        """Parse a table. `sources` names each row's figures, as in `bench/figures.toml`."""
+        self._note = note
         self._lines = table.splitlines()
         self._rows = [[cell.strip() for cell in line[1:-1].split("|")] for line in self._lines]
         self.sources = {
@@ -35,7 +36,32 @@ class Table:
             for column, source in enumerate(sources.get(row[0], ()), 1)
             if source
         }
-        listed = found[0] if (found := _NOTE.match(note)) else ""
+        self.figures = {(line, column): self._rows[line][column] for line, column in self.sources}
+
+    def replace(self, cell: tuple[int, int], values: Sequence[float], origin: str) -> None:
+        """Show the median of `values` in a cell. A plain table omits their origin."""
+        del origin
+        _, self.figures[cell], _ = _low_median_high(values)
+
+    def paragraphs(self) -> tuple[str, str]:
+        """Return the table, and its unchanged note."""
+        return self._markdown(self.figures), self._note
+
+    def _markdown(self, cells: Mapping[tuple[int, int], str]) -> str:
+        rows, lines = [row.copy() for row in self._rows], self._lines.copy()
+        for (line, column), text in cells.items():
+            rows[line][column] = text
+            lines[line] = f"| {' | '.join(rows[line])} |"
+        return "\n".join(lines)
+
+
+class AnnotatedTable(Table):
+    """A table that also shows each figure's range, and names its origin in the note."""
+
+    def __init__(self, table: str, note: str, sources: Mapping[str, Sequence[str]]) -> None:
+        """Parse a table and its note, which must have an origin for every figure."""
+        super().__init__(table, note, sources)
+        listed = match[0] if (match := _NOTE.match(note)) else ""
         self._remarks = note.removeprefix(listed)
         origins = {mark: origin for mark, origin, _ in re.findall(_MARKED_ORIGIN, listed)}
         self.origins: dict[tuple[int, int], str] = {}
@@ -44,27 +70,32 @@ class Table:
             figure = row[column].rstrip(_MARKS)
             if (origin := origins.get(row[column].removeprefix(figure))) is None:
                 raise ValueError(f"the note below the table has no origin for the row {row[0]!r}")
-            self.replace((line, column), figure.strip(), origin)
+            self.figures[line, column], self.origins[line, column] = figure.strip(), origin
 
-    def replace(self, cell: tuple[int, int], figure: str, origin: str) -> None:
-        """Set a cell's figure and its origin."""
-        line, column = cell
-        self._rows[line][column], self.origins[cell] = figure, origin
+    def replace(self, cell: tuple[int, int], values: Sequence[float], origin: str) -> None:
+        """Show the median and range of `values` in a cell, and set its origin."""
+        self.figures[cell], self.origins[cell] = summary(values), origin
 
     def paragraphs(self) -> tuple[str, str]:
         """Return the table, and a note with the origins that are still in use."""
         used = list(dict.fromkeys(self.origins.values()))
         marks = {origin: _MARKS[at] if len(used) > 1 else "" for at, origin in enumerate(used)}
-        rows, lines = [row.copy() for row in self._rows], self._lines.copy()
-        for (line, column), origin in self.origins.items():
-            rows[line][column] = f"{rows[line][column]} {marks[origin]}".strip()
-            lines[line] = f"| {' | '.join(rows[line])} |"
+        cells = {
+            cell: f"{self.figures[cell]} {marks[origin]}".strip()
+            for cell, origin in self.origins.items()
+        }
         listed = ",\n".join(f"{mark} {origin}".strip() for origin, mark in marks.items())
-        return "\n".join(lines), f"From {listed}{self._remarks}"
+        return self._markdown(cells), f"From {listed}{self._remarks}"
 
 
 def summary(values: Sequence[float]) -> str:
-    """Return the median of a figure's runs, with their range if they differ.
+    """Return the median of a figure's runs, with their range if they differ."""
+    low, middle, high = _low_median_high(values)
+    return middle if low == high else f"{middle} ({low} to {high})"
+
+
+def _low_median_high(values: Sequence[float]) -> tuple[str, str, str]:
+    """Return the lowest value, the median and the highest value, as a page shows them.
 
     Runs vary too much for more than two significant digits. Only counts below a thousand are shown exactly.
     """
@@ -73,4 +104,4 @@ def summary(values: Sequence[float]) -> str:
         f"{float(f'{each:.{digits}g}'):,.12g}"
         for each in (min(values), median(values), max(values))
     )
-    return middle if low == high else f"{middle} ({low} to {high})"
+    return low, middle, high

@@ -77,6 +77,18 @@ def test_several_runs_give_their_median_and_range(update, is_comparison):
     assert "From `heal` (0.7.0, median and range of 3 runs, loop 9 ms)." in new
 
 
+def test_readme_gets_only_the_medians_and_keeps_its_note(update, tmp_path):
+    page.SOURCES.write_text(OLD_SOURCES.replace("page.md", "README.md"))
+    (readme := tmp_path / "README.md").write_text(re.sub("From .*", "A remark.", OLD))
+    update(*(run(converged_ms, other="needs root") for converged_ms in (9.0, 1.0, 2.04)))
+    assert readme.read_text().splitlines()[4:] == [
+        "| time | 2 | - |",
+        "| lost | 0 | 3 |",
+        "",
+        "A remark.",
+    ]
+
+
 def test_each_figure_keeps_its_own_origin_until_it_is_measured_again(update, capsys):
     mixed = update(run(5.0, other="needs root"), run(None, other="needs root"))
     assert mixed.splitlines()[4:] == [
@@ -132,15 +144,32 @@ def sources_of(name):
     return [source for row in rows for source in row if source]
 
 
-@pytest.mark.parametrize("name", SOURCES)
-def test_each_listed_figure_is_on_its_page_with_its_version_and_runs(name):
-    found = []
-    for _, table in page.tables_of((ROOT / name).read_text().split("\n\n"), SOURCES[name]):
+def cells_of(name):
+    """Yield the source, the table and the address of each measured cell of a page."""
+    for _, table in page.tables_of(name, (ROOT / name).read_text().split("\n\n"), SOURCES[name]):
         for cell, source in table.sources.items():
-            benchmark = source.partition("/")[0]
-            assert re.match(rf"`{benchmark}` \(\d+\.\d+.*, .*\bruns?\b", table.origins[cell])
-            found.append(source)
-    assert sorted(found) == sorted(sources_of(name))
+            yield source, table, cell
+
+
+@pytest.mark.parametrize("name", SOURCES)
+def test_each_listed_figure_is_on_its_page(name):
+    assert sorted(source for source, _, _ in cells_of(name)) == sorted(sources_of(name))
+
+
+@pytest.mark.parametrize("name", [name for name in SOURCES if name != "README.md"])
+def test_each_figure_of_the_manual_names_its_version_and_runs(name):
+    for source, table, cell in cells_of(name):
+        benchmark = source.partition("/")[0]
+        assert re.match(rf"`{benchmark}` \(\d+\.\d+.*, .*\bruns?\b", table.origins[cell])
+
+
+def test_each_figure_of_the_readme_is_a_median_from_the_benchmarks_page():
+    medians = {
+        source: table.figures[cell].split()[0]
+        for source, table, cell in cells_of("docs/benchmarks.md")
+    }
+    for source, table, cell in cells_of("README.md"):
+        assert table.figures[cell] == medians[source], source
 
 
 def test_rovers_measures_every_quoted_swarm_by_default():
