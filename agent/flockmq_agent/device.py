@@ -96,7 +96,7 @@ def _may_read_results(context: PartContext) -> bool:
     )
 
 
-_CORE_PARTS: Final = (
+_ESSENTIAL_PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
     _PartSpec("catching up", "fleet.catch_up:CatchUpPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
@@ -159,8 +159,8 @@ _CORE_PARTS: Final = (
 
 
 def _all_parts() -> list[_PartSpec]:
-    """Return the parts of the core and of the installed features, in start order."""
-    specs = {spec.name: spec for spec in _CORE_PARTS}
+    """Return the essential parts and those of the installed features, in start order."""
+    specs = {spec.name: spec for spec in _ESSENTIAL_PARTS}
     order = in_order(
         specs, {part.name: part.after for feature in FEATURES for part in feature.parts}
     )

@@ -1,8 +1,8 @@
-"""`FEATURES`: the one table through which the features in `optional/` attach to the core.
+"""`FEATURES`: the one table through which the features in `optional/` attach to the essential code.
 
-The core never imports a feature. It asks this table, which imports a module only when it is needed. The table itself is
-outside `optional/`, so that it can name a feature whose folder has been deleted. All layers read it, so it cannot
-import the types of `Config` and `PartContext`.
+The essential code, which is everything outside `optional/`, never imports a feature. It asks this table, which imports
+a module only when it is needed. The table itself is outside `optional/`, so that it can name a feature whose folder
+has been deleted. All layers read it, so it cannot import the types of `Config` and `PartContext`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class OptionalCommand(NamedTuple):
     module: str
     after: str
     parent: str = ""
-    """The core's group that has the command, such as `model`."""
+    """The essential group that has the command, such as `model`."""
     is_group: bool = False
 
 
@@ -46,7 +46,7 @@ class OptionalFeature(NamedTuple):
     parts: tuple[OptionalPart, ...] = ()
     commands: tuple[OptionalCommand, ...] = ()
     hooks: Mapping[str, str] = {}
-    """`module:name` of each object that the core asks for with `load_hook` or `load_hooks`."""
+    """`module:name` of each object that the essential code asks for with `load_hook` or `load_hooks`."""
     factories: Mapping[str, tuple[str, ...]] = {}
     """The factories of sensors and model inputs, each with those of its options that are paths."""
     sensor_keys: Mapping[str, str] = {}
@@ -296,7 +296,7 @@ def load_hooks(name: str) -> list[Any]:
 
 
 def in_order(names: Iterable[str], after: Mapping[str, str]) -> list[str]:
-    """Return the core's names, with each key of `after` inserted behind the name that it maps to."""
+    """Return the essential names, with each key of `after` inserted behind the name that it maps to."""
     ordered = []
     for name in names:
         ordered += [

@@ -1,4 +1,4 @@
-"""With `optional/` deleted, the core works, and whatever asks for a feature is refused in one sentence.
+"""With `optional/` deleted, the essential code works, and whatever asks for a feature is refused in one sentence.
 
 The tests of the swarm's demo and of the harbour, in tests/project/docs/guide/, also run without that folder.
 """

@@ -1,4 +1,4 @@
-"""Everything that the table of optional features names exists, and reaches its place in the core."""
+"""Everything that the table of optional features names exists, and reaches its place in the essential code."""
 
 import pytest
 from typer.main import get_command

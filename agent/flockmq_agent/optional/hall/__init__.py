@@ -1,4 +1,4 @@
 """Robots in a hall: the commands that drive their motors, and what operators need around them.
 
-Begin with `commands/command.py` and `decision/`. The map that they read, `world/floor/`, belongs to the core.
+Begin with `commands/command.py` and `decision/`. The map that they read, `world/floor/`, is not optional.
 """
