@@ -38,6 +38,7 @@ FIELDS = {
         "positions",
         "previews",
         "is_program",
+        "former_lags_ms",
     ),
     32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
     2: ("stamp", "spent_bytes", "granted_bytes"),

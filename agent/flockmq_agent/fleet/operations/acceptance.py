@@ -8,7 +8,7 @@ operation is applied, less the wait, which the machine's uptime measures. After 
 clock's reading at the acceptance is used instead, which errs towards keeping data.
 
 The others may be the ones that lag, as when this device alone has reached a time server. Their writes during the wait
-then have early stamps. So the wait is also placed on the clock of each neighbour that was behind when it linked, and
+then have early stamps. So the wait is also placed on each lagging clock that a neighbour has recently used, and
 the writes with stamps in that span stay. If this device's clock has stood still during a reboot, the span has no known
 beginning, so all missed writes up to its end stay. This module does no I/O.
 """
@@ -80,7 +80,9 @@ class Acceptance:
         passed_ms, waited_ms = now.fleet_ms - then.fleet_ms, now.uptime_ms - then.uptime_ms
         has_rebooted = then.boot != now.boot or waited_ms < 0
         if has_rebooted:
-            waited_ms = max(passed_ms, 0)
+            # A clock may resume a little before the acceptance. With a date in this boot, the operation's records
+            # would later be redated by all the time without power.
+            waited_ms = max(passed_ms, now.uptime_ms if then.boot and clock_may_lag else 0)
         # The mesh corrects no stamps after a smaller step either, so the device's own writes keep their order.
         step_ms = passed_ms - waited_ms if abs(passed_ms - waited_ms) > CLOCK_STEP_MS else 0
         at_ms = then.fleet_ms + step_ms

@@ -29,6 +29,7 @@ from flockmq_broker.mesh.limits import (
     WORK_REQUEST,
     WORK_RESEND,
 )
+from flockmq_broker.mesh.neighbour_clocks import FORMER_CLOCK_MS, NEIGHBOUR_CLOCKS_MAX, RecentClocks
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
 from flockmq_broker.mesh.repair import forks, own_branches, previews
 from flockmq_broker.mesh.retained.restamp import restamp
@@ -36,6 +37,7 @@ from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import (
+    FORMER_CLOCKS_MAX,
     Attachment,
     BundleRequest,
     CertificateRequest,
@@ -95,7 +97,17 @@ _CONTROLS: Final = (
 class ControlHandler:
     """Handles the control records of all neighbours."""
 
-    __slots__ = ("_attachments", "_guard", "_intake", "_muting", "_reconciler", "_state", "_tree")
+    __slots__ = (
+        "_attachments",
+        "_former_clocks",
+        "_guard",
+        "_intake",
+        "_muting",
+        "_reconciler",
+        "_state",
+        "_tree",
+        "neighbour_clocks",
+    )
 
     def __init__(
         self,
@@ -110,6 +122,8 @@ class ControlHandler:
         self._attachments = attachments
         self._muting = muting
         self._guard = guard
+        self.neighbour_clocks = RecentClocks(NEIGHBOUR_CLOCKS_MAX)
+        self._former_clocks = RecentClocks(FORMER_CLOCKS_MAX)
         self._state = state
         self._intake = intake
         self._tree = tree
@@ -214,13 +228,15 @@ class ControlHandler:
     def send_hello(self, peer: Peer, now_ns: int) -> None:
         """Send this device's hello to a neighbour."""
         state = self._state
+        present = state.clock.read(now_ns)
+        former_lags_ms = self._former_clocks.lags_ms(present, now_ns, FORMER_CLOCK_MS)
         peer.send(
             Hello(
                 frame.PROTOCOL,
                 state.device,
                 state.origin.incarnation,
                 known_start(state, peer),
-                state.clock.read(now_ns),
+                present,
                 peer.established,
                 unpacks=True,
                 stamp=now_ns,
@@ -229,6 +245,7 @@ class ControlHandler:
                 positions=held_positions(state, peer.name),
                 medium=self._attachments.medium,
                 is_program=state.is_program,
+                former_lags_ms=sorted(former_lags_ms),
             )
         )
 
@@ -248,6 +265,8 @@ class ControlHandler:
         if not behind_ms:
             return
         restamp(self._state, behind_ms, now_ns)
+        if self._state.has_linked:  # otherwise all stamps of the old clock are corrected now
+            self._former_clocks.note(self._state.clock.read(now_ns), now_ns, behind_ms)
         for peer in self._state.peers.values():
             if peer.established:
                 self.send_hello(peer, now_ns)
@@ -260,6 +279,8 @@ class ControlHandler:
         if hello.stamp is not None:
             peer.frame_builder.peer_clock = PeerClock(hello.stamp, now_ns)
         peer.role.medium, self._attachments.needs_review = hello.medium, True
+        for lag_ms in hello.former_lags_ms:
+            self.neighbour_clocks.note(hello.clock, now_ns, lag_ms)
         if peer.hello is not None:
             self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
             if not hello.heard:
@@ -279,6 +300,7 @@ class ControlHandler:
         ):
             raise InvalidFrameError("hello with clock or incarnation out of range")
         self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
+        self.neighbour_clocks.note(hello.clock, now_ns)
         self._guard.on_hello(hello, now_ns)
         is_present_start = state.has_linked and hello.known == state.origin.incarnation
         check_incarnation(state, hello)

@@ -36,7 +36,6 @@ from flockmq_broker.mesh.limits import (
     REPLAY_MARGIN_MS,
     STREAMS_MAX,
 )
-from flockmq_broker.mesh.neighbour_clocks import NeighbourClocks
 from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
@@ -67,7 +66,6 @@ class BundleGuard:
         "_other_key_ns",
         "_state",
         "checks",
-        "neighbour_clocks",
     )
 
     def __init__(self, state: MeshState) -> None:
@@ -76,7 +74,6 @@ class BundleGuard:
         self.checks = state.authenticator is not None
         """Whether bundles are authenticated at all. Without an authenticator, callers may skip the checks."""
         self._clocks = state.origin_clocks
-        self.neighbour_clocks = NeighbourClocks()
         self._joined_ns: int | None = None
         """When this device met its first neighbour, if it started without stored state."""
         self._heard_on_joining: dict[str, int] = {}
@@ -301,7 +298,6 @@ class BundleGuard:
 
     def on_hello(self, hello: Hello, now_ns: int) -> None:
         """Note the clock of a neighbour that introduced itself."""
-        self.neighbour_clocks.note(hello.clock, now_ns)
         if self._authenticator is None:
             return
         self._clocks.observe(hello.device, hello.incarnation, hello.clock, now_ns)

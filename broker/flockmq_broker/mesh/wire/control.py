@@ -79,6 +79,8 @@ DETOURS_MAX: Final = 8
 only mark fewer links as redundant. The value is an estimate."""
 DISTANCE_MS_MAX: Final = 0xFFFF
 """The longest round trip to a backbone's root that an ATTACHMENT record can state, far above a link's time-out."""
+FORMER_CLOCKS_MAX: Final = 8
+"""The recent steps of a clock that a hello states. A booting device steps to each later clock. An estimate."""
 _SUMS: Final = struct.Struct(">16Q")
 
 
@@ -108,6 +110,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     """Whether the sender accepts PREVIEW records. Releases up to 0.10.0 do not."""
     is_program: bool = False
     """Whether the sender is a program that links only to the receiver. Releases up to 0.11.0 do not say."""
+    former_lags_ms: Annotated[list[Count], msgspec.Meta(max_length=FORMER_CLOCKS_MAX)] = []
+    """How far the clocks that the sender has just left are behind `clock`. Releases up to 0.11.0 send none."""
 
 
 class Attachment(msgspec.Struct, array_like=True, frozen=True):

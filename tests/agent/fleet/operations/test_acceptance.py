@@ -287,3 +287,32 @@ def test_set_removes_the_old_count_and_at_most_the_additions_of_a_brief_wait(res
         assert (await agreed_state(fleet))["stock"] == stock
 
     run(story)
+
+
+@pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
+def test_later_writes_stay_if_their_fleet_learns_the_time_before_the_link(later, expected):
+    async def story(fleet):
+        base, rover = await morning_of_a_lagging_fleet(fleet)
+        await send(rover, *NEW_SHIFT)
+        await send(base, *later)
+        await fleet.set_clock(base, 0)
+        await fleet.wait(1.5)
+        assert await agreed_state(fleet) == expected
+
+    run(story)
+
+
+@pytest.mark.parametrize("idle_s", [0, 3])
+def test_operation_from_before_a_reboot_is_not_redated_by_the_time_without_power(idle_s):
+    async def story(fleet):
+        base, rover = await morning(fleet, seen=YESTERDAY, rover_error_s=-HOUR_S)
+        await fleet.wait(idle_s)
+        await send(rover, *NEW_SHIFT)
+        await rover.end("power")
+        await send(base, *LATER)
+        await fleet.wait(40)
+        await rover.start()
+        await fleet.wait(CATCH_UP_S + 1)
+        assert await agreed_state(fleet) == AFTER_LATER
+
+    run(story)
