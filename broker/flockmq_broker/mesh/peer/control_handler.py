@@ -203,7 +203,9 @@ class ControlHandler:
                     peer.progress.position(stream),
                     log.last_skipped.get(stream, START),
                 )
-                positions = [each for each in positions if not passed < each <= low_water]
+                positions = [
+                    position for position in positions if not passed < position <= low_water
+                ]
             if positions and lane == EVENTS_LANE and origin not in previewed:
                 previewed.add(origin)
                 previews.on_request(self._state, peer, origin, positions, now_ns)
@@ -334,11 +336,11 @@ class ControlHandler:
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         state = self._state
-        for origin, lane, passed, sequence, held, held_sequence in digest.entries:
+        for origin, lane, passed, sequence, held_incarnation, held_sequence in digest.entries:
             if not (
                 ((origin, lane) in state.kept or _is_valid_kept_stream(origin, lane))
                 and 0 <= passed < 2 * INCARNATION_KNOWN_MAX
-                and 0 <= held < 2 * INCARNATION_KNOWN_MAX
+                and 0 <= held_incarnation < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= sequence < INTEGER_MAX
                 and 0 <= held_sequence < INTEGER_MAX
             ):
@@ -379,15 +381,15 @@ class ControlHandler:
         self, peer: Peer, streams: list[Stream], now_ns: int, *, at_once: bool
     ) -> None:
         """Start to repair the streams in which a neighbour's digests show it ahead."""
-        state, known, held = self._state, [], []
+        state, remembered, to_probe = self._state, [], []
         for stream in streams:
             position, low_water = peer.progress.entries[stream]
             if not state.may_have_forgotten(stream):
-                known.append(stream)
+                remembered.append(stream)
             elif low_water < position:
-                held.append((stream, position))
-        state.repair.on_digest_rows(peer, known, now_ns, at_once=at_once)
-        state.repair.probe(peer, held)
+                to_probe.append((stream, position))
+        state.repair.on_digest_rows(peer, remembered, now_ns, at_once=at_once)
+        state.repair.probe(peer, to_probe)
 
     def _adopt_history(self, stream: Stream, position: Position, now_ns: int) -> None:
         """Treat a stream up to a neighbour's position as history. Newer bundles may already be waiting."""

@@ -158,9 +158,11 @@ class BundleGuard:
             and entry.origin == self._state.device
             and not self.has_revoked_proof(revoked.topic)
             and any(
-                authenticator.may_publish(entry.origin, revoked.topic, each.payload, each.rank)
-                and not authenticator.may_publish(_ANYBODY, revoked.topic, each.payload, each.rank)
-                for each in values
+                authenticator.may_publish(entry.origin, revoked.topic, value.payload, value.rank)
+                and not authenticator.may_publish(
+                    _ANYBODY, revoked.topic, value.payload, value.rank
+                )
+                for value in values
             )
         )
 
@@ -288,8 +290,8 @@ class BundleGuard:
         if self._authenticator is None:
             return False
         origin, incarnation = header.origin, header.incarnation
-        known = (self._state.kept.get((origin, lane)) for lane in _KEPT_LANES)
-        if any(stream and stream.position[0] > incarnation for stream in known):
+        streams = (self._state.kept.get((origin, lane)) for lane in _KEPT_LANES)
+        if any(stream and stream.position[0] > incarnation for stream in streams):
             return True
         if self._clocks.incarnation(origin) > incarnation:
             return True
