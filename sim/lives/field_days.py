@@ -170,7 +170,6 @@ class FieldDay(SeasonStep):
         await self._take_break(7 * DAY_S)
         await (self._gather() if self._pick([True, False]) else self._start(scout))
         if self._pick([True, False]):
-            await self._fleet.wait(STORED_S)  # the device stores the true ends only after its start
             await self._end(scout)
             await self._start(scout)
         await self._ntp(scout)

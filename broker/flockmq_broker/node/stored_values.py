@@ -41,6 +41,10 @@ class StoredValues:
             if name.startswith(start)
         }
 
+    def set_before_start(self, name: str, value: bytes) -> None:
+        """Store a value with the node's first commit. Unlike `set`, this needs no running event loop."""
+        self._router.log.entries.set_value(_PREFIX + name, value)
+
     def set(self, name: str, value: bytes | None) -> None:
         """Store a value, or delete it, before anything of this turn is sent to a neighbour or acknowledged."""
         self._router.log.entries.set_value(_PREFIX + name, value)

@@ -232,6 +232,23 @@ def test_last_weeks_obstacle_ends_although_the_time_comes_only_after_further_sta
     run(story)
 
 
+@pytest.mark.parametrize("how", ["stop", "kill", "power"])
+def test_last_weeks_obstacle_ends_although_the_first_process_has_ended_at_once(how):
+    async def story(fleet):
+        (rover,) = await rovers(fleet, "a")
+        await report(fleet, rover, "walker", 600)
+        await switch_off(fleet, rover, for_s=7 * DAY_S)
+        await rover.start()
+        await rover.end(how)
+        await switch_on(fleet, rover)
+        assert obstacles(rover) == {"walker"}
+        await fleet.set_clock(rover, 0)
+        await fleet.wait(2)
+        assert not obstacles(rover)
+
+    run(story)
+
+
 def test_lag_from_before_a_change_of_battery_ends_no_obstacle():
     async def story(fleet):
         (rover,) = await rovers(fleet, "a")

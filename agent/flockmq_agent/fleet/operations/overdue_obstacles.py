@@ -5,7 +5,8 @@ them as recent. If its clock was synchronised before the cut, the node knows whe
 (`flockmq_broker/mesh/retained/power_cut.py`). A world never shortens a lifetime, so once the clock is synchronised
 again, the device must publish a removal: at once for last week's obstacles, and at their true end for the others.
 
-Only the first process after the boot gets these dates. It stores them, since the true time may come some starts later.
+Only the first process after the boot gets these dates, because its first commit replaces the stored clock. That same
+commit stores them, since the true time may come some starts later.
 """
 
 from __future__ import annotations
@@ -52,14 +53,13 @@ class OverdueObstacles:
         with suppress(msgspec.DecodeError):  # without dates, the obstacles only last longer
             stored = node.operation_values.restored(_STORED).get("", b"")
             self._ends = msgspec.json.decode(stored, type=dict[str, _TrueEnd])
+        if self._take_dates():
+            node.operation_values.set_before_start(_STORED, msgspec.json.encode(self._ends))
 
     def find(self, now_ns: int) -> list[tuple[str, Obstacle, int]]:
         """Return the topic and event of each obstacle that is shown beyond its end, and until when worlds keep it."""
         node = self._node
-        if not node.has_restored:
-            return []
-        has_new_dates = self._take_dates()
-        if not self._ends:
+        if not node.has_restored or not self._ends:
             return []
         overdue, now_ms = [], wall_ms_of(node.clock())
         for topic, end in list(self._ends.items()):
@@ -70,8 +70,6 @@ class OverdueObstacles:
                 overdue.append((topic, event, kept_until_ns))
         if not self._ends:
             node.operation_values.set(_STORED, None)
-        elif has_new_dates:
-            node.operation_values.set(_STORED, msgspec.json.encode(self._ends))
         return overdue
 
     def _take_dates(self) -> bool:
