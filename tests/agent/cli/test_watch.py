@@ -151,4 +151,4 @@ def test_report_of_a_broker_without_an_agent():
     text = rendered(DeviceReport("a", 1, 1.0))
     assert "only a broker" in text
     assert "no links" in text
-    assert "peers" not in text
+    assert "other devices up" not in text

@@ -141,7 +141,7 @@ async def test_recording_restarts_without_a_warning(caplog):
         done.set()
 
     await run(source, story)
-    assert not [text for record in caplog.records if "any more" in (text := record.getMessage())]
+    assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
 async def test_address_of_a_single_picture_is_read_again_without_a_warning(caplog):

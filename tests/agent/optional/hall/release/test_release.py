@@ -143,5 +143,6 @@ async def test_command_names_what_the_robot_has_kept_and_clears_it_on_request():
             "a robot at (25.0, 0.0); once you have checked each place, run `flockmq release r1 --all`"
             in said
         )
-        assert "kept" not in (await asyncio.to_thread(run_cli, *words, "--all")).out
+        said = (await asyncio.to_thread(run_cli, *words, "--all")).out
+        assert said == "r1 is released; it still stops for whatever is detected\n"
         assert robot.world.floor_state.lasting_lost() == []
