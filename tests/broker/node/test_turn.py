@@ -16,6 +16,8 @@ from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.control import Hello, encode_control
 from flockmq_broker.mesh.wire.frame import encode_credit, encode_frame
+from flockmq_broker.node.problems import NodeProblems
+from flockmq_broker.node.publisher import Publisher
 from flockmq_broker.node.tick import Tick
 from flockmq_broker.node.turn import FEW_MESSAGES, Turn
 from flockmq_broker.node.turn_schedule import TURNS_MIN, TurnSchedule
@@ -54,15 +56,13 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
         is_stalled=False,
         uses_thread=True,
     )
-    publisher = SimpleNamespace(
-        listeners=0,
-        deliver=lambda _: None,
-        has_published=False,
-        leases=Mock(),
-        claims=Mock(),
-        admit=lambda event: event,
-    )
-    parts = "a", mesh, links, broker or Mock(), publisher, commits, schedule
+    publisher = Publisher(
+        "a", mesh, NodeProblems("a"), None, (),
+        request_flush=schedule.request, request_send=schedule.request, request_sync=schedule.request,
+    )  # fmt: skip
+    broker = broker or Mock()
+    publisher.serve(broker)
+    parts = "a", mesh, links, broker, publisher, commits, schedule
     turn = Turn(*parts, Tick(), Mock(), Mock(), ())
     schedule.drive(turn.flush, lambda: turn.run_timers() and turn.flush())
     return turn
