@@ -78,6 +78,7 @@ async def test_resumed_session_gets_nothing_for_refused_filters_until_they_are_a
             assert await anna.messages() == []
             denied.clear()
             assert await anna.take(2) == [b"office/jobs"] * 2
+            await until(lambda: not node.broker.sessions["anna"].access.review, "the last review")
             send(node, "office/door")
             assert await anna.take(1) == [b"office/door"]
 
