@@ -119,6 +119,7 @@ async def test_examples_that_do_not_fit_another_model_are_named(tmp_path):
         await teach(each, "drill")
     (tmp_path / "models" / "motion-1").rename(tmp_path / "old")
     async with fleets.device(tmp_path) as each:
+        await each.publish(f"flock/v1/{SITE}/sensor/a/motor", json.dumps({"window": [0, 0, 0]}))
         await each.publish_model(payload(second, 2))
         await until(lambda: each._learner.report()["unfit"] == ["drill"], "its lesson")
 
