@@ -172,8 +172,7 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
 def _with_values(setting: KnownSetting) -> list[dict[str, object]]:
     """Return the entries of a history, each with its `value` if the device still has all of it."""
     entries = [
-        (msgspec.structs.asdict(version), setting.whole_value(version))
-        for version in setting.history
+        (msgspec.to_builtins(version), setting.whole_value(version)) for version in setting.history
     ]
     return [entry | ({} if value is None else {"value": value}) for entry, value in entries]
 
