@@ -64,7 +64,7 @@ def small_limits(monkeypatch):
         for module in modules:
             if hasattr(module, name):
                 monkeypatch.setattr(module, name, value)
-    monkeypatch.setattr("flockmq_broker.mesh.neighbour_clocks.NEIGHBOUR_CLOCKS_MAX", 40)
+    monkeypatch.setattr("flockmq_broker.mesh.peer.control_handler.NEIGHBOUR_CLOCKS_MAX", 40)
 
 
 def introduce(driver, *peers, budget=1 << 20):
