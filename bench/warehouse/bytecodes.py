@@ -40,6 +40,7 @@ CAUSES: Final = {
     "decisions": (
         "agent/inference/",
         "agent/actions/",
+        "agent/rules/",
         "agent/optional/hall/commands/",
         "agent/optional/hall/release/",
     ),

@@ -13,9 +13,9 @@ import pytest
 import flockmq
 from bench.common.archives import unpack
 from flockmq.testing import until
-from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.inference.models.manifest import read_manifest
+from flockmq_agent.rules.state_file import RuleStateFile
 from flockmq_broker.security.acl.topic_rules import Access
 from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users

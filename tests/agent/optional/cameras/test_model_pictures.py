@@ -7,7 +7,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.tables.rules import RuleConfig
 from flockmq_agent.inference.engine.results import InferenceResult, Provenance
@@ -16,6 +15,7 @@ from flockmq_agent.inference.local.result_cache import ResultCache
 from flockmq_agent.optional.cameras.capture.reader import Frame
 from flockmq_agent.optional.cameras.model_pictures.part import ModelPicturesPart
 from flockmq_agent.optional.cameras.tracking.tracker import Track
+from flockmq_agent.rules.rule import Rule
 from flockmq_agent.world.values.paths import PathEntry
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL, Workbench

@@ -24,8 +24,8 @@ EXAMPLE = PAGE.partition("```toml\n")[2].partition("```")[0]
 
 
 async def test_gas_switches_the_fan(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.engine.WAIT_NS", 0)
-    monkeypatch.setattr("flockmq_agent.actions.rules.engine.TAKEOVER_NS", 0)
+    monkeypatch.setattr("flockmq_agent.rules.engine.WAIT_NS", 0)
+    monkeypatch.setattr("flockmq_agent.rules.engine.TAKEOVER_NS", 0)
     path = tmp_path / "device.toml"
     path.write_text(EXAMPLE)
     config = msgspec.structs.replace(load(path), broker=BrokerConfig(port=0))

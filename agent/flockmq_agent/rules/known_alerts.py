@@ -17,8 +17,8 @@ from flockmq_broker.api.node import wall_ms_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
-    from flockmq_agent.actions.rules.rule import Rule
     from flockmq_agent.contract.payloads.alert import State
+    from flockmq_agent.rules.rule import Rule
     from flockmq_agent.world.snapshot import Heard
     from flockmq_broker.api.mqtt import AlertMark
 

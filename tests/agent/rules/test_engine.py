@@ -5,9 +5,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.core.config.tables.rules import CommandConfig
-from tests.agent.actions.rules.fleets import RuleFleet, alert_topic, gas
+from flockmq_agent.rules.rule import Rule
+from tests.agent.rules.fleets import RuleFleet, alert_topic, gas
 from tests.agent.world.world_inputs import S, count, delivered, heartbeat, status
 
 

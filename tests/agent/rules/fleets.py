@@ -4,10 +4,10 @@ import itertools
 
 from msgspec.structs import replace
 
-from flockmq_agent.actions.rules.engine import RuleEngine
-from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.contract.messages import Resources, decode
 from flockmq_agent.core.config.tables.rules import CommandConfig, RuleConfig
+from flockmq_agent.rules.engine import RuleEngine
+from flockmq_agent.rules.rule import Rule
 from flockmq_agent.world.reducer import World
 from flockmq_broker.topics import topic_names
 from tests.agent.world.world_inputs import (

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.actions.rules import part
-from flockmq_agent.actions.rules.engine import RuleEngine
+from flockmq_agent.rules import part
+from flockmq_agent.rules.engine import RuleEngine
 from tests.agent.world.floor_messages import scan, thing
 
 pytestmark = pytest.mark.virtual_time

@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq_agent.actions.rules.action_builder import RuleAction
-from flockmq_agent.actions.rules.endings import last_measured_query, rests_on_failed_record
-from flockmq_agent.actions.rules.engine import RuleEngine
-from flockmq_agent.actions.rules.rule import Rule
-from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, ValuesChangedEvent
 from flockmq_agent.core.parts.protocols import CatchesUp
 from flockmq_agent.core.problems.left_out_readings import LeftOutReadings
 from flockmq_agent.core.reports.fields import RuleStatus
+from flockmq_agent.rules.action_builder import RuleAction
+from flockmq_agent.rules.endings import last_measured_query, rests_on_failed_record
+from flockmq_agent.rules.engine import RuleEngine
+from flockmq_agent.rules.rule import Rule
+from flockmq_agent.rules.state_file import RuleStateFile
 from flockmq_agent.world.values.fleet_values import FLEET_PATHS
 from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_values import FloorMoment
@@ -41,12 +41,12 @@ from flockmq_broker.api.topics import classify, topic_names
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-    from flockmq_agent.actions.rules.webhook import Webhook
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.tables.rules import RuleConfig
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.rules.webhook import Webhook
 
 logger = get_logger(__name__)
 
@@ -331,7 +331,7 @@ class RulesPart(Part):
 
     def _tune(self, settings: Mapping[str, Any], now_ns: int) -> None:
         """Apply changed settings to the limits of their rules."""
-        from flockmq_agent.actions.rules.tuning import PREFIX, tuned  # noqa: PLC0415 - few fleets have settings
+        from flockmq_agent.rules.tuning import PREFIX, tuned  # noqa: PLC0415 - few fleets have settings
 
         before, self._settings = self._settings, settings
         for name, config in self._configs.items():
@@ -387,7 +387,7 @@ class RulesPart(Part):
                     self._engine.note(mark)
 
     def _webhook(self, config: RuleConfig) -> Webhook:
-        from flockmq_agent.actions.rules.webhook import Webhook  # noqa: PLC0415 - aiohttp takes memory
+        from flockmq_agent.rules.webhook import Webhook  # noqa: PLC0415 - aiohttp takes memory
         from flockmq_broker.api.mqtt import foreign_context  # noqa: PLC0415 - most rules need none
 
         def waiting(about: tuple[str, str] | None) -> Iterator[Alert]:

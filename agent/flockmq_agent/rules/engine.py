@@ -26,23 +26,23 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.actions.rules.action_builder import ActionBuilder, RuleAction
-from flockmq_agent.actions.rules.election import Election
-from flockmq_agent.actions.rules.known_alerts import AlertKey, KnownAlerts, PartialAlert, Unsettled
-from flockmq_agent.actions.rules.review import AlertReview
-from flockmq_agent.actions.rules.timeline import Timeline
-from flockmq_agent.actions.rules.value_feed import ValueFeed
-from flockmq_agent.actions.rules.watched_values import WatchedValue, WatchedValues
 from flockmq_agent.contract.payloads.alert import Alert, alert_number
 from flockmq_agent.contract.typed_names import id_for
+from flockmq_agent.rules.action_builder import ActionBuilder, RuleAction
+from flockmq_agent.rules.election import Election
+from flockmq_agent.rules.known_alerts import AlertKey, KnownAlerts, PartialAlert, Unsettled
+from flockmq_agent.rules.review import AlertReview
+from flockmq_agent.rules.timeline import Timeline
+from flockmq_agent.rules.value_feed import ValueFeed
+from flockmq_agent.rules.watched_values import WatchedValue, WatchedValues
 from flockmq_agent.world.values.paths import entry
 from flockmq_broker.api.node import wall_ms_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-    from flockmq_agent.actions.rules.rule import Rule
-    from flockmq_agent.actions.rules.state_file import SavedRuleValue
+    from flockmq_agent.rules.rule import Rule
+    from flockmq_agent.rules.state_file import SavedRuleValue
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.mqtt import AlertMark

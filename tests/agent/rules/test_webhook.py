@@ -7,10 +7,10 @@ import itertools
 import pytest
 from aiohttp import web
 
-from flockmq_agent.actions.rules.webhook import Webhook
 from flockmq_agent.contract.messages import Alert
+from flockmq_agent.rules.webhook import Webhook
 from flockmq_broker.bridge.client.tls import foreign_context
-from tests.agent.actions.rules.servers import server
+from tests.agent.rules.servers import server
 from tests.broker.bridge.certificates import Authority
 from tests.support.ports import closed_port
 from tests.support.waiting import until
@@ -20,9 +20,9 @@ SYSTEM = foreign_context(None, None, None)
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MIN", 0.001)
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MAX", 0.01)
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.POLL_S", 0.001)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.RETRY_S_MIN", 0.001)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.RETRY_S_MAX", 0.01)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.POLL_S", 0.001)
 
 
 def alert(number, state, name="air"):
@@ -134,7 +134,7 @@ async def test_new_alert_goes_before_the_retry_of_a_refused_one():
 
 
 async def test_single_failures_do_not_slow_many_alerts(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MIN", 3_600)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.RETRY_S_MIN", 3_600)
     statuses = itertools.cycle((200, 500))
 
     async def answer(_request):
@@ -148,7 +148,7 @@ async def test_single_failures_do_not_slow_many_alerts(monkeypatch):
 @pytest.mark.parametrize("status", [422, 500])
 async def test_value_that_is_refused_does_not_hold_up_others(status, monkeypatch):
     if status == 500:
-        monkeypatch.setattr("flockmq_agent.actions.rules.webhook.REFUSED_S", 0)
+        monkeypatch.setattr("flockmq_agent.rules.webhook.REFUSED_S", 0)
 
     async def answer(request):
         return web.Response(status=status if (await request.json())["name"] == "air" else 200)
@@ -159,7 +159,7 @@ async def test_value_that_is_refused_does_not_hold_up_others(status, monkeypatch
 
 
 async def test_alert_that_is_refused_does_not_delay_the_newest_for_long(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.REFUSED_S", 0)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.REFUSED_S", 0)
 
     async def answer(request):
         return web.Response(status=422 if (await request.json())["state"] == "on" else 200)

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq_agent.actions.rules.rule import Rule
-    from flockmq_agent.actions.rules.timeline import Timeline
+    from flockmq_agent.rules.rule import Rule
+    from flockmq_agent.rules.timeline import Timeline
     from flockmq_agent.world.snapshot import Snapshot
 
 _S: Final = 1_000_000_000

@@ -21,9 +21,9 @@ from flockmq_agent.world.values.paths import ValuePathError, parse_path
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable
 
-    from flockmq_agent.actions.rules.rule import Rule
-    from flockmq_agent.actions.rules.state_file import SavedRuleValue
     from flockmq_agent.contract.payloads.alert import Alert
+    from flockmq_agent.rules.rule import Rule
+    from flockmq_agent.rules.state_file import SavedRuleValue
 
 
 class Edit(Enum):

@@ -9,8 +9,6 @@ import aiomqtt
 import pytest
 from aiohttp import web
 
-from flockmq_agent.actions.rules.part import RulesPart
-from flockmq_agent.actions.rules.tuning import tuned
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -21,8 +19,10 @@ from flockmq_agent.core.config.tables.rules import CommandConfig
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
-from tests.agent.actions.rules.fleets import gas
-from tests.agent.actions.rules.servers import server
+from flockmq_agent.rules.part import RulesPart
+from flockmq_agent.rules.tuning import tuned
+from tests.agent.rules.fleets import gas
+from tests.agent.rules.servers import server
 from tests.support.waiting import DEADLINE_S, until
 
 READING = "flock/v1/town/sensor/lot-1/air"
@@ -30,9 +30,9 @@ READING = "flock/v1/town/sensor/lot-1/air"
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.engine.WAIT_NS", 0)
-    monkeypatch.setattr("flockmq_agent.actions.rules.engine.TAKEOVER_NS", 0)
-    monkeypatch.setattr("flockmq_agent.actions.rules.part.SWEEP_S", 0.01)
+    monkeypatch.setattr("flockmq_agent.rules.engine.WAIT_NS", 0)
+    monkeypatch.setattr("flockmq_agent.rules.engine.TAKEOVER_NS", 0)
+    monkeypatch.setattr("flockmq_agent.rules.part.SWEEP_S", 0.01)
 
 
 def config(directory, *rules, name="lot-1", **options):
@@ -167,8 +167,8 @@ def webhook_of(lot):
 
 @pytest.mark.slow
 async def test_webhook_is_called_until_it_answers(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MIN", 0.01)
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.ANSWER_S", 0.2)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.RETRY_S_MIN", 0.01)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.ANSWER_S", 0.2)
     calls = []
 
     async def answer(request):
@@ -209,8 +209,8 @@ async def test_webhook_is_called_until_it_answers(tmp_path, monkeypatch):
 async def test_webhook_that_does_not_answer_delays_no_message_and_is_told_the_newest(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MIN", 0.01)
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.GIVE_UP_S", 0)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.RETRY_S_MIN", 0.01)
+    monkeypatch.setattr("flockmq_agent.rules.webhook.GIVE_UP_S", 0)
     calls, is_up = [], asyncio.Event()
 
     async def answer(request):

@@ -1,6 +1,6 @@
 """Rules about the floor on several devices."""
 
-from tests.agent.actions.rules.fleets import RuleFleet, gas
+from tests.agent.rules.fleets import RuleFleet, gas
 from tests.agent.world.floor_messages import layout, scan, thing
 
 

@@ -6,8 +6,8 @@ import json
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.actions.rules.state_file import FILE
-from flockmq_agent.actions.rules.state_file import PAUSE_S as SAVED_S
+from flockmq_agent.rules.state_file import FILE
+from flockmq_agent.rules.state_file import PAUSE_S as SAVED_S
 from tests.agent.fleet.disks import quiet
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]

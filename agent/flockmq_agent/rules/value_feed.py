@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.actions.rules.endings import Endings, sources_of
 from flockmq_agent.contract.typed_names import id_for, unless_id
+from flockmq_agent.rules.endings import Endings, sources_of
 from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entry, mapping_of_kind
@@ -24,10 +24,10 @@ from flockmq_agent.world.view import last_measured
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 
-    from flockmq_agent.actions.rules.election import Election
-    from flockmq_agent.actions.rules.known_alerts import AlertKey, KnownAlerts
-    from flockmq_agent.actions.rules.rule import Rule
-    from flockmq_agent.actions.rules.watched_values import WatchedValues
+    from flockmq_agent.rules.election import Election
+    from flockmq_agent.rules.known_alerts import AlertKey, KnownAlerts
+    from flockmq_agent.rules.rule import Rule
+    from flockmq_agent.rules.watched_values import WatchedValues
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.snapshot import Snapshot
 

@@ -11,20 +11,20 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from flockmq_agent.actions.rules.action_builder import ActionBuilder, RuleAction
-from flockmq_agent.actions.rules.edits import Edit, edit_since, renamed, successor_of
-from flockmq_agent.actions.rules.known_alerts import NUMBER_MAX, AlertKey, KnownAlerts
-from flockmq_agent.actions.rules.rule import shown_value
 from flockmq_agent.contract.payloads.alert import VALUE_CHARACTERS_MAX, Alert, alert_number
+from flockmq_agent.rules.action_builder import ActionBuilder, RuleAction
+from flockmq_agent.rules.edits import Edit, edit_since, renamed, successor_of
+from flockmq_agent.rules.known_alerts import NUMBER_MAX, AlertKey, KnownAlerts
+from flockmq_agent.rules.rule import shown_value
 from flockmq_agent.world.values.paths import FLEET
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from flockmq_agent.actions.rules.election import Election
-    from flockmq_agent.actions.rules.rule import Rule
-    from flockmq_agent.actions.rules.timeline import Timeline
-    from flockmq_agent.actions.rules.watched_values import WatchedValue, WatchedValues
+    from flockmq_agent.rules.election import Election
+    from flockmq_agent.rules.rule import Rule
+    from flockmq_agent.rules.timeline import Timeline
+    from flockmq_agent.rules.watched_values import WatchedValue, WatchedValues
     from flockmq_agent.world.snapshot import Snapshot
 
 

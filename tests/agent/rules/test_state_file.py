@@ -6,8 +6,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from flockmq_agent.actions.rules.state_file import FILE, VALUES_MAX, RuleStateFile, SavedRuleValue
-from tests.agent.actions.rules.fleets import RuleFleet, gas
+from flockmq_agent.rules.state_file import FILE, VALUES_MAX, RuleStateFile, SavedRuleValue
+from tests.agent.rules.fleets import RuleFleet, gas
 from tests.agent.world.world_inputs import S, status
 
 SILENT = {"above": None, "until": None, "silent_s": 30}

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.core.config.tables.rules import CommandConfig
-from tests.agent.actions.rules.fleets import RuleFleet, gas
+from tests.agent.rules.fleets import RuleFleet, gas
 from tests.agent.world.world_inputs import measurement, status
 
 SILENT = {"above": None, "until": None, "silent_s": 30}
@@ -69,7 +69,7 @@ def test_value_without_a_place_goes_with_its_device():
 
 @pytest.mark.slow
 def test_alerts_about_passing_phones_do_not_pile_up(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.value_feed.DISPLACED_MAX", 10)
+    monkeypatch.setattr("flockmq_agent.rules.value_feed.DISPLACED_MAX", 10)
     fleet = RuleFleet("a", rules=[gas(publish=())])
     for value in (20_000, 0):
         fleet.measure(value)

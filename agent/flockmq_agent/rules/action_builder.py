@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from flockmq_agent.actions.rules.rule import shown_value
 from flockmq_agent.contract.payloads.alert import (
     CALLS_MAX,
     VALUE_CHARACTERS_MAX,
     Alert,
     PendingWebhookCall,
 )
+from flockmq_agent.rules.rule import shown_value
 from flockmq_broker.api.node import wall_ms_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq_agent.actions.rules.known_alerts import AlertKey, KnownAlerts, PartialAlert
-    from flockmq_agent.actions.rules.rule import Rule, RuleCommand
-    from flockmq_agent.actions.rules.watched_values import WatchedValues
+    from flockmq_agent.rules.known_alerts import AlertKey, KnownAlerts, PartialAlert
+    from flockmq_agent.rules.rule import Rule, RuleCommand
+    from flockmq_agent.rules.watched_values import WatchedValues
 
 
 class RuleAction(NamedTuple):

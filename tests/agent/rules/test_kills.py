@@ -11,7 +11,7 @@ import aiomqtt
 import pytest
 from aiohttp import web
 
-from tests.agent.actions.rules.servers import server
+from tests.agent.rules.servers import server
 from tests.support.program import device, started
 from tests.support.waiting import DEADLINE_S, until
 
@@ -19,7 +19,7 @@ PROGRAM = [
     sys.executable,
     "-c",
     """
-from flockmq_agent.actions.rules import engine
+from flockmq_agent.rules import engine
 engine.WAIT_NS = 6 * 10**9
 from flockmq_agent.cli.start import main
 main()

@@ -21,7 +21,7 @@ from flockmq_agent.world.view import last_measured
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.actions.rules.rule import Rule
+    from flockmq_agent.rules.rule import Rule
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_agent.world.tables import TableQuery
     from flockmq_agent.world.values.floor_values import FloorField

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.actions.rules.edits import still_reads
-from flockmq_agent.actions.rules.rule import shown_value
-from flockmq_agent.actions.rules.state_file import SavedRuleValue
-from flockmq_agent.actions.rules.timeline import PAUSE_NS, Timeline
 from flockmq_agent.contract.text.written_values import is_placeholder
+from flockmq_agent.rules.edits import still_reads
+from flockmq_agent.rules.rule import shown_value
+from flockmq_agent.rules.state_file import SavedRuleValue
+from flockmq_agent.rules.timeline import PAUSE_NS, Timeline
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from flockmq_agent.actions.rules.endings import Sources
-    from flockmq_agent.actions.rules.known_alerts import AlertKey, KnownAlerts, Unsettled
-    from flockmq_agent.actions.rules.rule import Rule
+    from flockmq_agent.rules.endings import Sources
+    from flockmq_agent.rules.known_alerts import AlertKey, KnownAlerts, Unsettled
+    from flockmq_agent.rules.rule import Rule
 
 _S: Final = 1_000_000_000
 

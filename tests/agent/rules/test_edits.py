@@ -3,7 +3,7 @@
 import pytest
 
 from flockmq_agent.core.config.tables.rules import CommandConfig
-from tests.agent.actions.rules.fleets import RuleFleet, gas
+from tests.agent.rules.fleets import RuleFleet, gas
 from tests.agent.world.world_inputs import measurement, status
 
 NO_LIMIT = {"above": None, "until": None}

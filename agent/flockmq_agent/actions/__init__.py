@@ -1,1 +1,0 @@
-"""The actions of a device: rules, with their commands and webhooks."""
