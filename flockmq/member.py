@@ -28,8 +28,8 @@ from flockmq_agent.contract.typed_names import READING_NAME_KEY
 from flockmq_agent.contract.typed_readings import typed_reading, with_name
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.settings.halls import Halls
+from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.optional_table import load_hook
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World

@@ -9,6 +9,7 @@ Each entry imports only those below it:
     http/       the live page, health and metrics
     sensors/    MQTT sensors, and the code that runs a user's own
     fleet/      network, telemetry, status, history and settings
+    operations/ what agents send: obstacles, counters, sets, records and their heartbeats
     rules/      rules, with their alerts, commands and webhooks
     inference/  running and distributing models
     core/       configuration, interfaces, and the part framework

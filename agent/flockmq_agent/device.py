@@ -31,9 +31,9 @@ from flockmq_agent.core.reports import activity
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node, users_from
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_free_ports
-from flockmq_agent.fleet.operations.part import OperationsPart
-from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.status.part import StatusPart
+from flockmq_agent.operations.part import OperationsPart
+from flockmq_agent.operations.tables import SharedTables
 from flockmq_agent.optional_table import FEATURES, in_order
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
@@ -100,7 +100,7 @@ _ESSENTIAL_PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
     _PartSpec("catching up", "fleet.catch_up:CatchUpPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
-    _PartSpec("input warnings", "fleet.operations.input_warnings:InputWarnings"),
+    _PartSpec("input warnings", "operations.input_warnings:InputWarnings"),
     _PartSpec(
         "earlier topics",
         "fleet.readings.earlier_topics:EarlierTopicsPart",
@@ -108,23 +108,23 @@ _ESSENTIAL_PARTS: Final = (
     ),
     _PartSpec(
         "earlier paths",
-        "fleet.operations.earlier_meanings:LiteralPlaceholders",
+        "operations.earlier_meanings:LiteralPlaceholders",
         lambda context: context.node.predates_0_10,
     ),
     _PartSpec(
         "earlier values",
-        "fleet.operations.earlier_meanings:ExpiredPlainValues",
+        "operations.earlier_meanings:ExpiredPlainValues",
         lambda context: context.node.predates_0_10,
     ),
-    _PartSpec("operations", "fleet.operations:OperationsPart"),
-    _PartSpec("counters", "fleet.operations.counters:FleetCounters"),
+    _PartSpec("operations", "operations:OperationsPart"),
+    _PartSpec("counters", "operations.counters:FleetCounters"),
     _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
-    _PartSpec("agents", "fleet.operations.agents:LocalAgents"),
-    _PartSpec("age readers", "fleet.operations.age_readers:AgeReaders"),
-    _PartSpec("obstacles", "fleet.operations.obstacles:ReportedObstacles"),
-    _PartSpec("obstacle checks", "fleet.operations.obstacle_checks:ObstacleChecks"),
-    _PartSpec("sets", "fleet.operations.sets:SharedSets"),
-    _PartSpec("tables", "fleet.operations.tables:SharedTables"),
+    _PartSpec("agents", "operations.agents:LocalAgents"),
+    _PartSpec("age readers", "operations.age_readers:AgeReaders"),
+    _PartSpec("obstacles", "operations.obstacles:ReportedObstacles"),
+    _PartSpec("obstacle checks", "operations.obstacle_checks:ObstacleChecks"),
+    _PartSpec("sets", "operations.sets:SharedSets"),
+    _PartSpec("tables", "operations.tables:SharedTables"),
     _PartSpec("power", "fleet.power:PowerPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
     _PartSpec(

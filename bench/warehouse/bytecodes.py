@@ -45,7 +45,7 @@ CAUSES: Final = {
         "agent/optional/hall/release/",
     ),
     "interest": ("agent/fleet/interest/",),
-    "status, telemetry": ("agent/fleet/", "agent/optional/hall/stops/"),
+    "status, telemetry": ("agent/fleet/", "agent/operations/", "agent/optional/hall/stops/"),
 }
 """By cause: where it begins, as `package/module:function`."""
 OTHER: Final = "other"

@@ -12,7 +12,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes import edgetpu, onnx
 from flockmq_broker.api.node import with_expiry
 from tests.agent.fleet.network.embedded_amqtt.devices import client_at
-from tests.agent.fleet.operations.swarm import swarm
+from tests.agent.operations.swarm import swarm
 from tests.support.paths import DATA
 from tests.support.waiting import until
 

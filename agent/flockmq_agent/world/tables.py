@@ -1,6 +1,6 @@
 """The world's tables: an index of the records that the mesh retains on `table/{name}/{key}`.
 
-The retained map has merged the records already, so this index only follows it (`fleet/operations/record_feed.py`).
+The retained map has merged the records already, so this index only follows it (`operations/record_feed.py`).
 Records stay encoded, and share their memory with that map. A snapshot copies none of them. It has a summary of each
 table, and the values at the paths that this device's models and rules read. Both are updated with each change, so their
 cost does not depend on the size of a table.

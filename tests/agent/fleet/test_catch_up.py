@@ -11,7 +11,7 @@ from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC, STATUS_TOPIC
 from flockmq_agent.world.values.paths import ValuePathError, parse_path
 from flockmq_broker.api.node import PROGRAM_PREFIX
-from tests.agent.fleet.operations.swarm import swarm
+from tests.agent.operations.swarm import swarm
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 

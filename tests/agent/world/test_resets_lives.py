@@ -13,12 +13,12 @@ import pytest
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.messages import encode
-from flockmq_agent.fleet.operations import counters
-from flockmq_agent.fleet.operations.counters import FleetCounters
+from flockmq_agent.operations import counters
+from flockmq_agent.operations.counters import FleetCounters
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.writer_quotas import ClassQuota
 from flockmq_broker.mesh.retained.recall import Recall
-from tests.agent.fleet.operations.one_device import lone_writer
+from tests.agent.operations.one_device import lone_writer
 from tests.agent.world.world_inputs import SITE, clock, delivered
 
 NAME = "Score_1"

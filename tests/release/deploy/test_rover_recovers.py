@@ -105,7 +105,7 @@ def test_deliberate_change_is_kept_with_force(board):
 
 
 def test_new_flockmq_that_stops_the_rover_is_undone_and_folder_only_ignores_it(board):
-    source = board.home / "flockmq/agent/flockmq_agent/fleet/operations/agents.py"
+    source = board.home / "flockmq/agent/flockmq_agent/operations/agents.py"
     original = source.read_text()
     source.write_text(f"{original}\nLocalAgents.heartbeat = lambda *_: None\n")
     try:

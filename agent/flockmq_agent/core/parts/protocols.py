@@ -71,6 +71,14 @@ class CatchesUp(Protocol):
     """The part that knows whether the device has caught up with a neighbour."""
 
     @abstractmethod
+    def has_fleet(self) -> bool:
+        """Return whether other devices are known to exist. That mDNS is enabled does not show that they do."""
+
+    @abstractmethod
+    def is_worth_waiting(self) -> bool:
+        """Return whether the device is catching up, and has been for less than CATCH_UP_S."""
+
+    @abstractmethod
     def awaits_first_state(self) -> bool:
         """Return whether this is a new board that has never caught up, so that a value may only seem unwritten."""
 

@@ -16,7 +16,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReportEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import VARIABLE, Activity
-from flockmq_agent.fleet.operations.agents import LocalAgents
+from flockmq_agent.operations.agents import LocalAgents
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

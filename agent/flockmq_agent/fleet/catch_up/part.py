@@ -72,12 +72,10 @@ class CatchUpPart(Part, CatchesUp):
         """Whether the device has never caught up. Only rules ask, so other devices do not store it."""
 
     def has_fleet(self) -> bool:
-        """Return whether other devices are known to exist. That mDNS is enabled does not show that they do."""
         devices = self._world.snapshot().status
         return self._has_addresses or any(name != self._world.device for name in devices)
 
     def is_worth_waiting(self) -> bool:
-        """Return whether the device is catching up, and has been for less than CATCH_UP_S."""
         if self._world.catch_up == CATCHING_UP:
             self._update()  # the first operation may come before the first comparison
         return self._world.catch_up == CATCHING_UP and time.monotonic() < self._deadline_s

@@ -30,7 +30,7 @@ from flockmq_agent.core.parts.events import (
     RecordsChangedEvent,
     ValuesChangedEvent,
 )
-from flockmq_agent.fleet.operations.part import OperationsPart
+from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.world.kinds.obstacles import obstacle_list
 from flockmq_agent.world.kinds.registry import MERGED_KINDS, PREFIX
 from flockmq_broker.api.errors import Refused

@@ -4,7 +4,7 @@ It is a small message on `flock/v1/{site}/heartbeat/{device}`, usually once a se
 at QoS 0 and never repairs its loss, since the next one replaces it. There the reducer passes it to the failure detector
 (`world/liveness.py`), which takes a device as lost after about five seconds of silence.
 
-A user's agent has a heartbeat too, but sends that only to its own device (`fleet/operations/agents.py`).
+A user's agent has a heartbeat too, but sends that only to its own device (`operations/agents.py`).
 """
 
 from __future__ import annotations

@@ -16,7 +16,6 @@ from flockmq_agent.contract.releases import Feature
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
-from flockmq_agent.fleet.operations.counters import FleetCounters
 from flockmq_agent.fleet.telemetry.heartbeat import HeartbeatPublisher
 from flockmq_agent.fleet.telemetry.link_topics import LinkTopics
 from flockmq_agent.fleet.telemetry.presence import Presence
@@ -25,6 +24,7 @@ from flockmq_agent.fleet.telemetry.removal import (
     delete_former_names,
     remove_device,
 )
+from flockmq_agent.operations.counters import FleetCounters
 from flockmq_agent.world.agreement import shared_digest
 from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.topics import topic_names

@@ -1,7 +1,7 @@
 """`SharedKind`: what the reducer, the paths, the operations and the merged values ask of a kind of shared state.
 
 A kind does no I/O, since programs and mirrors of other sites merge it without a device. The part that publishes a
-device's own replica is in `fleet/operations/`, under the same file name. CONTRIBUTING.md says how to add a kind.
+device's own replica is in `operations/`, under the same file name. CONTRIBUTING.md says how to add a kind.
 """
 
 from abc import ABC, abstractmethod

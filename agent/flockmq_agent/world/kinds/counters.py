@@ -3,7 +3,7 @@
 A *share* is what one device has added to one counter (`crdt/shares.py`). The mesh retains only the newest message on
 `count/{device}/{name}`. After a disk was replaced or restored, that message may supersede one with counts that it
 lacks. So the world joins every version of a share that it has seen. Devices also retain such *superseded shares* on
-`outdone-count/`, so that a device that joins later gets the same total; `fleet/operations/counters.py` publishes them.
+`outdone-count/`, so that a device that joins later gets the same total; `operations/counters.py` publishes them.
 
 A share that lists no starts comes from a user's program or from a release up to 0.7.0. It replaces all earlier
 versions instead of joining them, and so does a deletion.

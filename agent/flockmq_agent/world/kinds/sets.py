@@ -31,7 +31,7 @@ class Sets(Merge):
         """Each device's replica of each set, by set id and device."""
         self.displaced: dict[str, OrSet] = {}
         """By set id: the merged older replicas that a device's newer message claimed to include, but did not. The
-        device that restores them deletes the entry (`fleet/operations/sets.py`)."""
+        device that restores them deletes the entry (`operations/sets.py`)."""
 
     def joined(self, name: str) -> OrSet:
         """Return a set, joined over all devices; writers add to it and remove from it."""

@@ -9,7 +9,7 @@ import pytest
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.sensors.part import SensorsPart
-from tests.agent.fleet.operations.swarm import merged, swarm
+from tests.agent.operations.swarm import merged, swarm
 
 pytestmark = pytest.mark.virtual_time
 

@@ -7,7 +7,7 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.core.parts.events import CountEvent
-from flockmq_agent.fleet.operations.counters import STARTS_LISTED
+from flockmq_agent.operations.counters import STARTS_LISTED
 from tests.agent.fleet.disks import copy_disk, quiet, replace_disk
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]

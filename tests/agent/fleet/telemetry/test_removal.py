@@ -9,7 +9,7 @@ from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.fleet.telemetry.removal import remove_device
 from flockmq_agent.world.reducer import World
 from tests.agent.fleet.disks import quiet
-from tests.agent.fleet.operations.swarm import swarm
+from tests.agent.operations.swarm import swarm
 
 
 def test_device_that_is_asked_to_remove_itself_is_still_running():

@@ -1,0 +1,385 @@
+"""Turns the obstacles that agents report into events on `obstacle/{device}/{id}`.
+
+The device supplies what an agent should not have to know: a version above all earlier ones, and a lifetime as long as
+that of any earlier event. Events have `reported_by`, so that a restarted device does not take them for a sensor's.
+
+A world keeps an obstacle until the latest expiry among its events. So if an agent shortens a lifetime, the event
+states the shorter one as `shortened_ms`, and the device publishes a removal when that ends, or at its next start.
+It also removes the obstacles that turn out to have ended during a power cut (`overdue_obstacles.py`).
+
+A report that changes nothing, and that nobody waits to have acknowledged, is *deferred*: only the last of several is
+published, with the rest of its lifetime, well before the previous event expires. So the obstacle ends when it would
+have. If the device fails meanwhile, that report is lost like any message at QoS 0, and the obstacle ends sooner.
+Nothing is deferred while a device reads the ages of obstacles (`age_readers.py`).
+
+A new or restored disk may start with lower versions than the lost one had reached. If an event of the lost disk then
+*outranks* one of this start, the device publishes its own again. It also does so when its clock steps forward: a new
+board dates an event by its origin's newest stamp, and would take the earlier ones for expired.
+
+A removed obstacle gives up its place in the limit, since a full world evicts removals first. Releases up to 0.9.0 evict
+the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
+"""
+
+# ruff: noqa: D102 - `StateWriter` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.geodetic import Origin
+from flockmq_agent.contract.limits import BOOT_BITS, DEFERRED_REPORT_MS, REPORTED_OBSTACLES_MAX
+from flockmq_agent.contract.messages import Obstacle, encode
+from flockmq_agent.contract.position_keys import PlacementError
+from flockmq_agent.contract.releases import Feature
+from flockmq_agent.contract.typed_names import id_for, unless_id
+from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.parts.events import CountEvent
+from flockmq_agent.operations.age_readers import AgeReaders
+from flockmq_agent.operations.overdue_obstacles import OverdueObstacles, lifetime_ms
+from flockmq_agent.operations.part import StateWriter
+from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
+from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
+from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.topics import TTL_MS_MAX
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.operations import Operation
+    from flockmq_agent.core.parts.base import Listeners
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_broker.api.topics import Delivered
+
+_MS: Final = 1_000_000
+_QUOTA: Final = CLASS_QUOTAS["obstacle"]
+RENEWAL_MARGIN_MS: Final = 1_000
+"""The least lifetime that is left when a deferred report is published: twice what a tree takes around a silent link."""
+CLOCK_STEP_MS: Final = 1_000
+"""A change of the wall clock between two checks that counts as a step. NTP slews it by at most 0.5 ms a second."""
+TOGETHER_MS: Final = 500
+"""Deferred reports that are due within this time are published together, or with a move, and so share a packet."""
+
+
+class _Reported(NamedTuple):
+    """The newest event of an obstacle."""
+
+    event: Obstacle
+    ends_ns: int
+    """When its own lifetime ends."""
+    kept_until_ns: int
+    """When the lifetimes of all events of the obstacle have ended."""
+    cost: int
+    """The memory that the event takes in every world."""
+    report: Obstacle | None = None
+    """The event as the agent has reported it; None if that was before this start."""
+    renewal_ns: int = 0
+    """Until when a report that changes nothing may be deferred."""
+    must_repeat: bool = False
+
+    def is_unchanged_by(self, event: Obstacle) -> bool:
+        """Return whether a report differs from the last published one only in its time."""
+        return self.report is not None and replace(self.report, at_ms=event.at_ms) == event
+
+
+class ReportedObstacles(StateWriter):
+    """The obstacles that agents have reported to one device."""
+
+    def __init__(self, context: PartContext) -> None:
+        super().__init__(context, KIND)
+        floor = context.config.floor or FloorConfig()
+        self._frame, self._origin = floor.frame, Origin(floor.origin, floor.extent_m)
+        self._reported: dict[str, _Reported] = {}
+        """By the id in the topic."""
+        self._age_readers = context.parts.require(AgeReaders)
+        self._overdue = OverdueObstacles(context.node, context.world)
+        self._first_incarnation = context.node.incarnation
+        self._forgotten_version = 0
+        """The highest version of a removal that has given up its place. Other devices may still have it."""
+        self._deferred: dict[str, tuple[Obstacle, int]] = {}
+        """By the id of a reported obstacle: its last report, if that is not published yet, and when it was made."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ns = 0
+        self._offset_ms = self._here.now_ms() - time.monotonic_ns() // _MS
+        """The difference between the wall clock and the monotonic one."""
+
+    def listens(self) -> Listeners:
+        return {"obstacle": self.resume}
+
+    def apply(self, operation: Operation) -> None:
+        """Report or remove an obstacle. Unlike other kinds, this one depends on who has sent the operation."""
+        name, *reports = operation.arguments
+        if operation.verb == "remove":
+            self._remove(name, operation.by)
+        elif self._report(name, reports[0], operation.by, is_awaited=operation.is_awaited):
+            self._emit(CountEvent([(OBSTACLES_COUNT, 1)]))
+
+    def _report(self, name: str, report: ReportObstacle, by: str, *, is_awaited: bool) -> bool:
+        """Publish an obstacle, and return whether it is new to the fleet.
+
+        A report that `is_awaited` is never deferred. Nor is a shared one: a device whose clock is behind can only
+        outrank the reports that it has seen.
+        """
+        obstacle, (x_m, y_m, frame) = id_for(name), self._place(report)
+        reported = self._known(obstacle, by)
+        newest, _ = (
+            self._world.floor_state.shared.newest(obstacle) if report.is_shared else (None, 0)
+        )
+        z_m, score = report.fields.get("z_m", report.fields.get("z")), report.fields.get("score")
+        follows_other = newest is not None and newest.device != self._here.device
+        event = Obstacle(
+            kind=report.kind, state="present", approach="", distance_m=0.0, version=0,
+            at_ms=max(self._here.now_ms(), newest.event.at_ms + follows_other if newest else 0),
+            ttl_ms=report.ttl_ms, x_m=x_m, y_m=y_m, z_m=_if_within(z_m, -1e8, 1e8), frame=frame,
+            score=_if_within(score, 0, 1), reported_by=by, typed_name=unless_id(name),
+            has_fleet_id=report.is_shared, further_fields=dict(report.fields),
+        )  # fmt: skip
+        now_ns = time.monotonic_ns()
+        may_wait = not (is_awaited or report.is_shared or self._age_readers.exist)
+        if (
+            may_wait
+            and reported
+            and now_ns < reported.renewal_ns
+            and reported.is_unchanged_by(event)
+        ):
+            self._deferred[obstacle] = event, now_ns
+            self._wake_by(reported.renewal_ns)
+        else:
+            self._publish(obstacle, event, reported)
+            if reported is not None:  # a new obstacle waits for nothing
+                self._join_packet(now_ns)
+        return newest is None and (reported is None or reported.event.state == "gone")
+
+    def _remove(self, name: str, by: str) -> None:
+        """Remove this device's report of an obstacle, if it has one."""
+        reported = self._known(obstacle := id_for(name), by)
+        if reported is not None and reported.event.state == "present":
+            self._publish_removal(obstacle, reported)
+        elif reported is None:
+            owners = [
+                device
+                for device, obstacle_id in self._world.snapshot().obstacles
+                if obstacle_id == obstacle
+            ]
+            if owners:
+                raise OperationRefused(
+                    f"the obstacle {name} was reported by {owners[0]}, not by this device",
+                    "remove it there, or let its lifetime end",
+                )
+
+    def _place(self, report: ReportObstacle) -> tuple[float, float, str]:
+        """Return x, y and the frame of a report. Raises OperationRefused if it has lat and lon that give none."""
+        own, frame = self._frame, report.frame
+        if frame in {"", own, f"/{own}"}:  # ROS 1 writes a slash before the name
+            frame = own
+        elif report.is_geodetic:
+            raise OperationRefused(
+                f'lat and lon give a position in "{own}", not in {frame!r}',
+                "leave out the key `frame`",
+            )
+        try:
+            x_m, y_m = (
+                self._origin.place(*report.position) if report.is_geodetic else report.position
+            )
+        except PlacementError as error:
+            reason, _, remedy = str(error).partition("; ")
+            raise OperationRefused(reason, remedy) from None
+        return x_m, y_m, frame
+
+    def resume(self, message: Delivered, _: object) -> None:
+        """Take over an obstacle from before this device's start, after the world has applied its event.
+
+        An event that was sent but not stored can return from a neighbour as a new message, without `rebuild`.
+        """
+        if message.origin != self._here.device:
+            return
+        if not (message.rebuild or message.incarnation < self._first_incarnation):
+            return
+        stored = self._world.obstacle_event(message.topic)
+        obstacle = message.topic.rpartition("/")[2]
+        if stored is None or not stored[0].reported_by:
+            return
+        event, kept_until_ns = stored
+        reported = self._reported.get(obstacle)
+        if reported is not None and reported.report is not None:
+            reported = reported._replace(
+                must_repeat=reported.must_repeat or reported.event.version < event.version
+            )
+        elif reported is None or reported.event.version < event.version:
+            ends_ns = (message.made_ns or time.monotonic_ns()) + lifetime_ms(event) * _MS
+            reported = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
+        self._reported[obstacle] = reported._replace(
+            kept_until_ns=max(reported.kept_until_ns, kept_until_ns)
+        )
+
+    def check(self) -> None:
+        """Forget the obstacles that all worlds have forgotten, and publish due removals and repetitions."""
+        now_ns = time.monotonic_ns()
+        before_ms, self._offset_ms = self._offset_ms, self._here.now_ms() - now_ns // _MS
+        if self._offset_ms - before_ms > CLOCK_STEP_MS:
+            self._reported = {
+                key: reported._replace(must_repeat=True) for key, reported in self._reported.items()
+            }
+        self._publish_deferred(now_ns)  # those that a full mesh has refused
+        self._end_overdue(now_ns)
+        for obstacle, reported in list(self._reported.items()):
+            if obstacle in self._deferred:
+                continue
+            if reported.kept_until_ns <= now_ns:
+                del self._reported[obstacle]
+            elif reported.ends_ns <= now_ns and reported.event.state == "present":
+                with suppress(Refused):  # the next call tries again
+                    self._publish_removal(obstacle, reported)
+            elif reported.must_repeat and reported.report is not None:
+                left_ms = max((reported.ends_ns - now_ns) // _MS, 1)
+                with suppress(Refused, OperationRefused):
+                    self._publish(
+                        obstacle, reported.report, reported, reported.report.ttl_ms - left_ms
+                    )
+
+    async def stop(self) -> None:
+        """Publish all deferred reports."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._publish_deferred(math.inf)
+
+    def _end_overdue(self, now_ns: int) -> None:
+        """End the obstacles from before a power cut whose true lifetime is over."""
+        for topic, event, kept_until_ns in self._overdue.find(now_ns):
+            reported = self._reported.get(obstacle := topic.rpartition("/")[2])
+            if reported is None:
+                # The next version belongs to the sensor or program. Of equal versions, the later event wins.
+                ttl_ms = min(math.ceil((kept_until_ns - now_ns) / _MS), TTL_MS_MAX)
+                removal = replace(event, state="gone", at_ms=self._here.now_ms(), ttl_ms=ttl_ms)
+                with suppress(Refused):  # the next check tries again
+                    self._here.publish_effect(topic, encode(removal))
+            elif reported.event == event:
+                self._reported[obstacle] = reported._replace(ends_ns=now_ns)
+
+    def _join_packet(self, now_ns: int) -> None:
+        """Publish the deferred reports that are due soon, since an event is about to be sent anyway."""
+        if self._timer is not None and self._timer_ns <= now_ns + TOGETHER_MS * _MS:
+            self._timer.cancel()
+            self._on_timer()
+
+    def _wake_by(self, due_ns: int) -> None:
+        if self._timer is not None:
+            if self._timer_ns <= due_ns:
+                return
+            self._timer.cancel()
+        self._timer_ns, delay_s = due_ns, (due_ns - time.monotonic_ns()) / 1e9
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer, until_ns = None, time.monotonic_ns() + TOGETHER_MS * _MS
+        if self._here.node.has_stopped:
+            return
+        self._publish_deferred(until_ns)
+        later = [
+            due
+            for obstacle in self._deferred
+            if (due := self._reported[obstacle].renewal_ns) > until_ns
+        ]
+        if later:
+            self._wake_by(min(later))
+
+    def _publish_deferred(self, until_ns: float) -> None:
+        """Publish the deferred reports that are due by then, each with the rest of its lifetime."""
+        for obstacle, (event, made_ns) in list(self._deferred.items()):
+            if (reported := self._reported[obstacle]).renewal_ns > until_ns:
+                continue
+            waited_ms = (time.monotonic_ns() - made_ns) // _MS
+            with suppress(Refused, OperationRefused):  # `check` tries again
+                if waited_ms < event.ttl_ms:
+                    self._publish(obstacle, event, reported, waited_ms)
+                self._deferred.pop(obstacle, None)
+
+    def _known(self, obstacle: str, by: str) -> _Reported | None:
+        """Return what was last reported of an obstacle. Raises OperationRefused if `by` may not change it."""
+        reported, stored = (
+            self._reported.get(obstacle),
+            self._world.obstacle_event(self._prefix + obstacle),
+        )
+        if stored and stored[0].state == "present" and not stored[0].reported_by:
+            raise OperationRefused(
+                f"the id {obstacle} is in use by a sensor or for raw events", "choose another id"
+            )
+        if reported and by not in {self._here.device, reported.event.reported_by}:
+            raise OperationRefused(
+                f"the obstacle {obstacle} was reported by {reported.event.reported_by}",
+                "choose another id",
+            )
+        return reported
+
+    def _publish_removal(self, obstacle: str, reported: _Reported) -> None:
+        at_ms = max(self._here.now_ms(), reported.event.at_ms if reported.event.has_fleet_id else 0)
+        removal = replace(
+            reported.event, state="gone", at_ms=at_ms, ttl_ms=1, shortened_ms=0, further_fields={}
+        )
+        self._publish(obstacle, removal, reported)
+
+    def _publish(
+        self, obstacle: str, report: Obstacle, reported: _Reported | None, waited_ms: int = 0
+    ) -> None:
+        """Publish a report with the next version, and with at least the rest of its lifetime."""
+        event = replace(report, ttl_ms=report.ttl_ms - waited_ms) if waited_ms else report
+        here, topic, now_ns = self._here, self._prefix + obstacle, time.monotonic_ns()
+        version = max(here.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
+        ends_ns = kept_until_ns = now_ns + event.ttl_ms * _MS
+        renewal_ns = now_ns + _deferral_ms(event.ttl_ms) * _MS
+        own = reported and (reported.event, reported.kept_until_ns)
+        for earlier, until_ns in filter(None, (own, self._world.obstacle_event(topic))):
+            version, kept_until_ns = max(version, earlier.version + 1), max(kept_until_ns, until_ns)
+        if (ttl_ms := min((kept_until_ns - now_ns) // _MS, TTL_MS_MAX)) > event.ttl_ms:
+            shortened_ms = event.ttl_ms if event.state == "present" else 0
+            event = replace(event, ttl_ms=ttl_ms, shortened_ms=shortened_ms)
+        payload = encode(event := replace(event, version=version))
+        cost = _QUOTA.cost(payload)
+        if event.state == "present" and (reported is None or cost > reported.cost):
+            self._make_room(obstacle, cost)
+        shown = reported.event if reported and now_ns < reported.ends_ns else None
+        is_update = shown is not None and (shown.state, shown.kind) == ("present", event.kind)
+        here.publish_effect(topic, payload, is_update=is_update)
+        self._deferred.pop(obstacle, None)
+        self._reported[obstacle] = _Reported(
+            event, ends_ns, kept_until_ns, cost, report, renewal_ns
+        )
+
+    def _make_room(self, obstacle: str, cost: int) -> None:
+        """Forget removed obstacles until an event fits the limits. Raises OperationRefused."""
+        others = {key: other for key, other in self._reported.items() if key != obstacle}
+        cost += sum(other.cost for other in others.values())
+        while len(others) >= REPORTED_OBSTACLES_MAX or cost > _QUOTA.safe_bytes:
+            removed = next(
+                (key for key, other in others.items() if other.event.state == "gone"), ""
+            )
+            if not removed:
+                raise OperationRefused(
+                    f"this device has {len(others)} obstacles, which fill its quota",
+                    "use the same id for the same obstacle, a shorter ttl_s, or fewer extra fields",
+                )
+            if older := self._world.devices_without(Feature.SHARED_STATE):
+                raise OperationRefused(
+                    f"this device has {len(others)} obstacles, and removed ones count until their lifetime ends",
+                    f"upgrade {older[0]}, use the same id for the same obstacle, or set a shorter ttl_s",
+                )
+            cost -= others.pop(removed).cost
+            version = self._reported.pop(removed).event.version
+            self._forgotten_version = max(self._forgotten_version, version)
+
+
+def _deferral_ms(ttl_ms: int) -> int:
+    """Return for how long after an event with this lifetime unchanged reports may wait. It may be negative."""
+    return min(DEFERRED_REPORT_MS, ttl_ms // 2, ttl_ms - RENEWAL_MARGIN_MS)
+
+
+def _if_within(value: object, least: float, most: float) -> float | None:
+    """Return a further field as the event's own, if it is a number in that field's range."""
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        return None
+    return value if least <= value <= most else None
