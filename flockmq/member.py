@@ -117,11 +117,11 @@ class FleetClient:
         """Seed the world from a device's report on WORLD_TOPIC, which has values that the mesh does not resend."""
         now_ns = time.monotonic_ns()
         for topic, fields in _values(report):
-            made_ns = now_ns - int(fields.pop("age_ms", 0)) * 1_000_000
+            published_ns = now_ns - int(fields.pop("age_ms", 0)) * 1_000_000
             message = Delivered(
                 "", 0, 0, 0, topic, orjson.dumps(fields), retained=False, rebuild=False
             )
-            self.world.apply(message, made_ns)
+            self.world.apply(message, published_ns)
         self._changes.notify()
 
     async def snapshot(self) -> Snapshot:

@@ -90,7 +90,9 @@ class _Reports(Watcher):
         ages = {}
         for key, times in self.times_ns.items():
             spans = pairwise([*times, (now_ns, 0)])
-            ages[key] = max(next_ns - made_ns for (_, made_ns), (next_ns, _) in spans) // MS
+            ages[key] = (
+                max(next_ns - published_ns for (_, published_ns), (next_ns, _) in spans) // MS
+            )
             del times[:-1]
         return ages
 

@@ -250,7 +250,7 @@ class StandInNode:
     ) -> Delivered:
         return Delivered(
             self.device, self.incarnation, self.clock(), 0, topic, payload, retained,
-            rebuild=False, made_ns=0 if retained else time.monotonic_ns(), properties=properties,
+            rebuild=False, published_ns=0 if retained else time.monotonic_ns(), properties=properties,
         )  # fmt: skip
 
     def _receive(self, message: Delivered) -> None:
@@ -259,7 +259,11 @@ class StandInNode:
 
     def _receive_leased(self, message: Any, sent_s: float | None) -> None:
         event = DeliveryEvent(
-            message.origin, message.incarnation, [message], rebuild=False, made_ns=message.made_ns
+            message.origin,
+            message.incarnation,
+            [message],
+            rebuild=False,
+            published_ns=message.published_ns,
         )
         if self._leases.admit(message, event):
             self._to_subscribers(message.topic, message.payload, sent_s)

@@ -131,7 +131,7 @@ class ObstacleChecks(Part):
         if trail is None or message.rebuild:
             trail = _Trail(event.typed_name or message.topic.rpartition("/")[2], place, now_s)
         trail.move(place, now_s)
-        trail.ends_s = (message.made_ns / 1e9 or now_s) + max(event.ttl_ms / 1000, SHOWN_S)
+        trail.ends_s = (message.published_ns / 1e9 or now_s) + max(event.ttl_ms / 1000, SHOWN_S)
         trail.is_on_map = bool(event.reported_by) or event.frame in {"", self._floor.frame}
         is_comparable = self._floor.origin and event.frame == self._floor.frame
         trail.degrees = degrees_in(event.further_fields) if is_comparable else None

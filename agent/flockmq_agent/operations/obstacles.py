@@ -211,7 +211,7 @@ class ReportedObstacles(StateWriter):
                 must_repeat=reported.must_repeat or reported.event.version < event.version
             )
         elif reported is None or reported.event.version < event.version:
-            ends_ns = (message.made_ns or time.monotonic_ns()) + lifetime_ms(event) * _MS
+            ends_ns = (message.published_ns or time.monotonic_ns()) + lifetime_ms(event) * _MS
             reported = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
         self._reported[obstacle] = reported._replace(
             kept_until_ns=max(reported.kept_until_ns, kept_until_ns)
@@ -290,10 +290,10 @@ class ReportedObstacles(StateWriter):
 
     def _publish_deferred(self, until_ns: float) -> None:
         """Publish the deferred reports that are due by then, each with the rest of its lifetime."""
-        for obstacle, (event, made_ns) in list(self._deferred.items()):
+        for obstacle, (event, published_ns) in list(self._deferred.items()):
             if (reported := self._reported[obstacle]).renewal_ns > until_ns:
                 continue
-            waited_ms = (time.monotonic_ns() - made_ns) // _MS
+            waited_ms = (time.monotonic_ns() - published_ns) // _MS
             with suppress(Refused, OperationRefused):  # `check` tries again
                 if waited_ms < event.ttl_ms:
                     self._publish(obstacle, event, reported, waited_ms)

@@ -128,7 +128,11 @@ class Endings:
         """
         for source in sources if rule.path.kind == "sensor" else ():
             last = last_measured(self._world.all_readings.get(source), rule.path.field)
-            if last and last.message is None and self._now_ns - last.made_ns <= rule.fresh_ms * 1e6:
+            if (
+                last
+                and last.message is None
+                and self._now_ns - last.published_ns <= rule.fresh_ms * 1e6
+            ):
                 return True
         return rests_on_failed_record(rule, self._world)
 

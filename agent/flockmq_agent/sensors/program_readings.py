@@ -67,7 +67,7 @@ class ProgramReadings:
             ):
                 del reading[READING_NAME_KEY]
                 name = typed
-            captured_ns = message.made_ns or time.monotonic_ns()
+            captured_ns = message.published_ns or time.monotonic_ns()
             self._emit(ProgramReadingEvent(Observation(captured_ns, reading, name=name)))
 
     def problems(self) -> Iterator[ProblemFinding]:

@@ -108,4 +108,4 @@ def _with_age(value: Heard[Any], now_ns: int) -> dict[str, Any]:
 
 
 def _age_ms(value: Heard[Any], now_ns: int) -> int:
-    return (now_ns - value.made_ns) // 1_000_000
+    return (now_ns - value.published_ns) // 1_000_000

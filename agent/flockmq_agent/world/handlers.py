@@ -85,4 +85,4 @@ class Handlers:
 
 def _store_heard(view: View[Any, Any], key: Any, value: Any, message: Applied, now_ns: int) -> None:
     """Store a value together with the times of its publication and arrival."""
-    view.set(key, heard_since(value, now_ns, message.clock, getattr(message, "made_ns", 0)))
+    view.set(key, heard_since(value, now_ns, message.clock, getattr(message, "published_ns", 0)))

@@ -10,7 +10,7 @@ class Applied(Protocol):
     """A message to apply to the world, as the node delivers it.
 
     Programs may pass their own message objects. These may lack two attributes of `Delivered` that
-    release 0.1.0 did not have: `incarnation` (default 0) and `made_ns` (default: the current time).
+    release 0.1.0 did not have: `incarnation` (default 0) and `published_ns` (default: the current time).
     """
 
     @property

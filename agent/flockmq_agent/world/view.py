@@ -35,9 +35,14 @@ class Heard(NamedTuple, Generic[ValueT]):
     """The writer's hybrid logical clock."""
 
     @property
-    def made_ns(self) -> int:
+    def published_ns(self) -> int:
         """The monotonic time from which the age counts. For a reading or result, it includes the transit."""
         return self.heard_ns
+
+    @property
+    def made_ns(self) -> int:
+        """The name of `published_ns` up to release 0.11.0."""
+        return self.published_ns
 
 
 class _Travelled(Heard[ValueT]):
@@ -49,16 +54,16 @@ class _Travelled(Heard[ValueT]):
         return repr(Heard(*self))
 
     @property
-    def made_ns(self) -> int:
+    def published_ns(self) -> int:
         return self.heard_ns - self.travelled_ns
 
 
-def heard_since(message: ValueT, heard_ns: int, clock: int, made_ns: int) -> Heard[ValueT]:
-    """Return a `Heard` whose age counts from `made_ns`, or from its arrival if that is 0."""
-    if not 0 < made_ns < heard_ns:
+def heard_since(message: ValueT, heard_ns: int, clock: int, published_ns: int) -> Heard[ValueT]:
+    """Return a `Heard` whose age counts from `published_ns`, or from its arrival if that is 0."""
+    if not 0 < published_ns < heard_ns:
         return Heard(message, heard_ns, clock)
     heard = _Travelled(message, heard_ns, clock)
-    heard.travelled_ns = heard_ns - made_ns
+    heard.travelled_ns = heard_ns - published_ns
     return heard
 
 
@@ -90,7 +95,7 @@ def last_measured(heard: object, field: str) -> Heard[Any] | None:
 
 def complete_ns(reading: Heard[Any]) -> int | None:
     """Return when the newest reading of a sensor without any failed measurement was made; None if there was none."""
-    return reading.complete_ns if isinstance(reading, PartlyFailed) else reading.made_ns
+    return reading.complete_ns if isinstance(reading, PartlyFailed) else reading.published_ns
 
 
 def _partly_failed(
@@ -106,14 +111,14 @@ def _partly_failed(
         )
 
     failed = PartlyFailed(_without(reading.message, OMITTED_KEY), reading.heard_ns, reading.clock)
-    failed.travelled_ns = reading.heard_ns - reading.made_ns
+    failed.travelled_ns = reading.heard_ns - reading.published_ns
     failed.last_values = {field: last_value(field) for field in failure.fields}
     failed.complete_ns = None if before is None else complete_ns(before)
     return failed
 
 
 def _with_message(heard: Heard[Any], message: ValueT) -> Heard[ValueT]:
-    return heard_since(message, heard.heard_ns, heard.clock, heard.made_ns)
+    return heard_since(message, heard.heard_ns, heard.clock, heard.published_ns)
 
 
 def _without(fields: Mapping[str, Any], key: str) -> Mapping[str, Any]:
@@ -261,10 +266,10 @@ class ReadingView:
         self._deleted_ns.pop(key, None)
         self.failures.note_recovery(key)
 
-    def made_ns(self, key: Key) -> int:
+    def published_ns(self, key: Key) -> int:
         """Return the monotonic time from which the age of a stored reading or deletion counts."""
         heard = self.get(key)
-        return self._deleted_ns[key] if heard is None else heard.made_ns
+        return self._deleted_ns[key] if heard is None else heard.published_ns
 
     def names(self, device: str) -> list[str]:
         """Return the names of a device's readings."""

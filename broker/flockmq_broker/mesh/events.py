@@ -33,7 +33,7 @@ class DeliveryEvent(NamedTuple):
     rebuild: bool
     """Whether the messages are history, which is replayed to rebuild the agent's world state. Subscribers get only the
     retained values among them that are new to this device."""
-    made_ns: int = 0
+    published_ns: int = 0
     """The earliest possible time of publishing, on this device's monotonic clock; 0 if the messages do not expire."""
     late: bool = False
     """Whether a neighbour resent the messages on request, so they may be older than earlier deliveries."""
@@ -44,8 +44,8 @@ class DeliveryEvent(NamedTuple):
     is_will: bool = False
     """Whether the only message is a will that another device has published."""
     is_untimed: bool = False
-    """Whether `made_ns` may be too late, because the messages crossed a link of release 0.5.0 or earlier, which does
-    not measure transit time. This is known for best-effort messages only."""
+    """Whether `published_ns` may be too late, because the messages crossed a link of release 0.5.0 or earlier, which
+    does not measure transit time. This is known for best-effort messages only."""
     waited: dict[int, int] | None = None
     """By message stamp: when a message of this device began to wait for its publication. The driver fills this in."""
 

@@ -230,7 +230,7 @@ class NodeCore:
         Callbacks that subscribed with `takes_previews` have received that event, or are about to get it.
         """
         bundle = self._mesh.newest_events.bundle_of(origin, topic)
-        return None if bundle is None else (bundle.events[topic].payload, bundle.made_ns)
+        return None if bundle is None else (bundle.events[topic].payload, bundle.published_ns)
 
     def take_dated_events(self) -> dict[str, tuple[bytes, int]]:
         """Return by topic this device's newest obstacle events from before a power cut, and when they were published.

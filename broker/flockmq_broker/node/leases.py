@@ -185,7 +185,7 @@ class Leases:
         is_kept = message.qos > 0 or message.retained
         if event.origin == self._device:  # checked before, unless it is older than the claim
             return not (is_kept and topic in self.exclusive)
-        lease = read_lease(properties) if event.made_ns and not is_kept else None
+        lease = read_lease(properties) if event.published_ns and not is_kept else None
         via = message.flags >> VIA_SHIFT
         fits = may_be_leased(topic) and len(message.payload) <= PAYLOAD_BYTES_MAX
         if lease is not None and fits and not (via or event.is_will):
@@ -260,10 +260,10 @@ class Leases:
                 remedy = f"if that device replaces {ownership.owner}, run `flockmq fleet remove {ownership.owner}`"
                 self._report(f"{topic} by the command of {origin}: {remedy}")
             return False
-        sent_ms = event.made_ns // MS
+        sent_ms = event.published_ns // MS
         there_ms, wall_ms = lease.until_ms - lease.left_ms, wall_ms_of(message.clock)
         if event.is_untimed:
-            sent_ms = state.quickest.made_ms(
+            sent_ms = state.quickest.published_ms(
                 (origin, event.incarnation), there_ms, wall_ms, sent_ms
             )
         else:

@@ -28,7 +28,9 @@ class QuickestDelivery:
         self._publisher, self._offset_ms = publisher, float(seen_ms - sent_ms)
         self._sent_ms, self._wall_ms = sent_ms, wall_ms
 
-    def made_ms(self, publisher: tuple[str, int], sent_ms: int, wall_ms: int, seen_ms: int) -> int:
+    def published_ms(
+        self, publisher: tuple[str, int], sent_ms: int, wall_ms: int, seen_ms: int
+    ) -> int:
         """Return when a message was published, on this device's clock.
 
         Args:

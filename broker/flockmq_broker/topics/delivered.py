@@ -30,13 +30,18 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
     rebuild: bool
     flags: int = 0
     """The flags of the wire format; see flockmq_broker/mesh/wire/bundle.py."""
-    made_ns: int = 0
+    published_ns: int = 0
     """The earliest time at which it was published, on this device's monotonic clock. 0 if it does not expire, unless it
     has waited to be read by this device."""
     properties: bytes = b""
     """The message's MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py)."""
     is_preview: bool = False
     """Whether this is a copy of an obstacle's newest event, which comes ahead of its stream."""
+
+    @property
+    def made_ns(self) -> int:
+        """The name of `published_ns` up to release 0.11.0."""
+        return self.published_ns
 
     @property
     def qos(self) -> int:
@@ -56,7 +61,7 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
 
 def batch_of(event: DeliveryEvent) -> list[Delivered]:
     """Return the messages that one event of the mesh delivers, in order."""
-    origin, incarnation, messages, rebuild, made_ns = event[:5]
+    origin, incarnation, messages, rebuild, published_ns = event[:5]
     waited = event.waited
     return [
         Delivered(
@@ -69,7 +74,7 @@ def batch_of(event: DeliveryEvent) -> list[Delivered]:
             bool(m.flags & FLAG_RETAINED),
             rebuild,
             m.flags,
-            waited.get(m.clock, made_ns) if waited else made_ns,
+            waited.get(m.clock, published_ns) if waited else published_ns,
             m.properties,
         )
         for m in messages

@@ -35,9 +35,11 @@ class SlowReader(Part):
         return "far" not in topic
 
     def receive(self, *scans):
-        made_ns = time.monotonic_ns() - 2 * backlog.LATE_NS
+        published_ns = time.monotonic_ns() - 2 * backlog.LATE_NS
         for device, at in scans:
-            self.parts.deliver([report(device, track("1-a", at, 0), at=at, made_ns=made_ns)])
+            self.parts.deliver(
+                [report(device, track("1-a", at, 0), at=at, published_ns=published_ns)]
+            )
 
 
 async def test_overloaded_device_takes_its_own_scan_then_the_newest_near_ones(monkeypatch):

@@ -23,11 +23,21 @@ PATH = "sensor/pi/s/x"
 
 def deliver(pi, values, age_s=0, origin="pi"):
     """Pass readings to the device as its node does after they have waited."""
-    made_ns, topic = time.monotonic_ns() - age_s * SECOND, f"flock/v1/home/sensor/{origin}/s"
+    published_ns, topic = time.monotonic_ns() - age_s * SECOND, f"flock/v1/home/sensor/{origin}/s"
     payloads = [json.dumps({"x": each}).encode() for each in values]
     pi.device._parts.deliver(
         [
-            Delivered(origin, 1, time.time_ns() + at, 0, topic, each, False, False, made_ns=made_ns)
+            Delivered(
+                origin,
+                1,
+                time.time_ns() + at,
+                0,
+                topic,
+                each,
+                False,
+                False,
+                published_ns=published_ns,
+            )
             for at, each in enumerate(payloads)
         ]
     )

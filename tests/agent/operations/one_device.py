@@ -128,7 +128,9 @@ class OneDevice:
     def _publish(self, topic, payload, *, is_update=False):
         if self.is_full:
             raise Refused("the mesh is full")
-        message = delivered("a", clock(next(_CLOCKS)), topic, payload, made_ns=time.monotonic_ns())
+        message = delivered(
+            "a", clock(next(_CLOCKS)), topic, payload, published_ns=time.monotonic_ns()
+        )
         self.published.append(message)
         self.are_updates.append(is_update)
         asyncio.get_running_loop().call_soon(self.deliver, message)

@@ -150,7 +150,7 @@ async def test_deferred_report_shares_the_turn_of_a_move():
             device.on_message(REPORT, rock())
             await asyncio.sleep(0.45)
         assert len(device.published) == 8
-        assert len({each.made_ns for each in device.published}) == 6
+        assert len({each.published_ns for each in device.published}) == 6
 
 
 @virtual

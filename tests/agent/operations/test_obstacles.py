@@ -169,10 +169,10 @@ async def test_stored_event_that_has_expired_is_not_taken_over():
 
 async def test_id_of_a_sensor_is_refused_until_its_obstacle_has_gone():
     device = OneDevice()
-    device.deliver(replace(obstacle("a", "r", version=2**40), made_ns=0, rebuild=True))
+    device.deliver(replace(obstacle("a", "r", version=2**40), published_ns=0, rebuild=True))
     with pytest.raises(ValueError, match="in use by a sensor"):
         await report(device)
-    device.deliver(replace(obstacle("a", "r", version=2**41, state="gone"), made_ns=0))
+    device.deliver(replace(obstacle("a", "r", version=2**41, state="gone"), published_ns=0))
     assert (await report(device)).version > 2**41
 
 

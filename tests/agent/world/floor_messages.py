@@ -21,7 +21,7 @@ def scan(*tracks, device="camera", sensor="door", covers=HALL, ttl_ms=1_000, **f
         frame="hall", ttl_ms=ttl_ms, period_ms=100, tracks=tracks, covers=covers, **fields
     )
     topic = topic_names.tracks_topic(site=SITE, device=device, sensor=sensor)
-    return delivered(device, clock(next(_AT)), topic, report, made_ns=0)
+    return delivered(device, clock(next(_AT)), topic, report, published_ns=0)
 
 
 def pose(x, y, heading=0.0, device="robot"):

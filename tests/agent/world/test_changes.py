@@ -35,7 +35,9 @@ class Watched:
         await asyncio.wait_for(self._reading, 0.01)
 
     def deliver(self, *messages):
-        self.world.apply_batch([replace(each, made_ns=0) for each in messages], time.monotonic_ns())
+        self.world.apply_batch(
+            [replace(each, published_ns=0) for each in messages], time.monotonic_ns()
+        )
         for notify in self._subscribers:
             notify(messages)
 

@@ -24,7 +24,9 @@ PRESS = ((4, -1), (6, -1), (6, 1), (4, 1))
 
 def scan(x_m, *tracks, at=250, **fields):
     covers = Coverage(((x_m - 9, -9), (x_m + 9, -9), (x_m + 9, 9), (x_m - 9, 9)))
-    return report(f"at-{x_m}", *tracks, covers=covers, at=at, made_ns=NOW_NS + at * MS, **fields)
+    return report(
+        f"at-{x_m}", *tracks, covers=covers, at=at, published_ns=NOW_NS + at * MS, **fields
+    )
 
 
 def pose(*place, at=1):

@@ -94,7 +94,7 @@ def test_expiry_does_not_depend_on_the_observers_clock(wrong_ms):
     subject = World(SITE, "j-1")
     subject.expire_until(100 * S)
     event = obstacle(at=clock(wrong_ms), ttl_ms=9_000)
-    assert subject.apply(replace(event, made_ns=99 * S), 100 * S) is Outcome.APPLIED
+    assert subject.apply(replace(event, published_ns=99 * S), 100 * S) is Outcome.APPLIED
     assert subject.expire_until(108 * S - 1) == 0
     assert subject.expire_until(108 * S) == 1
 
@@ -523,7 +523,7 @@ def test_result_is_passed_on_for_a_second_after_its_arrival(subject):
 def test_events_are_passed_on_until_they_expire_and_include_removals(subject):
     short, gone = obstacle(ttl_ms=1_000), obstacle(name="o-2", state="gone", ttl_ms=9_000)
     subject.apply_batch([short, gone], 1)
-    assert subject.obstacle_event(gone.topic)[1] == gone.made_ns + 9 * S
+    assert subject.obstacle_event(gone.topic)[1] == gone.published_ns + 9 * S
     assert list(subject.obstacle_events(5 * S)) == [(gone.topic, gone.payload)]
     assert subject.obstacle_event(short.topic) is None
 
@@ -542,7 +542,7 @@ def test_link_that_is_up_does_not_shorten_the_timeout(subject):
 
 
 def test_track_report_is_ordered_like_a_reading_and_expires_like_an_obstacle(subject):
-    older, newer = scan(thing(1, 0, 0)), replace(scan(thing(2, 5, 5)), made_ns=9 * S)
+    older, newer = scan(thing(1, 0, 0)), replace(scan(thing(2, 5, 5)), published_ns=9 * S)
     assert subject.apply_batch([newer, older], 9 * S) == [Outcome.APPLIED, Outcome.STALE]
     subject.expire_until(10 * S - 1)
     assert subject.apply(newer, 10 * S) is Outcome.STALE

@@ -56,7 +56,7 @@ def test_removed_device_leaves_every_view(world):
 def test_deleted_status_removes_what_is_not_retained_except_own_readings(world):
     world.apply_batch([status("j-1"), measurement("j-1", x=1)], S)
     world.apply_batch(
-        [replace(deletion(status(each), at=1), made_ns=0) for each in ("j-1", "j-2")], S
+        [replace(deletion(status(each), at=1), published_ns=0) for each in ("j-1", "j-2")], S
     )
     assert (shown(world, "j-2"), shown(world, "j-1")) == (INFLUENCE | {"links"}, {"all_readings"})
 

@@ -25,7 +25,7 @@ def snapshot_of(*messages):
 
 
 def beat(device, made_s, sequence=1):
-    return replace(heartbeat(device, sequence=sequence), made_ns=made_s * S)
+    return replace(heartbeat(device, sequence=sequence), published_ns=made_s * S)
 
 
 def test_state_of_a_device_follows_its_heartbeats_or_else_its_status():
@@ -73,10 +73,10 @@ def test_age_of_the_longest_silent_device_is_forgotten_for_a_new_one(monkeypatch
 
 @pytest.mark.parametrize(("made_s", "expected_s"), [(0, 10), (7, 7), (12, 10)])
 def test_age_of_a_reading_or_result_includes_its_transit_time(made_s, expected_s):
-    sent = (replace(each, made_ns=made_s * S) for each in (measurement(x=1), inference()))
+    sent = (replace(each, published_ns=made_s * S) for each in (measurement(x=1), inference()))
     world = snapshot_of(*sent)
     for heard in (*world.all_readings.values(), *world.inferences.values()):
-        assert (heard.heard_ns, heard.made_ns) == (10 * S, expected_s * S)
+        assert (heard.heard_ns, heard.published_ns) == (10 * S, expected_s * S)
 
 
 def test_objects_are_those_of_all_floors_and_the_obstacles_without_a_place():

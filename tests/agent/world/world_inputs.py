@@ -35,7 +35,7 @@ def delivered(origin, at, topic, message, **changes):
         payload,
         retained=placed.retained,
         rebuild=False,
-        made_ns=0
+        published_ns=0
         if any(f"/{each}/" in topic for each in ("sensor", "inference", "link"))
         else at_ns(at),
     )

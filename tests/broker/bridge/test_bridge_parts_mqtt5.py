@@ -131,9 +131,11 @@ class NothingRetained:
 
 def value(topic, payload, clock, *, expiry_s=0, rebuild=False):
     properties = expiry(expiry_s) if expiry_s else b""
-    made_ns = 10**12 if expiry_s else 0
+    published_ns = 10**12 if expiry_s else 0
     flags = 1 << QOS_SHIFT | FLAG_RETAINED
-    return Delivered("b", 1, clock, 0, topic, payload, True, rebuild, flags, made_ns, properties)
+    return Delivered(
+        "b", 1, clock, 0, topic, payload, True, rebuild, flags, published_ns, properties
+    )
 
 
 def test_value_that_a_new_gateway_learns_as_history_is_sent_and_one_from_its_disk_is_not():

@@ -12,7 +12,9 @@ class Ages(Watcher):
 
     def delivered(self, now_ns, name, event):
         for message in event.messages if name == self.device else ():
-            self.got.append(((now_ns - int(message.payload)) / MS, (now_ns - event.made_ns) / MS))
+            self.got.append(
+                ((now_ns - int(message.payload)) / MS, (now_ns - event.published_ns) / MS)
+            )
 
 
 def send(network, topic="t", **options):

@@ -118,4 +118,4 @@ def test_message_that_does_not_expire_has_no_age():
     a.finish_bundles(graph.now_ns)
     for data in a.frames_to_send("b", 1 << 20, graph.now_ns):
         b.receive("a", data, graph.now_ns)
-    assert [each.made_ns for each in (*a.events, *b.events)] == [0, 0]
+    assert [each.published_ns for each in (*a.events, *b.events)] == [0, 0]

@@ -97,7 +97,7 @@ def delivered(network, name):
 
         def delivered(self, now_ns, device, event):
             if device == name:
-                made_ms = (now_ns - event.made_ns) // 10**6 if event.made_ns else None
+                made_ms = (now_ns - event.published_ns) // 10**6 if event.published_ns else None
                 found.extend((message.payload, made_ms) for message in event.messages)
 
     network.watchers.append(Watcher())

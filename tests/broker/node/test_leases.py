@@ -141,14 +141,14 @@ def test_each_timed_message_replaces_the_reference_for_estimating_ages():
     quickest = QuickestDelivery()
     quickest.reset(("a", 1), 0, 70_000, 100)
     quickest.reset(("a", 1), 100, 70_100, 600)
-    assert quickest.made_ms(("a", 1), 200, 70_200, 900) == 700
+    assert quickest.published_ms(("a", 1), 200, 70_200, 900) == 700
 
 
 def test_untimed_publisher_counts_again_as_soon_as_it_wakes_from_suspension():
     quickest = QuickestDelivery()
-    assert quickest.made_ms(("a", 1), 0, 70_000, 500) == 500
-    assert quickest.made_ms(("a", 1), 100, 70_100, 1_600) == 600
-    assert quickest.made_ms(("a", 1), 200, 79_200, 9_700) == 9_700
+    assert quickest.published_ms(("a", 1), 0, 70_000, 500) == 500
+    assert quickest.published_ms(("a", 1), 100, 70_100, 1_600) == 600
+    assert quickest.published_ms(("a", 1), 200, 79_200, 9_700) == 9_700
 
 
 @on_virtual_time

@@ -231,7 +231,7 @@ async def test_age_of_a_report_includes_its_wait_for_the_device(waited_s, is_old
     local._mesh.publish = lambda *_, **given: options.update(given)
     since_ns = time.monotonic_ns() - waited_s * 10**9
     local.publish("flock/v1/s/tracks/a/eye", b"{}", 0, retained=False, since_ns=since_ns)
-    assert options["made_ns"] == since_ns * is_old
+    assert options["published_ns"] == since_ns * is_old
 
 
 @pytest.mark.interpreted

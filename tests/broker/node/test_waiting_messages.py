@@ -21,7 +21,7 @@ SCAN, POSE = "local/flockmq/scan/lidar", "flock/v1/home/sensor/a/pose"
 def made_at(node, *topics):
     made = {}
     node.subscribe(
-        lambda batch: made.update({m.payload: m.made_ns for m in batch}), prefixes=topics
+        lambda batch: made.update({m.payload: m.published_ns for m in batch}), prefixes=topics
     )
     return made
 

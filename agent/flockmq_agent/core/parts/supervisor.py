@@ -198,8 +198,8 @@ class PartSupervisor:
 
     def deliver(self, batch: Sequence[Delivered]) -> None:
         """Apply a batch of messages to the world, then pass each message and its outcome to the listeners."""
-        made_ns, origin = batch[0].made_ns, batch[0].origin
-        age_ns = time.monotonic_ns() - made_ns if made_ns else 0
+        published_ns, origin = batch[0].published_ns, batch[0].origin
+        age_ns = time.monotonic_ns() - published_ns if published_ns else 0
         if age_ns > LATE_NS and origin != self._world.device:
             batch = self._backlog.admit(batch)
         if age_ns > READING_MS * 1_000_000:

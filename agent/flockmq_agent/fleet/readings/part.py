@@ -162,7 +162,7 @@ class ReadingsPart(Part):
             before = quiet_before(message.incarnation, resources.at_ms)
             difference = resources.quiet - self._replica.checksum(device, before)
             if not difference:
-                self._world.readings.verify(device, message.made_ns)
+                self._world.readings.verify(device, message.published_ns)
             self._compare(message, difference, before)
             has_absent = resources.absent and self._absent
             self._compare(

@@ -106,7 +106,7 @@ class ReadingsReplica:
     def copy(self, device: str, name: str, now_ns: int) -> Reading:
         """Return a copy of a reading that the world has."""
         register = self._world.readings.registers(device)[name]
-        age_ms = (now_ns - self._world.readings.made_ns((device, name))) // _MS
+        age_ms = (now_ns - self._world.readings.published_ns((device, name))) // _MS
         return Reading(device, name, register.stamp[:2], register.payload, min(age_ms, AT_MS_MAX))
 
     def merge(self, reading: Reading, at_ns: int) -> bool:

@@ -47,7 +47,7 @@ class TypedReadings:
         if remember(self._may_exist, typed.topic, _is_reading(copy)) or deletes:
             with suppress(Refused):  # as for any reading while the mesh is full
                 here.node.publish_nowait(
-                    typed.topic, copy, qos=message.qos, properties=message.properties, since_ns=message.made_ns
+                    typed.topic, copy, qos=message.qos, properties=message.properties, since_ns=message.published_ns
                 )  # fmt: skip
 
     def review(self) -> None:

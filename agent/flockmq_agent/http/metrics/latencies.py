@@ -70,8 +70,8 @@ class LatencyHistograms:
         """Record the wait of a delivery, whose messages share one origin and creation time."""
         if (
             isinstance(event, DeliveryEvent)
-            and event.made_ns
+            and event.published_ns
             and not event.rebuild
             and event.origin != self._device
         ):
-            self._waits.add(max(0, time.monotonic_ns() - event.made_ns) / 1e9)
+            self._waits.add(max(0, time.monotonic_ns() - event.published_ns) / 1e9)

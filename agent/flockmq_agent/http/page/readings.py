@@ -62,12 +62,12 @@ async def find_readings(
     rows: list[tuple[str, Any, int | None]] = []
     more, devices = 0, set()
     messages = ((kind, *entry) for kind in KINDS for entry in _sorted(world, kind))
-    for number, (kind, device, name, message, _, made_ns) in enumerate(messages):
+    for number, (kind, device, name, message, _, published_ns) in enumerate(messages):
         if number % SEARCH_MESSAGES == SEARCH_MESSAGES - 1:
             await asyncio.sleep(0)  # yield to the event loop
         if kind == "sensor":
             devices.add(device)
-        age_ms = None if made_ns is None else max(0, now_ns - made_ns) // 1_000_000
+        age_ms = None if published_ns is None else max(0, now_ns - published_ns) // 1_000_000
         is_quiet = age_ms is not None and age_ms > QUIET_S * 1_000
         prefix = f"{kind}/{name}" if kind == "count" else f"{kind}/{device}/{name}/"
         heard.add(prefix)

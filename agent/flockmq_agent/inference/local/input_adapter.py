@@ -257,7 +257,7 @@ class InputAdapter(ABC):
         cause = self._cause
         while runs:
             self._cause = cause  # one reading may complete several windows
-            self._trigger(self._made_ns(messages[0]))
+            self._trigger(self._published_ns(messages[0]))
             runs = self.has_step and self._advance()
 
     def note_lost(self, topic: str, *, leaves_pause: bool = False) -> None:  # noqa: B027 - optional
@@ -301,13 +301,13 @@ class InputAdapter(ABC):
         """The last error of the features; empty if there was none."""
         return self._error
 
-    def _made_ns(self, message: Delivered) -> int:
+    def _published_ns(self, message: Delivered) -> int:
         """Return the time from which to measure the age of a result that this message triggers; 0 for now."""
-        return 0 if message.retained else message.made_ns
+        return 0 if message.retained else message.published_ns
 
-    def _trigger(self, made_ns: int = 0) -> None:
+    def _trigger(self, published_ns: int = 0) -> None:
         now_ns = time.monotonic_ns()
-        travelled_ns = now_ns - made_ns if made_ns else 0
+        travelled_ns = now_ns - published_ns if published_ns else 0
         self._context.submit(Trigger(Observation(now_ns, None), travelled_ns=travelled_ns))
 
     def _record_error(self, error: Exception) -> str:

@@ -39,8 +39,8 @@ def filter_problem(topic: str) -> str:
 
 def waited_ms(node: BrokerNode, message: Delivered) -> int:
     """Return how long a client's message has waited, in its socket and in this device."""
-    if message.made_ns:
-        return (time.monotonic_ns() - message.made_ns) // 1_000_000
+    if message.published_ns:
+        return (time.monotonic_ns() - message.published_ns) // 1_000_000
     # The limit is for a step of the wall clock.
     return min(max(wall_ms_of(node.clock()) - wall_ms_of(message.clock), 0), READING_MS)
 

@@ -99,7 +99,7 @@ class PathEntry(NamedTuple):
     message: Any
     heard_ns: int | None
     """When the message arrived; None if it is retained."""
-    made_ns: int | None = None
+    published_ns: int | None = None
     """The monotonic time from which the message's age counts; None if the message is retained."""
 
     def value(self, field: str) -> Any:
@@ -229,10 +229,12 @@ class ValuePath(NamedTuple):
             if value is not None:
                 yield PathMatch(self.device, self.name, value, None)
             return
-        for device, name, message, _, made_ns in self._entries(world):
+        for device, name, message, _, published_ns in self._entries(world):
             value = value_at(message, self.field)
             if value is not None:
-                yield PathMatch(device, name, value, None if made_ns is None else now_ns - made_ns)
+                yield PathMatch(
+                    device, name, value, None if published_ns is None else now_ns - published_ns
+                )
 
     def living_matches(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
         """Yield the values of live devices that the path matches, before its aggregate function is applied."""
@@ -249,7 +251,7 @@ class ValuePath(NamedTuple):
             last = last_measured(reading, self.field)
             value = value_at(reading.message, self.field) if last is None else last.message
             if value is not None:
-                yield PathMatch(device, name, value, now_ns - (last or reading).made_ns)
+                yield PathMatch(device, name, value, now_ns - (last or reading).published_ns)
 
     def fresh_matches(self, world: Snapshot, now_ns: int, fresh_ms: int) -> Iterator[PathMatch]:
         """Yield the values that a function combines: those of living devices that are at most `fresh_ms` old."""
@@ -429,7 +431,7 @@ def entry(kind: str, key: Any, stored: Any) -> PathEntry:
     heard_ns: int | None = getattr(stored, "heard_ns", None)
     if heard_ns is None:
         return PathEntry(device, name, stored, None)
-    return PathEntry(device, name, stored.message, heard_ns, stored.made_ns)
+    return PathEntry(device, name, stored.message, heard_ns, stored.published_ns)
 
 
 def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:

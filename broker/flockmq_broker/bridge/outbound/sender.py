@@ -359,7 +359,7 @@ class OutwardForwarder:
             message.topic,
             message.payload,
             message.properties,
-            message.made_ns // MS,
+            message.published_ns // MS,
             retained=message.retained,
         )
         if not message.retained:
@@ -702,7 +702,7 @@ class OutwardForwarder:
             return
         if len(self._expiring) >= EXPIRING_MAX:
             del self._expiring[next(iter(self._expiring))]
-        expires_ms = (message.made_ns // MS or _now_ms()) + lifetime_ms
+        expires_ms = (message.published_ns // MS or _now_ms()) + lifetime_ms
         self._expiring[message.topic] = _Expiring(message.clock, expires_ms, hash(message.payload))
 
     def _expired_topics(self, now_ms: int) -> list[str]:

@@ -204,15 +204,15 @@ def show_restored(state: MeshState, now_ns: int) -> None:
     """Pass the newest events on this device's disk to the world, ahead of the stored history."""
     for origin in state.newest_events.origins():
         for bundle in state.newest_events.bundles(origin):
-            _show(state, bundle.header, list(bundle.events.values()), bundle.made_ns, now_ns)
+            _show(state, bundle.header, list(bundle.events.values()), bundle.published_ns, now_ns)
 
 
 def _show(
-    state: MeshState, header: Header, events: list[Message], made_ns: int, now_ns: int
+    state: MeshState, header: Header, events: list[Message], published_ns: int, now_ns: int
 ) -> None:
     stream = state.kept.get(header.stream)
     is_passed = stream is not None and header.position <= stream.position
     is_history = is_passed or header.origin == state.device
-    if alive := [event for event in events if made_ns + event.lifetime_ms * MS > now_ns]:
-        delivery = DeliveryEvent(header.origin, header.incarnation, alive, is_history, made_ns)
+    if alive := [event for event in events if published_ns + event.lifetime_ms * MS > now_ns]:
+        delivery = DeliveryEvent(header.origin, header.incarnation, alive, is_history, published_ns)
         state.events.append(PreviewEvent(delivery))

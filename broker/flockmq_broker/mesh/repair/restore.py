@@ -89,9 +89,9 @@ def restore(
             message = retained_message(topic, entry)
             expires = restored.retained_expiries.get(topic)
             left_ms = None if expires is None else state.clock.ahead_ms(expires, now_ns) + step_ms
-            made_ns = state.made_ns(message, now_ns, left_ms)
-            state.retained.schedule_expiry(topic, made_ns)
-            state.deliver(entry.origin, 0, [message], rebuild=True, made_ns=made_ns)
+            published_ns = state.published_ns(message, now_ns, left_ms)
+            state.retained.schedule_expiry(topic, published_ns)
+            state.deliver(entry.origin, 0, [message], rebuild=True, published_ns=published_ns)
         if proof is not None:
             state.retained.prove(topic, entry.version, proof)
     if restored.clock_run is None or restored.clock_run.since != state.clock.since:

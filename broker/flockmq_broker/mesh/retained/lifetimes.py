@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Message
 
 
-def proven_made_ns(
+def proven_published_ns(
     state: MeshState, value: Message, left_ms: int | None, now_ns: int
 ) -> int | None:
     """Return when a signed value was published; None if it has expired here, but has `left_ms` at its sender."""
-    made_ns = state.made_ns(value, now_ns)
-    return None if left_ms and state.has_expired(value, made_ns, now_ns) else made_ns
+    published_ns = state.published_ns(value, now_ns)
+    return None if left_ms and state.has_expired(value, published_ns, now_ns) else published_ns

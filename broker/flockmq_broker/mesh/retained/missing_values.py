@@ -27,7 +27,7 @@ from flockmq_broker.mesh.limits import (
     VALUE_REQUESTERS_MAX,
     VALUE_REQUESTS_MAX,
 )
-from flockmq_broker.mesh.retained.lifetimes import proven_made_ns
+from flockmq_broker.mesh.retained.lifetimes import proven_published_ns
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
     BULK_PRIORITY,
@@ -190,19 +190,19 @@ class MissingValues:
             return False
         is_known = state.retained.missing[topic] == digest_of(value.payload)
         proof = state.retained.proof(topic)
-        made_ns = (
-            state.made_ns(value, now_ns, left_ms)
+        published_ns = (
+            state.published_ns(value, now_ns, left_ms)
             if proof is None
-            else proven_made_ns(state, value, left_ms, now_ns)
+            else proven_published_ns(state, value, left_ms, now_ns)
         )
-        if made_ns is None or not self._intake.retain(
-            placeholder.origin, value, made_ns, reconciled=True
+        if published_ns is None or not self._intake.retain(
+            placeholder.origin, value, published_ns, reconciled=True
         ):
             return False
         if proof is not None:
             state.changes.proofs[topic] = proof  # the store drops the proof with the placeholder
-        if not is_known and not state.has_expired(value, made_ns, now_ns):
-            state.deliver(placeholder.origin, 0, [value], made_ns=made_ns)
+        if not is_known and not state.has_expired(value, published_ns, now_ns):
+            state.deliver(placeholder.origin, 0, [value], published_ns=published_ns)
         return True
 
     def _is_proven(self, value: Message) -> bool:

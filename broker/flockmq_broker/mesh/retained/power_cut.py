@@ -50,7 +50,7 @@ def dated_events(state: MeshState, step_ms: int) -> dict[str, tuple[bytes, int]]
     `step_ms` is the step of the clock by which the restored lifetimes were shifted.
     """
     return {
-        topic: (event.payload, wall_ms_of(state.clock.read(bundle.made_ns)) - step_ms)
+        topic: (event.payload, wall_ms_of(state.clock.read(bundle.published_ns)) - step_ms)
         for bundle in state.newest_events.bundles(state.device)
         for topic, event in bundle.events.items()
     }
@@ -65,15 +65,15 @@ def apply_dates(state: MeshState, now_ns: int) -> None:
         if current is None or current.version != entry.version:
             continue
         left_ms, message = state.clock.ahead_ms(expires, now_ns), retained_message(topic, entry)
-        made_ns = state.made_ns(message, now_ns, left_ms)
+        published_ns = state.published_ns(message, now_ns, left_ms)
         if (expires_ns := retained.expires_ns(topic)) is None:
             if left_ms <= 0 or retained.is_covered(topic, entry):
                 continue
             retained.revive(topic, entry)
-            state.deliver(entry.origin, 0, [message], made_ns=made_ns)
+            state.deliver(entry.origin, 0, [message], published_ns=published_ns)
         elif abs((expires_ns - now_ns) // MS - left_ms) <= CLOCK_STEP_MS:
             continue
-        retained.schedule_expiry(topic, made_ns)
+        retained.schedule_expiry(topic, published_ns)
         state.store_retained(topic, entry)
         if proof is not None:
             state.changes.proofs[topic] = proof  # the store drops the proof with the old value

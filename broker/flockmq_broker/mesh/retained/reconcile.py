@@ -37,7 +37,7 @@ from flockmq_broker.mesh.limits import (
     WORK_TOMBSTONES_PER_STEP,
 )
 from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
-from flockmq_broker.mesh.retained.lifetimes import proven_made_ns
+from flockmq_broker.mesh.retained.lifetimes import proven_published_ns
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
@@ -277,8 +277,8 @@ class Reconciler:
                 continue
             entry = RetainedEntry(rank, clock, origin, payload, qos, properties.get(topic, b""))
             message = retained_message(topic, entry)
-            made_ns = state.made_ns(message, now_ns, left_ms.get(topic))
-            self._accept(peer, origin, message, made_ns, now_ns)
+            published_ns = state.published_ns(message, now_ns, left_ms.get(topic))
+            self._accept(peer, origin, message, published_ns, now_ns)
 
     def _receive_proof(
         self, peer: Peer, topic: str, head: bytes, body: bytes, left_ms: int | None, now_ns: int
@@ -321,27 +321,29 @@ class Reconciler:
             if current is not None and guard.is_own_successor(message, current):
                 restamp_above(self._state, topic, current, message.clock, now_ns)
             return
-        made_ns = proven_made_ns(self._state, message, left_ms, now_ns)
-        if made_ns is not None and guard.may_publish(origin, topic, message.payload, message.rank):
+        published_ns = proven_published_ns(self._state, message, left_ms, now_ns)
+        if published_ns is not None and guard.may_publish(
+            origin, topic, message.payload, message.rank
+        ):
             stored = EncodedBundle(header, head, body, None, RESENT)
-            self._accept(peer, origin, message, made_ns, now_ns, stored)
+            self._accept(peer, origin, message, published_ns, now_ns, stored)
 
     def _accept(
         self,
         peer: Peer,
         origin: str,
         message: Message,
-        made_ns: int,
+        published_ns: int,
         now_ns: int,
         stored: EncodedBundle | None = None,
     ) -> None:
         """Accept a value from a neighbour.
 
-        `made_ns` is when it was published. `stored` is the bundle that proves it, where a proof is needed.
+        `published_ns` is when it was published. `stored` is the bundle that proves it, where a proof is needed.
         """
         state, topic, clock = self._state, message.topic, message.clock
         before = state.retained.get(topic)
-        accepted = self._intake.retain(origin, message, made_ns, reconciled=True)
+        accepted = self._intake.retain(origin, message, published_ns, reconciled=True)
         if stored is not None:
             state.store_proofs(stored, [message])
         if accepted:
@@ -352,8 +354,8 @@ class Reconciler:
                 pass  # the value is delivered once it arrives, or was delivered already
             elif before is not None and _has_same_content(before, state.retained.get(topic)):
                 self._intake.expect_duplicate(topic, clock)
-            elif not state.has_expired(message, made_ns, now_ns):
-                state.deliver(origin, 0, [message], made_ns=made_ns)
+            elif not state.has_expired(message, published_ns, now_ns):
+                state.deliver(origin, 0, [message], published_ns=published_ns)
             self._forward(peer, topic, clock)
         elif self._guard.is_deleted(topic, entry_of(origin, message)):
             peer.exchange.compacted.answer(text_hash(topic))

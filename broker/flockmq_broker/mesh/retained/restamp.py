@@ -70,7 +70,9 @@ def _correct_value(state: MeshState, topic: str, entry: RetainedEntry, now_ns: i
         proof = _resign_proof(topic, entry, proof, authenticator)
     if not state.retained.merge(topic, entry):
         return
-    state.retained.schedule_expiry(topic, state.made_ns(retained_message(topic, entry), now_ns))
+    state.retained.schedule_expiry(
+        topic, state.published_ns(retained_message(topic, entry), now_ns)
+    )
     state.counters["restamped"] += 1
     state.store_retained(topic, entry)
     if proof is not None and state.retained.prove(topic, entry.version, proof):

@@ -367,14 +367,14 @@ class RetainedMap:
         self._ranges.remove(text_hash(topic))
         self._count(topic, entry, -1)
 
-    def schedule_expiry(self, topic: str, made_ns: int) -> None:
+    def schedule_expiry(self, topic: str, published_ns: int) -> None:
         """Schedule the expiry of a topic's value, if the value has an expiry interval.
 
-        `made_ns` is when the value was published, on the monotonic clock: its stamp may be wrong by years.
+        `published_ns` is when the value was published, on the monotonic clock: its stamp may be wrong by years.
         """
         entry = self._entries.get(topic)
         if entry is not None and (lifetime_ms := expiry_ms(entry.properties)):
-            self._expiring[topic] = made_ns + lifetime_ms * MS
+            self._expiring[topic] = published_ns + lifetime_ms * MS
 
     def expires_ns(self, topic: str) -> int | None:
         """Return when a topic's value expires, on the monotonic clock; None if it does not."""

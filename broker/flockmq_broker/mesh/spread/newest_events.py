@@ -45,7 +45,7 @@ class EventBundle:
         """The position of the latest other bundle with an event that one of these has replaced."""
 
     @property
-    def made_ns(self) -> int:
+    def published_ns(self) -> int:
         """When the bundle was published, on this device's monotonic clock."""
         return self.expires_ns - self.header.lifetime_ms * MS
 

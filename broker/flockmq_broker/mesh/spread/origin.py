@@ -134,11 +134,11 @@ class _LargeMessage:
         """The turn in which the message was published, while it is unfinished."""
 
 
-def _may_join(bundle: _OpenBundle, lane: int, lifetime_ms: int, made_ns: int) -> bool:
+def _may_join(bundle: _OpenBundle, lane: int, lifetime_ms: int, published_ns: int) -> bool:
     """Return whether an expiring message may join an open bundle: it must be of its traffic class and about as old."""
     return (
         is_timely_lifetime(lane, lifetime_ms) is is_timely_lifetime(lane, bundle.lifetime_ms)
-        and 0 <= made_ns - bundle.opened_ns <= BUNDLE_OPEN_MS * MS
+        and 0 <= published_ns - bundle.opened_ns <= BUNDLE_OPEN_MS * MS
     )
 
 
@@ -202,12 +202,12 @@ class BundleBuilder:
         lane: int,
         message: Message,
         size: int,
-        made_ns: int = 0,
+        published_ns: int = 0,
         *,
         mark: int = WIDE,
         may_sync_later: bool = False,
     ) -> None:
-        """Add a message of about `size` bytes to its lane's open bundle. `made_ns` is when its lifetime began.
+        """Add a message of about `size` bytes to its lane's open bundle. `published_ns` is when its lifetime began.
 
         Messages that expire never share a bundle with messages that do not, nor do counted messages with uncounted
         ones. A retained value that needs a proof gets a bundle of its own, because the bundle is sent along with the
@@ -235,13 +235,16 @@ class BundleBuilder:
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
             or (mark != bundle.mark and NARROW in (mark, bundle.mark))
             or is_counted is not bundle.is_counted
-            or ((bundle.opened_ns or made_ns) and not _may_join(bundle, lane, lifetime_ms, made_ns))
+            or (
+                (bundle.opened_ns or published_ns)
+                and not _may_join(bundle, lane, lifetime_ms, published_ns)
+            )
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
             bundle = self.open[lane] = _OpenBundle()
             bundle.is_counted, bundle.mark = is_counted, mark
-            bundle.opened_ns, bundle.may_sync_later = made_ns, may_sync_later
+            bundle.opened_ns, bundle.may_sync_later = published_ns, may_sync_later
         else:
             if not may_sync_later:
                 bundle.may_sync_later = False
@@ -409,8 +412,8 @@ class BundleBuilder:
             () if lane & KEPT else tuple({text_hash(m.topic): None for m in messages}),
             compressed=compressed,
         )
-        made_ns = bundle.opened_ns or now_ns
-        expires_ns = made_ns + (lifetime_ms - bundle.age_ms) * MS if lifetime_ms else None
+        published_ns = bundle.opened_ns or now_ns
+        expires_ns = published_ns + (lifetime_ms - bundle.age_ms) * MS if lifetime_ms else None
         if self._authenticator is None:
             stored = EncodedBundle(header, encode_header(header), body, expires_ns, 0)
         else:

@@ -47,9 +47,9 @@ class Cellar:
 
     def error_s(self):
         """Return by how much the reading's age is too high."""
-        made_ns = self._fleet.device("cellar").world.reading("cellar", "door").made_ns
+        published_ns = self._fleet.device("cellar").world.reading("cellar", "door").published_ns
         true_s = asyncio.get_running_loop().time() - self._made_s
-        return round((time.monotonic_ns() - made_ns) / 1e9 - true_s)
+        return round((time.monotonic_ns() - published_ns) / 1e9 - true_s)
 
 
 @pytest.fixture

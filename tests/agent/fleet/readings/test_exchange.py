@@ -79,7 +79,7 @@ async def test_wait_for_an_answer_adds_to_an_age_only_if_the_link_stays_slow(del
 
     new.call = delayed_call
     await new.exchange.fetch("old", ["cellar"], ALL_QUIET)
-    true_ns, shown_ns = (each.world.reading("cellar", "door-0").made_ns for each in (old, new))
+    true_ns, shown_ns = (each.world.reading("cellar", "door-0").published_ns for each in (old, new))
     assert round((true_ns - shown_ns) / 1e9) == error_s
 
 

@@ -78,7 +78,7 @@ async def test_alert_ends_by_a_missed_reading_that_is_older_than_the_alert(fleet
 
 async def test_reading_keeps_its_age_across_the_restart_and_absence_of_its_origin(fleet):
     fleet.cut("cellar")
-    made_ns = time.monotonic_ns()
+    published_ns = time.monotonic_ns()
     await sense(fleet, {"open": True})
     await fleet.kill("cellar")
     await quiet()
@@ -88,7 +88,7 @@ async def test_reading_keeps_its_age_across_the_restart_and_absence_of_its_origi
     new = await fleet.add_device({"device": "new"})
     await quiet()
     assert doors(fleet, "office", "new") == {True}
-    assert new.world.reading("cellar", "door").heard_ns == pytest.approx(made_ns, abs=2e8)
+    assert new.world.reading("cellar", "door").heard_ns == pytest.approx(published_ns, abs=2e8)
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
@@ -152,21 +152,21 @@ async def change_alone_until_killed(fleet, changes):
     """Return when the door changed last."""
     fleet.cut("cellar")
     for step in range(1, changes + 1):
-        made_ns = time.monotonic_ns()
+        published_ns = time.monotonic_ns()
         await sense(fleet, {"step": step}, wait_s=1.2)
         await sense(fleet, {"ppm": 1}, f"gas-{step}", 0)
     await fleet.kill("cellar")
     await fleet.restart("cellar")
     await heal(fleet)
-    return made_ns
+    return published_ns
 
 
 @pytest.mark.parametrize("changes", [2, 4])
 async def test_kill_keeps_a_few_quick_changes(fleet, changes):
-    made_ns = await change_alone_until_killed(fleet, changes)
+    published_ns = await change_alone_until_killed(fleet, changes)
     office = fleet.device("office")
     assert office.readings["cellar", "door"] == {"step": changes}
-    assert office.world.reading("cellar", "door").heard_ns == pytest.approx(made_ns, abs=2e8)
+    assert office.world.reading("cellar", "door").heard_ns == pytest.approx(published_ns, abs=2e8)
 
 
 async def test_kill_during_a_stream_leaves_the_last_reading_that_others_have(fleet):
@@ -230,7 +230,7 @@ async def test_stored_reading_is_never_recent_if_no_neighbour_has_the_time(fleet
         if second == 20:  # the office has returned the older reading meanwhile
             await fleet.restart("cellar")
         reading = fleet.device("cellar").world.reading("cellar", "door")
-        assert not reading or time.monotonic_ns() - reading.made_ns > STATE_AGE_MAX_MS * 1e6
+        assert not reading or time.monotonic_ns() - reading.published_ns > STATE_AGE_MAX_MS * 1e6
     assert doors(fleet, "cellar", "office") == {True}
 
 

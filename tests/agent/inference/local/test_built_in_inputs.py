@@ -57,10 +57,10 @@ async def test_one_array_may_complete_several_windows():
 async def test_result_counts_from_its_first_message_unless_that_was_retained():
     async with Rig(fields([PATH, "count/passed"]), model((1, 2))) as rig:
         now_ns = time.monotonic_ns()
-        rig.deliver(*(replace(rig.reading(1), made_ns=now_ns - age * MS) for age in (9, 4)))
+        rig.deliver(*(replace(rig.reading(1), published_ns=now_ns - age * MS) for age in (9, 4)))
         await settle()
         later_ns = time.monotonic_ns()
-        rig.deliver(replace(count("a", {"1": (5, 0)}), made_ns=now_ns - 9 * MS))
+        rig.deliver(replace(count("a", {"1": (5, 0)}), published_ns=now_ns - 9 * MS))
         assert await rig.results() == [6]
     assert [each.captured_ns for each in rig.emitted(ResultEvent)] == [now_ns - 9 * MS, later_ns]
 
@@ -187,7 +187,7 @@ async def test_model_of_objects_runs_only_for_an_object():
 async def test_floor_runs_the_model_at_once_for_a_relevant_change_and_on_a_timer():
     async with Rig(fields(NEAREST)) as rig:
         scanned_ns = time.monotonic_ns() - 30 * MS
-        rig.deliver(layout("pi", (0, 0, 0)), replace(scan(thing(1, 3, 4)), made_ns=scanned_ns))
+        rig.deliver(layout("pi", (0, 0, 0)), replace(scan(thing(1, 3, 4)), published_ns=scanned_ns))
         assert await rig.results() == [5]
         assert rig.emitted(ResultEvent)[0].basis.at_ns == scanned_ns + 30 * MS
         await asyncio.sleep(0.25)
@@ -211,8 +211,10 @@ async def test_only_commands_get_a_result_on_the_last_known_values(drives):
     rig.own.inputs.drives_commands = drives
     async with rig:
         now_ns = time.monotonic_ns()
-        seen = replace(scan(thing(1, 3, 4)), made_ns=now_ns - 30 * MS)
-        rig.deliver(layout("pi", (0, 0, 0)), seen, replace(rig.reading(1), made_ns=now_ns - MS))
+        seen = replace(scan(thing(1, 3, 4)), published_ns=now_ns - 30 * MS)
+        rig.deliver(
+            layout("pi", (0, 0, 0)), seen, replace(rig.reading(1), published_ns=now_ns - MS)
+        )
         assert await rig.results() == [6]
         (result,) = rig.emitted(ResultEvent)
         assert (result.captured_ns, rig.published[0]["state_age_ms"]) == (now_ns, 30)
@@ -226,7 +228,7 @@ async def test_only_commands_get_a_result_on_the_last_known_values(drives):
 async def test_scan_beyond_the_age_limit_gives_no_decision(drives):
     async with Rig(fields(NEAREST), state_age_max_ms=20) as rig:
         rig.own.inputs.drives_commands = drives
-        seen = replace(scan(thing(1, 3, 4)), made_ns=time.monotonic_ns() - 30 * MS)
+        seen = replace(scan(thing(1, 3, 4)), published_ns=time.monotonic_ns() - 30 * MS)
         rig.deliver(layout("pi", (0, 0, 0)), seen)
         assert (await rig.results(), rig.status.stale) == ([], 1)
 

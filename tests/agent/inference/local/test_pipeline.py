@@ -50,7 +50,7 @@ FAR = "sensor/far/s/x"
 async def test_result_is_emitted_and_published_with_its_times():
     async with Rig() as rig:
         rig.worker.takes_s, heard_ns = 0.02, time.monotonic_ns()
-        rig.deliver(replace(rig.reading(4), made_ns=heard_ns - 30 * MS))
+        rig.deliver(replace(rig.reading(4), published_ns=heard_ns - 30 * MS))
         await asyncio.sleep(0.1)
     result, decision = rig.events
     assert (type(result), result.model, result.lacks) == (ResultEvent, "m version 1", "")
@@ -421,7 +421,7 @@ async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origi
     assert [each.name for each in rig.own.in_use.inputs] == (["x"] if stages else ["x", "far"])
     async with rig:
         now_ns = time.monotonic_ns()
-        rig.deliver(replace(rig.reading(4), made_ns=now_ns - MS))
+        rig.deliver(replace(rig.reading(4), published_ns=now_ns - MS))
         await settle()
     assert origins == [InputOrigin(now_ns, MS, now_ns / 1e9, 0)]
     assert (remote.inferences, rig.worker.inferences) == (1, 0)

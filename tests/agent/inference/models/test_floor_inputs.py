@@ -56,7 +56,9 @@ def test_nearest_objects_are_relative_predicted_and_padded():
 
 def test_obstacle_that_was_reported_once_is_no_old_evidence():
     event = Obstacle("rock", "present", "", 0, 1, WALL_MS, 60_000, x_m=3, y_m=4, frame="hall")
-    rock = delivered("a", clock(0), f"flock/v1/{SITE}/obstacle/a/rock", event, made_ns=START_NS)
+    rock = delivered(
+        "a", clock(0), f"flock/v1/{SITE}/obstacle/a/rock", event, published_ns=START_NS
+    )
     fields = fields_at(
         {"nearest": 1, "of": "distance"}, world_of(layout("robot", (0, 0, 0)), rock), 59
     )

@@ -136,7 +136,7 @@ class Simulation:
     def send(self, sender, topic, payload):
         self.sent.append((topic, payload))
         stamp = clock(round(self.now_s * 1_000) + sender.clock_error_ms, len(self.sent) % 65_536)
-        message = delivered(sender.device, stamp, topic, payload, made_ns=time.monotonic_ns())
+        message = delivered(sender.device, stamp, topic, payload, published_ns=time.monotonic_ns())
         if message.retained:
             self._retained[topic] = message
         sender.world.apply(message, time.monotonic_ns())

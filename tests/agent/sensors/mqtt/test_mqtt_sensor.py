@@ -127,7 +127,7 @@ async def test_reading_is_as_old_as_the_wait_of_its_message(tmp_path):
         device.node.subscribe(got.extend, prefixes=("flock/v1/home/sensor/",))
         device.node.client_publish("esp/a", b"1", 0, retained=False, since_ns=since_ns)
         await until(lambda: got, "the reading")
-    assert got[0].made_ns < since_ns + 1_000_000_000
+    assert got[0].published_ns < since_ns + 1_000_000_000
 
 
 async def test_values_from_before_a_restart_give_no_reading(tmp_path):

@@ -12,13 +12,13 @@ def track(object_id, x, y, kind="person", state="seen", velocity=(0, 0), error_m
     return Track(object_id, kind, (x, y), velocity, (error_m**2, 0, error_m**2, 0.1), state)
 
 
-def report(device, *tracks, sensor="sensor", at=0, made_ns=NOW_NS, **fields):
+def report(device, *tracks, sensor="sensor", at=0, published_ns=NOW_NS, **fields):
     fields = {"frame": FRAME, "ttl_ms": 2_500, "period_ms": 200, **fields}
     topic, message = (
         f"flock/v1/{SITE}/tracks/{device}/{sensor}",
         TrackReport(tracks=tracks, **fields),
     )
-    return delivered(device, clock(at), topic, message, made_ns=made_ns)
+    return delivered(device, clock(at), topic, message, published_ns=published_ns)
 
 
 def landmark(object_id, x, y, device="a", at=0):

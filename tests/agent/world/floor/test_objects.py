@@ -29,7 +29,7 @@ def obstacle(device, x, y, frame=FRAME, at=0, **fields):
         version=1, at_ms=WALL_MS, ttl_ms=10_000, **fields,
     )  # fmt: skip
     topic = f"flock/v1/{SITE}/obstacle/{device}/p"
-    return delivered(device, clock(at), topic, event, made_ns=NOW_NS)
+    return delivered(device, clock(at), topic, event, published_ns=NOW_NS)
 
 
 def test_tracks_with_one_id_are_one_object_that_is_nearer_to_the_more_certain():
@@ -154,8 +154,8 @@ def random_messages(chance, clock_errors_ms):
                 )
                 for number in chance.sample(range(6), 4)
             ]
-            made_ns = NOW_NS - (2 - step) * S - chance.randrange(S)
-            messages.append(report(device, *tracks, at=error_ms + step, made_ns=made_ns))
+            published_ns = NOW_NS - (2 - step) * S - chance.randrange(S)
+            messages.append(report(device, *tracks, at=error_ms + step, published_ns=published_ns))
         written = landmark(f"9-{device}", chance.gauss(3, 0.3), 1, device, error_ms)
         messages += [written, obstacle(device, chance.random(), 5, at=error_ms)]
         if chance.random() < 0.3:

@@ -73,8 +73,8 @@ class Requires:
         if name not in self._scanning and (reading := self._world.reading(device, id_for(sensor))):
             if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
                 return Deadline.missing(flaw)
-            if (made_ns := complete_ns(reading)) is not None:
-                at_ns, evidence = made_ns + self._age_ns, (f"the reading {name}", made_ns)
+            if (published_ns := complete_ns(reading)) is not None:
+                at_ns, evidence = published_ns + self._age_ns, (f"the reading {name}", published_ns)
         if at_ns > now_ns:
             self._heard.add(name)
         if name not in self._scanning and self._world.readings.failures.is_failing(

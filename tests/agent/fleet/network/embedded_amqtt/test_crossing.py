@@ -238,4 +238,4 @@ async def test_will_is_not_older_than_its_connection(tmp_path):
             pass
         await asyncio.sleep(1)
     (will,) = got
-    assert not will.made_ns or will.made_ns >= began_ns
+    assert not will.published_ns or will.published_ns >= began_ns

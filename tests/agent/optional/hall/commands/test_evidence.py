@@ -328,7 +328,7 @@ async def test_obstacle_event_is_no_scan():
         kind="person", state="present", approach="", distance_m=3, version=1, at_ms=WALL_MS, ttl_ms=60_000,
         x_m=3, y_m=0, frame="hall",
     )  # fmt: skip
-    drive.hear(delivered("old", clock(), f"flock/v1/{SITE}/obstacle/old/o", event, made_ns=0))
+    drive.hear(delivered("old", clock(), f"flock/v1/{SITE}/obstacle/old/o", event, published_ns=0))
     assert await drive.speed(0.7) == CRAWL
     drive.sees("camera", delay_ms=600)
     assert await drive.speed() == CRAWL

@@ -170,14 +170,14 @@ async def test_neighbour_publishes_the_will_of_a_killed_device_and_the_restart_b
 async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the_command(tmp_path):
     async with LocalFleet("desk") as fleet:
         robot = await start_robot(fleet, tmp_path)
-        desk, made_ns = fleet["desk"]._node, time.monotonic_ns() - 10**9
+        desk, published_ns = fleet["desk"]._node, time.monotonic_ns() - 10**9
         await until(lambda: desk.progress().neighbours, "the link")
         async with controller(robot) as motor:
-            desk._mesh.publish(READING, b'{"m": 1}', made_ns, lifetime_ms=60_000)
+            desk._mesh.publish(READING, b'{"m": 1}', published_ns, lifetime_ms=60_000)
             desk.request_flush()
             await motor.gets(1)
-        assert robot.world.reading("r1", "gap").made_ns <= made_ns
-        assert robot.node.leased_topics.end_ns(TOPIC) < made_ns + (LONG_MS + 500) * 10**6
+        assert robot.world.reading("r1", "gap").published_ns <= published_ns
+        assert robot.node.leased_topics.end_ns(TOPIC) < published_ns + (LONG_MS + 500) * 10**6
 
 
 @pytest.mark.slow
