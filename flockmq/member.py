@@ -100,7 +100,7 @@ class FleetClient:
         self._halls = Halls(self.world)
         self.calls = RpcEndpoint(inner, site)
         self._changes = WorldChanges(self.world, partial(inner.subscribe, takes_previews=True))
-        self._here = LocalDevice(inner, site)
+        self._local_device = LocalDevice(inner, site)
         self._records = RecordFeed(inner, self.world)
         inner.subscribe(self._apply_batch, takes_previews=True)
         self.world.newest_event = inner.newest_event
@@ -110,7 +110,7 @@ class FleetClient:
     @cached_property
     def _models(self) -> FleetModels:
         """The models that devices share."""
-        models: FleetModels = load_hook("Fleet.infer")(self._here, self.calls, self.world)
+        models: FleetModels = load_hook("Fleet.infer")(self._local_device, self.calls, self.world)
         return models
 
     def learn(self, report: dict[str, Any]) -> None:

@@ -242,9 +242,9 @@ class Device(Startable):
         self.node = node = make_node(config, store, tls, users)
         self._close_on_stop: list[Callable[[], None]] = []
         self._parts = parts = PartSupervisor(self._world)
-        here, calls = LocalDevice(node, config.site), RpcEndpoint(node, config.site)
+        local_device, calls = LocalDevice(node, config.site), RpcEndpoint(node, config.site)
         self._context = PartContext(
-            config, node, self._world, here, calls, tls, sensors, observer, parts
+            config, node, self._world, local_device, calls, tls, sensors, observer, parts
         )
         self._amqtt: AmqttPart | None = None
         if (

@@ -55,8 +55,13 @@ class LoopDevice:
         world = World(config.site, config.device)
         self.parts = parts = PartSupervisor(world)
         stand_in: Any = node
-        here, sensors = LocalDevice(stand_in, config.site), {camera: self.camera} if camera else {}
-        context = PartContext(config, stand_in, world, here, stand_in, None, sensors, None, parts)
+        local_device, sensors = (
+            LocalDevice(stand_in, config.site),
+            {camera: self.camera} if camera else {},
+        )
+        context = PartContext(
+            config, stand_in, world, local_device, stand_in, None, sensors, None, parts
+        )
         self._names = []
         for spec in PARTS:
             if spec.name in PART_NAMES and spec.is_needed(context):

@@ -40,11 +40,13 @@ DURATION_MAX_MS: Final = 3_600_000.0
 class ResultTopic:
     """Publishes this device's results of the model `name`."""
 
-    def __init__(self, here: LocalDevice, name: str, readers: Readers) -> None:
-        self._here = here
+    def __init__(self, local_device: LocalDevice, name: str, readers: Readers) -> None:
+        self._local_device = local_device
         self.name = name
         self.readers = readers
-        self.topic = topic_names.inference_topic(site=here.site, device=here.device, name=name)
+        self.topic = topic_names.inference_topic(
+            site=local_device.site, device=local_device.device, name=name
+        )
         self.has_features = False
         """Whether the outputs are features for `[learn]`. Leaving those out of a result is not a problem."""
         self._too_large: list[str] = []
@@ -77,7 +79,7 @@ class ResultTopic:
             forecast=fields.forecast,
             latency_ms=min(latency_ms, DURATION_MAX_MS),
             state_age_ms=min(state_age_ms, DURATION_MAX_MS),
-            at_ms=self._here.now_ms(),
+            at_ms=self._local_device.now_ms(),
             best=_best_of(fields.classes),
             classes=fields.classes,
             others=others,
@@ -106,7 +108,7 @@ class ResultTopic:
             forecast=(),
             latency_ms=0.0,
             state_age_ms=0.0,
-            at_ms=self._here.now_ms(),
+            at_ms=self._local_device.now_ms(),
             classes=dict.fromkeys(classes, 0.0),
             others=(),
         )
@@ -120,9 +122,11 @@ class ResultTopic:
                 head += b',"best":""'  # a classifier's results all have the field
             if outputs:  # they are valid JSON already, which `encode` would decode again
                 head += b',"outputs":' + self.newest_outputs
-            self._here.node.publish_nowait(self.topic, head + mark + tail)
+            self._local_device.node.publish_nowait(self.topic, head + mark + tail)
         except (NotBelieved, Refused, PayloadInvalid) as error:
-            logger.warning("%s: %s was not published: %s", self._here.device, self.topic, error)
+            logger.warning(
+                "%s: %s was not published: %s", self._local_device.device, self.topic, error
+            )
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem if the results of the running version lack an output."""

@@ -116,7 +116,7 @@ class LocalAgents(StateWriter):
             self._announce_soon()
         elif key not in self._departed:
             for device, agent in self._world.snapshot().agents(time.monotonic_ns()):
-                if agent == name and device != self._here.device:
+                if agent == name and device != self._local_device.device:
                     raise HarmlessRefusal(
                         f"the agent {name} is known at {device}, not at this device",
                         "publish the goodbye at the device that has received its heartbeats",
@@ -183,5 +183,5 @@ class LocalAgents(StateWriter):
             asyncio.get_running_loop().call_soon(self._announce)
 
     def _announce(self) -> None:
-        if self._must_announce and not self._here.node.has_stopped:
+        if self._must_announce and not self._local_device.node.has_stopped:
             self._emit(ResourcesChangedEvent())

@@ -117,10 +117,10 @@ class FleetCounters(StateWriter):
 
     def __init__(self, context: PartContext) -> None:
         super().__init__(context, KIND)
-        here = context.here
-        self._applied_ids = AppliedIds(context.node.operation_values, here.site)
-        here.node.recall.prefixes += (self._prefix,)
-        here.node.recall.listeners.append(
+        local_device = context.local_device
+        self._applied_ids = AppliedIds(context.node.operation_values, local_device.site)
+        local_device.node.recall.prefixes += (self._prefix,)
+        local_device.node.recall.listeners.append(
             lambda: asyncio.get_running_loop().call_soon(self._merge_recalled)
         )
         self._pending: dict[str, Sums] = {}
@@ -137,7 +137,8 @@ class FleetCounters(StateWriter):
 
     def others_have_written(self, name: str) -> bool:
         return any(
-            device != self._here.device for device in self._world.counts.shares(id_for(name))
+            device != self._local_device.device
+            for device in self._world.counts.shares(id_for(name))
         )
 
     def _on_count(self, counted: CountEvent) -> None:
@@ -147,7 +148,7 @@ class FleetCounters(StateWriter):
     def seen_by(self, operation: Operation) -> SeenWrites:
         if not operation.undoes:
             return SeenWrites()
-        return all_writes(self._shares(id_for(operation.arguments[0])), self._here.device)
+        return all_writes(self._shares(id_for(operation.arguments[0])), self._local_device.device)
 
     def add(self, name: str, addition: tuple[int, str], _: Acceptance | None = None) -> None:
         """Add an agent's amount to a counter, unless its idempotency key has been applied."""
@@ -165,12 +166,12 @@ class FleetCounters(StateWriter):
 
     def set(self, name: str, total: int, accepted: Acceptance | None = None) -> None:
         """Give a counter this total in place of all that this device knows to be earlier."""
-        counter, node = id_for(name), self._here.node
+        counter, node = id_for(name), self._local_device.node
         shares = self._shares(counter)
         if accepted is None:
             clock, replaced = node.clock(), all_writes(shares, node.device)
         else:
-            topics = f"flock/v1/{self._here.site}/count/"
+            topics = f"flock/v1/{self._local_device.site}/count/"
             stamps = {
                 device: node.retained_clock(f"{topics}{device}/{counter}") for device in shares
             }
@@ -217,7 +218,7 @@ class FleetCounters(StateWriter):
 
     def _note_stranded(self, counters: list[str]) -> None:
         """Find the counters at 0 whose shares must stay, because they cancel out those of a removed device."""
-        device, stranded = self._here.device, self._backlog.stranded
+        device, stranded = self._local_device.device, self._backlog.stranded
         members = {device, *self._world.snapshot().status}
         for counter in counters:
             if counter not in stranded and (
@@ -229,7 +230,7 @@ class FleetCounters(StateWriter):
 
     def _delete_replaced_shares(self) -> None:
         """Delete this device's shares of the counters at 0 that a full device is waiting to give up."""
-        counts, device = self._world.counts, self._here.device
+        counts, device = self._world.counts, self._local_device.device
         by_setter: dict[str, list[str]] = {}
         for counter in sorted(counts.with_resets - self._deleted):
             if device in (shares := counts.shares(counter)) and len(shares) > 1:
@@ -248,7 +249,7 @@ class FleetCounters(StateWriter):
 
     def restate_resets(self) -> None:
         """Give the earlier releases the right total of each counter that this device has set last."""
-        device = self._here.device
+        device = self._local_device.device
         for counter in list(self._world.counts.with_resets):
             shares = self._shares(counter)
             if newest_setter(shares) != device:
@@ -262,15 +263,15 @@ class FleetCounters(StateWriter):
         """Handle a message on `count/` that the world has applied."""
         device, name = message.topic.split("/")[-2:]
         self._note_change(name)
-        if device != self._here.device:
+        if device != self._local_device.device:
             # The message has replaced the older share on this disk, so a kill before the next second would lose it.
             self._retain_if_superseded(device, name)
         if message.topic == self._prefix + name and not message.payload:
             self._deleted.discard(name)
         if name not in self._own or message.topic != self._prefix + name:
             return
-        share = self._world.counts.share((self._here.device, name))
-        is_new = message.incarnation == self._here.node.incarnation and not message.rebuild
+        share = self._world.counts.share((self._local_device.device, name))
+        is_new = message.incarnation == self._local_device.node.incarnation and not message.rebuild
         if is_new and share.folded_until == message.clock:
             del self._own[name]  # a program has replaced or deleted the share
         elif self._own[name].start not in share.starts:
@@ -278,7 +279,7 @@ class FleetCounters(StateWriter):
 
     def _merge_recalled(self) -> None:
         """Give the world the older shares and set replicas that the mesh has read back."""
-        for topic, old in self._here.node.recall.take():
+        for topic, old in self._local_device.node.recall.take():
             message = Delivered(
                 old.origin, 0, old.clock, old.rank, topic, old.payload, retained=True, rebuild=True
             )
@@ -286,24 +287,27 @@ class FleetCounters(StateWriter):
 
     def publish(self) -> None:
         """Publish this device's changed counters, and repair the shares whose retained message is incomplete."""
-        here = self._here
+        local_device = self._local_device
         for name, added in list(self._pending.items()):
             if self._publish_share(id_for(name), added, name):
                 del self._pending[name]
         for (device, name), shares in list(self._world.counts.unsettled.items()):
-            if device != here.device:
+            if device != local_device.device:
                 self._retain_if_superseded(device, name)
             elif shares.joined.sums != shares.newest.sums:
                 self._publish_share(name, (0, 0))
             elif shares.newest != Share():
                 for share_id in shares.superseded:
-                    here.delete(self._superseded_topic(device, name, share_id))
+                    local_device.delete(self._superseded_topic(device, name, share_id))
 
     def _add_now(self, name: str, change: _Change) -> None:
         counter = id_for(name)
         if counter in self._deleted:
             raise Refused("this device's contribution to the counter is being deleted")
-        if self._here.device not in self._world.counts.shares(counter) and counter not in self._own:
+        if (
+            self._local_device.device not in self._world.counts.shares(counter)
+            and counter not in self._own
+        ):
             self._make_room(name)
         message, own = self._next_share(counter, change, name)
         try:
@@ -314,7 +318,7 @@ class FleetCounters(StateWriter):
             ) from None
         if change.reset is not None and len(payload) > _QUOTA.small_bytes:
             self._check_quota(counter, payload)
-        self._here.publish_effect(self._prefix + counter, payload)
+        self._local_device.publish_effect(self._prefix + counter, payload)
         self._own[counter] = own
         self._note_change(counter)  # the world has it only after this turn
 
@@ -324,8 +328,8 @@ class FleetCounters(StateWriter):
 
     def _check_quota(self, counter: str, payload: bytes) -> None:
         """Raise OperationRefused if a share would make the worlds evict another. A reset grows with the fleet."""
-        retained = self._here.node.retained_value
-        others = {*self._world.counts.written_by(self._here.device), *self._own} - {counter}
+        retained = self._local_device.node.retained_value
+        others = {*self._world.counts.written_by(self._local_device.device), *self._own} - {counter}
         payloads = [payload, *(retained(self._prefix + other) or b"" for other in others)]
         if sum(map(_QUOTA.cost, payloads)) > _QUOTA.safe_bytes:
             raise OperationRefused(
@@ -364,7 +368,9 @@ class FleetCounters(StateWriter):
 
     def _written(self) -> list[str]:
         """Return the ids of the counters of which this device has a share, the oldest first."""
-        counters = dict.fromkeys([*self._world.counts.written_by(self._here.device), *self._own])
+        counters = dict.fromkeys(
+            [*self._world.counts.written_by(self._local_device.device), *self._own]
+        )
         return [counter for counter in counters if counter not in self._deleted]
 
     def _retire_oldest(self, written: list[str], retired_max: int) -> int:
@@ -383,7 +389,7 @@ class FleetCounters(StateWriter):
         """Take the next step towards giving up a counter at 0. Return False if that is up to other devices."""
         if counter not in self._settled and _cancel_out(shares):
             return False
-        if _is_void(self._here.device, shares):
+        if _is_void(self._local_device.device, shares):
             self._delete(counter)
         elif _is_reset_to_zero(shares) or self._world.devices_without(Feature.SHARED_STATE):
             return False
@@ -393,12 +399,12 @@ class FleetCounters(StateWriter):
                 self._world.counts.name_of(counter),
                 0,
                 clock=0,
-                replaced=all_writes(shares, self._here.device),
+                replaced=all_writes(shares, self._local_device.device),
             )
         return True
 
     def _delete(self, counter: str) -> None:
-        self._here.publish_effect(self._prefix + counter, b"")
+        self._local_device.publish_effect(self._prefix + counter, b"")
         self._own.pop(counter, None)
         self._deleted.add(counter)
 
@@ -406,7 +412,7 @@ class FleetCounters(StateWriter):
         """Return a counter's shares by device, with what this device has published in this turn."""
         shares = dict(self._world.counts.shares(counter))
         if (own := self._own.get(counter)) is not None:
-            device = self._here.device
+            device = self._local_device.device
             shares[device] = self._world.counts.share((device, counter)).join(own.share)
         return shares
 
@@ -415,14 +421,14 @@ class FleetCounters(StateWriter):
         if counter in self._deleted:
             return False
         message, own = self._next_share(counter, _Change(added), name)
-        if not self._here.publish(self._prefix + counter, message):
+        if not self._local_device.publish(self._prefix + counter, message):
             return False
         self._own[counter] = own
         return True
 
     def _next_share(self, counter: str, change: _Change, name: str = "") -> tuple[Count, _Written]:
         """Return the message with a change, and the entry for `_own` once it is published."""
-        node, counts = self._here.node, self._world.counts
+        node, counts = self._local_device.node, self._world.counts
         share = counts.share((node.device, counter))
         if share == Share() and (stored := node.retained_value(topic := self._prefix + counter)):
             with suppress(PayloadInvalid):  # the world has evicted a share that is still retained
@@ -454,11 +460,11 @@ class FleetCounters(StateWriter):
         message = to_superseded_count(shares.joined)
         share_id = blake2b(repr(message).encode(), digest_size=8).hexdigest()
         topic = self._superseded_topic(device, name, share_id)
-        if not self._here.node.retained_value(topic):
-            self._here.publish(topic, message)
+        if not self._local_device.node.retained_value(topic):
+            self._local_device.publish(topic, message)
 
     def _superseded_topic(self, device: str, name: str, share_id: str) -> str:
-        site = self._here.site
+        site = self._local_device.site
         return topic_names.superseded_count_topic(
             site=site, device=device, name=name, share=share_id
         )

@@ -94,7 +94,7 @@ class HeldOperations:
     ) -> None:
         self._node, self._apply, self._must_wait = context.node, apply, must_wait
         self._emit, self._site_prefix = context.parts.emit, f"flock/v1/{context.world.site}/"
-        self._here = context.here
+        self._local_device = context.local_device
         self._boot = machine_boot() or secrets.token_hex()
         """If the system has no id for its boot, each restart counts as a reboot."""
         self._outdated: set[str] = set()
@@ -189,7 +189,7 @@ class HeldOperations:
             self._append(_Held(number, operation, stored.payload, clocks, stored.seen, until_s))
 
     def _read_clocks(self) -> ClockReading:
-        return ClockReading(self._here.now_ms(), self._boot, uptime_ms())
+        return ClockReading(self._local_device.now_ms(), self._boot, uptime_ms())
 
     def _append(self, pending: _Held) -> None:
         self._queues.setdefault(pending.operation.subject, deque()).append(pending)

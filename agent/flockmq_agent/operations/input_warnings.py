@@ -46,8 +46,8 @@ class InputWarnings(Part):
     """The latest warning of each kind about the messages of one device's clients and programs."""
 
     def __init__(self, context: PartContext) -> None:
-        self._device = context.here.device
-        self._records = f"flock/v1/{context.here.site}/table/"
+        self._device = context.local_device.device
+        self._records = f"flock/v1/{context.local_device.site}/table/"
         self._findings: dict[str, ProblemFinding] = {}
         """By remedy. No remedy quotes a message, so there are few."""
 

@@ -98,7 +98,7 @@ class ObstacleChecks(Part):
     """Follows the untracked obstacles of one device. Tracked ones are checked with their scans."""
 
     def __init__(self, context: PartContext) -> None:
-        self._node, self._device = context.node, context.here.device
+        self._node, self._device = context.node, context.local_device.device
         self._floor = context.config.floor or FloorConfig()
         self._origin = Origin(self._floor.origin, self._floor.extent_m)
         self._trails: dict[str, _Trail] = {}

@@ -105,7 +105,7 @@ class ReportedObstacles(StateWriter):
         """By the id of a reported obstacle: its last report, if that is not published yet, and when it was made."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0
-        self._offset_ms = self._here.now_ms() - time.monotonic_ns() // _MS
+        self._offset_ms = self._local_device.now_ms() - time.monotonic_ns() // _MS
         """The difference between the wall clock and the monotonic one."""
 
     def listens(self) -> Listeners:
@@ -131,10 +131,10 @@ class ReportedObstacles(StateWriter):
             self._world.floor_state.shared.newest(obstacle) if report.is_shared else (None, 0)
         )
         z_m, score = report.fields.get("z_m", report.fields.get("z")), report.fields.get("score")
-        follows_other = newest is not None and newest.device != self._here.device
+        follows_other = newest is not None and newest.device != self._local_device.device
         event = Obstacle(
             kind=report.kind, state="present", approach="", distance_m=0.0, version=0,
-            at_ms=max(self._here.now_ms(), newest.event.at_ms + follows_other if newest else 0),
+            at_ms=max(self._local_device.now_ms(), newest.event.at_ms + follows_other if newest else 0),
             ttl_ms=report.ttl_ms, x_m=x_m, y_m=y_m, z_m=_if_within(z_m, -1e8, 1e8), frame=frame,
             score=_if_within(score, 0, 1), reported_by=by, typed_name=unless_id(name),
             has_fleet_id=report.is_shared, further_fields=dict(report.fields),
@@ -196,7 +196,7 @@ class ReportedObstacles(StateWriter):
 
         An event that was sent but not stored can return from a neighbour as a new message, without `rebuild`.
         """
-        if message.origin != self._here.device:
+        if message.origin != self._local_device.device:
             return
         if not (message.rebuild or message.incarnation < self._first_incarnation):
             return
@@ -220,7 +220,7 @@ class ReportedObstacles(StateWriter):
     def check(self) -> None:
         """Forget the obstacles that all worlds have forgotten, and publish due removals and repetitions."""
         now_ns = time.monotonic_ns()
-        before_ms, self._offset_ms = self._offset_ms, self._here.now_ms() - now_ns // _MS
+        before_ms, self._offset_ms = self._offset_ms, self._local_device.now_ms() - now_ns // _MS
         if self._offset_ms - before_ms > CLOCK_STEP_MS:
             self._reported = {
                 key: reported._replace(must_repeat=True) for key, reported in self._reported.items()
@@ -255,9 +255,11 @@ class ReportedObstacles(StateWriter):
             if reported is None:
                 # The next version belongs to the sensor or program. Of equal versions, the later event wins.
                 ttl_ms = min(math.ceil((kept_until_ns - now_ns) / _MS), TTL_MS_MAX)
-                removal = replace(event, state="gone", at_ms=self._here.now_ms(), ttl_ms=ttl_ms)
+                removal = replace(
+                    event, state="gone", at_ms=self._local_device.now_ms(), ttl_ms=ttl_ms
+                )
                 with suppress(Refused):  # the next check tries again
-                    self._here.publish_effect(topic, encode(removal))
+                    self._local_device.publish_effect(topic, encode(removal))
             elif reported.event == event:
                 self._reported[obstacle] = reported._replace(ends_ns=now_ns)
 
@@ -277,7 +279,7 @@ class ReportedObstacles(StateWriter):
 
     def _on_timer(self) -> None:
         self._timer, until_ns = None, time.monotonic_ns() + TOGETHER_MS * _MS
-        if self._here.node.has_stopped:
+        if self._local_device.node.has_stopped:
             return
         self._publish_deferred(until_ns)
         later = [
@@ -309,7 +311,7 @@ class ReportedObstacles(StateWriter):
             raise OperationRefused(
                 f"the id {obstacle} is in use by a sensor or for raw events", "choose another id"
             )
-        if reported and by not in {self._here.device, reported.event.reported_by}:
+        if reported and by not in {self._local_device.device, reported.event.reported_by}:
             raise OperationRefused(
                 f"the obstacle {obstacle} was reported by {reported.event.reported_by}",
                 "choose another id",
@@ -317,7 +319,9 @@ class ReportedObstacles(StateWriter):
         return reported
 
     def _publish_removal(self, obstacle: str, reported: _Reported) -> None:
-        at_ms = max(self._here.now_ms(), reported.event.at_ms if reported.event.has_fleet_id else 0)
+        at_ms = max(
+            self._local_device.now_ms(), reported.event.at_ms if reported.event.has_fleet_id else 0
+        )
         removal = replace(
             reported.event, state="gone", at_ms=at_ms, ttl_ms=1, shortened_ms=0, further_fields={}
         )
@@ -328,8 +332,12 @@ class ReportedObstacles(StateWriter):
     ) -> None:
         """Publish a report with the next version, and with at least the rest of its lifetime."""
         event = replace(report, ttl_ms=report.ttl_ms - waited_ms) if waited_ms else report
-        here, topic, now_ns = self._here, self._prefix + obstacle, time.monotonic_ns()
-        version = max(here.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
+        local_device, topic, now_ns = (
+            self._local_device,
+            self._prefix + obstacle,
+            time.monotonic_ns(),
+        )
+        version = max(local_device.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
         ends_ns = kept_until_ns = now_ns + event.ttl_ms * _MS
         renewal_ns = now_ns + _deferral_ms(event.ttl_ms) * _MS
         own = reported and (reported.event, reported.kept_until_ns)
@@ -344,7 +352,7 @@ class ReportedObstacles(StateWriter):
             self._make_room(obstacle, cost)
         shown = reported.event if reported and now_ns < reported.ends_ns else None
         is_update = shown is not None and (shown.state, shown.kind) == ("present", event.kind)
-        here.publish_effect(topic, payload, is_update=is_update)
+        local_device.publish_effect(topic, payload, is_update=is_update)
         self._deferred.pop(obstacle, None)
         self._reported[obstacle] = _Reported(
             event, ends_ns, kept_until_ns, cost, report, renewal_ns

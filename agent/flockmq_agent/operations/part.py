@@ -75,8 +75,12 @@ class StateWriter(Part):
     """
 
     def __init__(self, context: PartContext, kind: SharedKind) -> None:
-        self._here, self._world, self._emit = context.here, context.world, context.parts.emit
-        site, device = self._here.site, self._here.device
+        self._local_device, self._world, self._emit = (
+            context.local_device,
+            context.world,
+            context.parts.emit,
+        )
+        site, device = self._local_device.site, self._local_device.device
         self._prefix = f"flock/v1/{site}/{kind.classes[0]}/{device}/" if kind.classes else ""
         """With an id, the topic of one of this device's replicas."""
         context.parts.require(OperationsPart).writers[kind.name] = self

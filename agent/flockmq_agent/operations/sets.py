@@ -58,12 +58,14 @@ class SharedSets(StateWriter):
 
     def __init__(self, context: PartContext) -> None:
         super().__init__(context, KIND)
-        here, self._sets = context.here, context.world.merge_of(Sets)
-        here.node.recall.prefixes += (self._prefix,)
-        here.node.recall.merged_prefixes += (f"flock/v1/{here.site}/task/",)
+        local_device, self._sets = context.local_device, context.world.merge_of(Sets)
+        local_device.node.recall.prefixes += (self._prefix,)
+        local_device.node.recall.merged_prefixes += (f"flock/v1/{local_device.site}/task/",)
         # The listener of the counters comes first, and gives the world what was read back.
-        here.node.recall.listeners.append(lambda: asyncio.get_running_loop().call_soon(self.repair))
-        self._number = here.node.incarnation >> (RANDOM_BITS - 1) << RANDOM_BITS
+        local_device.node.recall.listeners.append(
+            lambda: asyncio.get_running_loop().call_soon(self.repair)
+        )
+        self._number = local_device.node.incarnation >> (RANDOM_BITS - 1) << RANDOM_BITS
         self._number += secrets.randbits(RANDOM_BITS)
         """The number of the replica under which this device adds."""
         self._deleted: set[str] = set()
@@ -77,7 +79,7 @@ class SharedSets(StateWriter):
         return {"task": self._on_replica}
 
     def others_have_written(self, name: str) -> bool:
-        own = self._sets.replicas.replica(key := id_for(name), self._here.device)
+        own = self._sets.replicas.replica(key := id_for(name), self._local_device.device)
         return any(replica is not own for replica in self._sets.replicas.replicas(key))
 
     def seen_by(self, operation: Operation) -> SeenWrites:
@@ -96,7 +98,7 @@ class SharedSets(StateWriter):
             # An absent device may still have the deleted context, which would cover a new addition with the same dot.
             self._number += 1
             self._deleted.clear()
-        whole = joined.add(f"{self._here.device}:{self._number}", element)
+        whole = joined.add(f"{self._local_device.device}:{self._number}", element)
         present = joined.elements.get(element, frozenset())
         replaced, added = self._earlier_dots(name, present, accepted), whole.elements[element]
         # A later dot stays beside the new one, since a removal may be next in the queue.
@@ -124,11 +126,13 @@ class SharedSets(StateWriter):
 
     def _precedes(self, key: str, dot: Dot, accepted: Acceptance) -> bool:
         device = dot[0].partition(":")[0]
-        if device == self._here.device or accepted.seen.includes(*dot):
+        if device == self._local_device.device or accepted.seen.includes(*dot):
             return True
         # The dot may have come in a third device's replica, ahead of that of its own device.
         replica = self._sets.replicas.replica(key, device) or OrSet()
-        stamp = self._here.node.retained_clock(f"flock/v1/{self._here.site}/task/{device}/{key}")
+        stamp = self._local_device.node.retained_clock(
+            f"flock/v1/{self._local_device.site}/task/{device}/{key}"
+        )
         return not replica.unseen(frozenset([dot])) and accepted.follows(stamp)
 
     def check(self) -> None:
@@ -148,10 +152,10 @@ class SharedSets(StateWriter):
             if name in self._unapplied and message.clock >= self._unapplied[name][0]:
                 del self._unapplied[name]
             self._costs.pop(name, None)
-            if payload := self._here.node.retained_value(message.topic):
+            if payload := self._local_device.node.retained_value(message.topic):
                 self._costs[name] = _QUOTA.cost(payload)
         elif (
-            not (message.rebuild or self._here.node.has_stopped)
+            not (message.rebuild or self._local_device.node.has_stopped)
             and sum(self._costs.values()) > _QUOTA.safe_bytes / 2
         ):
             self._drop_removed(
@@ -161,7 +165,7 @@ class SharedSets(StateWriter):
 
     def repair(self) -> None:
         """Publish the changes that a superseded replica had, and that no retained replica has."""
-        if self._here.node.has_stopped:
+        if self._local_device.node.has_stopped:
             return
         for name, displaced in list(self._sets.displaced.items()):
             joined = self._joined(name)
@@ -172,7 +176,9 @@ class SharedSets(StateWriter):
             except Refused:
                 continue  # the next call tries again
             except OperationRefused as error:
-                logger.error("%s: a lost replica was not restored: %s", self._here.device, error)
+                logger.error(
+                    "%s: a lost replica was not restored: %s", self._local_device.device, error
+                )
             del self._sets.displaced[name]
 
     def _joined(self, name: str) -> OrSet:
@@ -192,7 +198,10 @@ class SharedSets(StateWriter):
             ) from None
         cost = _QUOTA.cost(payload)
         self._make_room(key, cost)
-        self._unapplied[key] = self._here.publish_effect(self._prefix + key, payload), replica
+        self._unapplied[key] = (
+            self._local_device.publish_effect(self._prefix + key, payload),
+            replica,
+        )
         self._costs[key] = cost
 
     def _make_room(self, key: str, cost: int) -> None:
@@ -212,7 +221,10 @@ class SharedSets(StateWriter):
                     if is_any_empty
                     else "remove elements, so that a set becomes empty, or keep them in a table",
                 )
-            self._unapplied[empty] = self._here.publish_effect(self._prefix + empty, b""), OrSet()
+            self._unapplied[empty] = (
+                self._local_device.publish_effect(self._prefix + empty, b""),
+                OrSet(),
+            )
             del self._costs[empty]
             self._deleted.add(empty)
 
@@ -223,7 +235,7 @@ class SharedSets(StateWriter):
     def _own_replica(self, key: str) -> OrSet:
         if key in self._unapplied:
             return self._unapplied[key][1]
-        return self._sets.replicas.replica(key, self._here.device) or OrSet()
+        return self._sets.replicas.replica(key, self._local_device.device) or OrSet()
 
 
 def _dots_of(joined: OrSet, element: str) -> frozenset[Dot]:

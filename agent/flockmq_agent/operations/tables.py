@@ -82,7 +82,7 @@ class SharedTables(StateWriter):
     def others_have_written(self, name: str) -> bool:
         topics = (self._topic(name, key) for key in self._tables.records(name))
         entries = map(self._node.retained_entry, topics)
-        return any(entry.origin != self._here.device for entry in entries if entry)
+        return any(entry.origin != self._local_device.device for entry in entries if entry)
 
     def seen_by(self, operation: Operation) -> SeenWrites:
         table, stamps = operation.arguments[0], dict[str, int]()
@@ -184,7 +184,7 @@ class SharedTables(StateWriter):
         entry, seen = self._node.retained_entry(topic), accepted.seen
         if entry is None or seen.includes(entry.origin, entry.clock):
             return True
-        if entry.origin != self._here.device:
+        if entry.origin != self._local_device.device:
             return accepted.follows(entry.clock)
         if is_backdated(entry.clock):  # an operation further ahead in the queue has written it
             return True

@@ -72,15 +72,17 @@ class RulesPart(Part):
     """Runs the rules of a device that has `[[rule]]` tables."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = here = context.here
+        self._local_device = local_device = context.local_device
         self._world = context.world
         self._configs = {rule.name: rule for rule in context.config.rule}
-        self._rules = {name: Rule(rule, here.device) for name, rule in self._configs.items()}
+        self._rules = {
+            name: Rule(rule, local_device.device) for name, rule in self._configs.items()
+        }
         self._settings: Mapping[str, Any] = {}
         self._setting_errors: dict[str, str] = {}
         """By rule: why its setting was rejected."""
         self._engine = RuleEngine(
-            here.device,
+            local_device.device,
             tuple(self._rules.values()),
             time.monotonic_ns(),
             lambda key: context.world.deleted_clock(self._topic(*key)),
@@ -96,9 +98,13 @@ class RulesPart(Part):
         rules = self._rules.values()
         self._kinds = {rule.path.kind for rule in rules if not rule.is_looked_up} - {"floor"}
         """The topic classes whose messages carry the values of rules."""
-        self._prefixes = tuple(f"flock/v1/{here.site}/{kind}/" for kind in self._kinds)
-        self._matchers = _matchers_of([rule for rule in rules if rule.need is None], here.site)
-        self._looked_up = _matchers_of([rule for rule in rules if rule.is_looked_up], here.site)
+        self._prefixes = tuple(f"flock/v1/{local_device.site}/{kind}/" for kind in self._kinds)
+        self._matchers = _matchers_of(
+            [rule for rule in rules if rule.need is None], local_device.site
+        )
+        self._looked_up = _matchers_of(
+            [rule for rule in rules if rule.is_looked_up], local_device.site
+        )
         """Match the topics whose messages may change a value that the engine looks up."""
         self._has_fleet_values = any(rule.is_looked_up for rule in rules)
         for rule in rules:
@@ -136,7 +142,7 @@ class RulesPart(Part):
         return any(matches(topic) for matches in self._matchers)
 
     async def start(self) -> None:
-        saved_values, off_ns = self._state_file.restore(self._here.node.clock())
+        saved_values, off_ns = self._state_file.restore(self._local_device.node.clock())
         self._engine.restore(saved_values, off_ns, time.monotonic_ns())
         self._is_restored = True
 
@@ -233,7 +239,11 @@ class RulesPart(Part):
     def _floor_matters(self) -> bool:
         if self._news is None or not self._news.take():
             return False
-        floors, now_ns, device = self._world.floors(), time.monotonic_ns(), self._here.device
+        floors, now_ns, device = (
+            self._world.floors(),
+            time.monotonic_ns(),
+            self._local_device.device,
+        )
         needs = [rule.need for rule in self._rules.values() if rule.floor_field]
         if all(needs):  # a rule about `watched` has none, so every change is news for it
             self._news.decided(
@@ -245,13 +255,13 @@ class RulesPart(Part):
         while True:
             await asyncio.sleep(SWEEP_S)
             if self._state_file.is_due(
-                self._here.node.clock(), has_changed=self._engine.has_changed
+                self._local_device.node.clock(), has_changed=self._engine.has_changed
             ):
                 await self._save()
 
     async def _save(self) -> None:
         saved_values = self._engine.remember(time.monotonic_ns())
-        await self._state_file.write(saved_values, self._here.node.clock())
+        await self._state_file.write(saved_values, self._local_device.node.clock())
 
     def _state(self, name: str, rule: Rule) -> RuleStatus:
         values, on = self._engine.counted(name)
@@ -259,7 +269,9 @@ class RulesPart(Part):
         problem = self._setting_errors.get(name, "") or self._engine.problem(name)
         if rule.floor_field is not None:
             now_ns = time.monotonic_ns()
-            moment = FloorMoment(self._world.floors(), rule.path.name, self._here.device, now_ns)
+            moment = FloorMoment(
+                self._world.floors(), rule.path.name, self._local_device.device, now_ns
+            )
             if moment.value(rule.floor_field) is None:
                 problem = problem or moment.explain(rule.floor_field)
         elif not self._engine.has_caught_up and rule.path.is_unwritten(self._world.snapshot()):
@@ -320,14 +332,14 @@ class RulesPart(Part):
         if self._watches_floor:
             self._world.expire_until(now_ns)
         self._engine.has_caught_up = not self._catch_up.awaits_first_state()
-        clock, world = self._here.node.clock(), self._world.snapshot()
+        clock, world = self._local_device.node.clock(), self._world.snapshot()
         if world.settings is not self._settings:
             self._tune(world.settings, now_ns)
         for act in self._engine.evaluate(world, now_ns, clock):
             if not self._publish(act):
                 return  # the mesh or the disk is full; the next evaluation continues
         for key in self._engine.take_obsolete():
-            self._here.delete(self._topic(*key))
+            self._local_device.delete(self._topic(*key))
 
     def _tune(self, settings: Mapping[str, Any], now_ns: int) -> None:
         """Apply changed settings to the limits of their rules."""
@@ -340,7 +352,9 @@ class RulesPart(Part):
                 continue
             self._setting_errors.pop(name, None)
             try:
-                changed = config if value is None else tuned(config, value, self._here.device)
+                changed = (
+                    config if value is None else tuned(config, value, self._local_device.device)
+                )
             except ValueError as error:
                 self._setting_errors[name] = f"setting {PREFIX}{name} is not used: {error}"
                 changed = config  # match a device that starts with this setting
@@ -360,14 +374,16 @@ class RulesPart(Part):
             payload = encode(alert)  # encode first: commands must not be sent without their alert
             for topic, text, retained, mark, _ in act.commands:
                 with suppress(NotBelieved):  # a command owns the topic, and the node reports that
-                    self._here.node.publish_nowait(
+                    self._local_device.node.publish_nowait(
                         topic, text, qos=1, retained=retained, properties=mark.encoded()
                     )
                 self._engine.note(mark)
             topic = self._topic(alert.rule, alert.device, alert.name)
-            clock = self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
+            clock = self._local_device.node.publish_nowait(topic, payload, qos=1, retained=True)
         except (Refused, PayloadInvalid) as error:
-            logger.warning("%s: alert %s was not published: %s", self._here.device, alert.id, error)
+            logger.warning(
+                "%s: alert %s was not published: %s", self._local_device.device, alert.id, error
+            )
             return False
         self._engine.published(alert, time.monotonic_ns(), clock)
         if alert.rule in self._webhooks:
@@ -375,7 +391,9 @@ class RulesPart(Part):
         return True
 
     def _topic(self, rule: str, device: str, name: str) -> str:
-        return topic_names.alert_topic(site=self._here.site, rule=rule, device=device, name=name)
+        return topic_names.alert_topic(
+            site=self._local_device.site, rule=rule, device=device, name=name
+        )
 
     def _note_marks(self, batch: BatchEvent) -> None:
         for message in batch.messages:

@@ -78,7 +78,7 @@ class SensorsPart(Part, ReadsClientTopics):
         self._first_incarnation = context.node.incarnation
         is_wanted = context.config.model.program_readings if context.config.model else False
         self._program_readings = ProgramReadings(
-            context.here, context.parts.emit, lambda: not is_wanted and bool(self._sensors)
+            context.local_device, context.parts.emit, lambda: not is_wanted and bool(self._sensors)
         )
         self._has_features = is_wanted is not False and context.parts.has_listeners(
             ProgramReadingEvent

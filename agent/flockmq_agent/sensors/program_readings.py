@@ -33,18 +33,24 @@ class ProgramReadings:
     """Emits a `ProgramReadingEvent` for each reading of a device that none of its sensors has published.
 
     Args:
-        here: This device.
+        local_device: This device.
         emit: Takes the events.
         is_withheld: Returns whether the features must not get such a reading now.
     """
 
     def __init__(
-        self, here: LocalDevice, emit: Callable[[object], None], is_withheld: Callable[[], bool]
+        self,
+        local_device: LocalDevice,
+        emit: Callable[[object], None],
+        is_withheld: Callable[[], bool],
     ) -> None:
         self._is_withheld = is_withheld
         self._withheld = ""
         """The name of the last reading that was withheld."""
-        self._prefix, self._emit = f"flock/v1/{here.site}/sensor/{here.device}/", emit
+        self._prefix, self._emit = (
+            f"flock/v1/{local_device.site}/sensor/{local_device.device}/",
+            emit,
+        )
         self.sensor_clocks: deque[int] = deque(maxlen=UNDELIVERED_MAX)
         """The clocks of the sensors' readings that have not been delivered yet."""
 

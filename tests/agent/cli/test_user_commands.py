@@ -30,7 +30,7 @@ PASSWORD = "correct horse"
 
 
 @pytest.fixture(autouse=True)
-def _here(monkeypatch, tmp_path):
+def _local_device(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
 
 

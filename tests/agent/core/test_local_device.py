@@ -34,6 +34,6 @@ def test_message_that_other_devices_would_not_believe_is_dropped():
     def publish_nowait(topic, payload):
         raise NotBelieved("a may not publish this")
 
-    here = LocalDevice(SimpleNamespace(device="a", publish_nowait=publish_nowait), "s")
+    local_device = LocalDevice(SimpleNamespace(device="a", publish_nowait=publish_nowait), "s")
     lost = Status(state="lost", incarnation=1, refutation=0, at_ms=0, by="a")
-    assert not here.publish("flock/v1/s/status/b", lost)
+    assert not local_device.publish("flock/v1/s/status/b", lost)

@@ -163,7 +163,7 @@ async def test_nothing_is_deleted_while_a_part_cannot_say_its_names(tmp_path):
 
     async with device_with(tmp_path, broken=broken) as device:
         periodic = device._parts.require(TelemetryPart)
-        device._context.here.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
+        device._context.local_device.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
         await until(lambda: device.world.snapshot().hourly, "the count")
         periodic._publish_slow()
         assert device.node.retained_value("flock/v1/s/hourly/a/door")

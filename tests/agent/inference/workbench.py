@@ -68,12 +68,12 @@ class Running:
 
     def __init__(self, device):
         self.device, self._results, self._counters = device, asyncio.Queue(), count(1)
-        self._here = device._context.here
-        self._here.node.subscribe(self._note, waits_for_disk=False)
+        self._local_device = device._context.local_device
+        self._local_device.node.subscribe(self._note, waits_for_disk=False)
 
     def _note(self, batch):
         for message in batch:
-            if message.topic.startswith(f"flock/v1/home/inference/{self._here.device}/"):
+            if message.topic.startswith(f"flock/v1/home/inference/{self._local_device.device}/"):
                 self._results.put_nowait(json.loads(message.payload))
 
     async def publish(self, draft, **rollout):
@@ -83,7 +83,9 @@ class Running:
         )
 
         def status():
-            return self.device.world.snapshot().model_status.get((self._here.device, draft.name))
+            return self.device.world.snapshot().model_status.get(
+                (self._local_device.device, draft.name)
+            )
 
         before = status() and status().manifest
         await self.device.publish_model(payload(draft, next(self._counters), site="home"))
@@ -97,9 +99,9 @@ class Running:
 
     def send(self, *readings, sensor="s"):
         """Publish readings in one burst."""
-        topic = f"flock/v1/home/sensor/{self._here.device}/{sensor}"
+        topic = f"flock/v1/home/sensor/{self._local_device.device}/{sensor}"
         for reading in readings:
-            self._here.node.publish_nowait(
+            self._local_device.node.publish_nowait(
                 topic, json.dumps(reading, default=np.ndarray.tolist).encode()
             )
 

@@ -35,11 +35,15 @@ class Disk(dict):
             self[name] = value
 
 
-def lone_writer(cls, here):
+def lone_writer(cls, local_device):
     """Return a `StateWriter` without other parts, for a stand-in of `LocalDevice` that also has the world."""
-    here.node.operation_values = Disk()
+    local_device.node.operation_values = Disk()
     parts = SimpleNamespace(emit=lambda _: None, require=lambda _: SimpleNamespace(writers={}))
-    return cls(SimpleNamespace(here=here, node=here.node, world=here.world, parts=parts))
+    return cls(
+        SimpleNamespace(
+            local_device=local_device, node=local_device.node, world=local_device.world, parts=parts
+        )
+    )
 
 
 class OneDevice:
@@ -59,7 +63,7 @@ class OneDevice:
             committed=self._committed, effects_stored=self._committed,
             serve_operations=lambda serve: setattr(self, "_serve", serve),
         )  # fmt: skip
-        here = SimpleNamespace(
+        local_device = SimpleNamespace(
             device="a",
             site=SITE,
             node=self.node,
@@ -69,7 +73,7 @@ class OneDevice:
         self.parts = {}
         caught_up = SimpleNamespace(is_worth_waiting=lambda: False, has_fleet=lambda: False)
         context = SimpleNamespace(
-            here=here, world=self.world, node=self.node,
+            local_device=local_device, world=self.world, node=self.node,
             config=SimpleNamespace(floor=None, model=None, rule=(), hourly=()),
             tls=object() if is_secured else None,
             parts=SimpleNamespace(emit=self._emit, require=lambda kind: self.parts.get(kind, caught_up)),

@@ -144,8 +144,10 @@ async def test_agents_are_announced_again_for_a_new_link(has_agent, is_up, has_s
 
 
 async def test_agents_that_have_said_goodbye_take_bounded_memory():
-    here = SimpleNamespace(site="s", device="a", node=SimpleNamespace(has_stopped=True), world=None)
-    agents = lone_writer(LocalAgents, here)
+    local_device = SimpleNamespace(
+        site="s", device="a", node=SimpleNamespace(has_stopped=True), world=None
+    )
+    agents = lone_writer(LocalAgents, local_device)
     sizes = []
     for shift in "early", "late":
         for number in range(300):

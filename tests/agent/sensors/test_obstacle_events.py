@@ -109,7 +109,7 @@ def test_obstacle_goes_although_its_last_sighting_was_invalid():
     far = car("a")._replace(distance_m=math.inf)
     for now_ms, cars in ((0, [car("a")]), (TTL_MS // 2, [far]), (TTL_MS // 2, [])):
         tracker.now_ms = now_ms
-        publisher._here.now_ms = lambda now_ms=now_ms: now_ms
+        publisher._local_device.now_ms = lambda now_ms=now_ms: now_ms
         publisher.publish_obstacles(cars)
     assert [decode("obstacle", payload).state for payload in published] == ["present", "gone"]
     assert len(rejected) == tracker.appeared == 1

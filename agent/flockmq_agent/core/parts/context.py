@@ -25,7 +25,7 @@ class PartContext(NamedTuple):
     config: Config
     node: BrokerNode
     world: World
-    here: LocalDevice
+    local_device: LocalDevice
     calls: RpcEndpoint
     tls: TlsAt | None
     """The device's identity, if it has one."""

@@ -57,7 +57,7 @@ class ConflictTracker:
 
     Args:
         kind: The topic class of the documents: `model` or `setting`.
-        here: This device.
+        local_device: This device.
         history: The device's history of these documents.
         lost: Stores the documents that have lost.
         trust: Verifies signatures; None if there are no identities.
@@ -68,7 +68,7 @@ class ConflictTracker:
     def __init__(
         self,
         kind: str,
-        here: LocalDevice,
+        local_device: LocalDevice,
         history: ManifestHistory,
         lost: LostDocuments,
         trust: ModelTrust | None,
@@ -76,7 +76,7 @@ class ConflictTracker:
         on_learnt: Callable[[str, PastVersion], None],
     ) -> None:
         self._kind = kind
-        self._here = here
+        self._local_device = local_device
         self._history = history
         self._lost = lost
         self._trust = trust
@@ -95,7 +95,7 @@ class ConflictTracker:
     def take(self, topic: str, payload: bytes) -> None:
         """Handle a message on a topic of class `outdone`, which carries a superseded document."""
         ids = parse(topic)
-        if (ids["site"], ids["kind"]) != (self._here.site, self._kind):
+        if (ids["site"], ids["kind"]) != (self._local_device.site, self._kind):
             return
         try:
             device = read_document(None, topic, payload).device
@@ -115,7 +115,9 @@ class ConflictTracker:
             version = read_document(self._trust, topic, payload).version
             is_new = await asyncio.to_thread(self._history.store_superseded, name, version, payload)
         except (ManifestSignatureError, SecretUnusable) as error:
-            logger.warning("%s: cannot record superseded %s: %s", self._here.device, topic, error)
+            logger.warning(
+                "%s: cannot record superseded %s: %s", self._local_device.device, topic, error
+            )
             return
         if is_new and await asyncio.to_thread(self._lost.review, name, version):
             self._on_learnt(name, version)
@@ -129,7 +131,7 @@ class ConflictTracker:
 
     def _topic_of(self, name: str) -> str:
         kind = f"device-{self._kind}" if "/" in name else self._kind
-        return f"flock/v1/{self._here.site}/{kind}/{name}"
+        return f"flock/v1/{self._local_device.site}/{kind}/{name}"
 
     def _on_conflict(self, name: str, payload: bytes) -> None:
         is_stage = self._kind == "model" and "/" in name  # announced with its model
@@ -140,7 +142,7 @@ class ConflictTracker:
         if len(self._tasks) >= TASKS_MAX:
             run.close()
             return
-        task = start_task(run, f"{self._here.device} superseded {self._kind}")
+        task = start_task(run, f"{self._local_device.device} superseded {self._kind}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -157,8 +159,8 @@ class ConflictTracker:
         if sha256(payload).hexdigest() in self._announced:
             return
         last = name.rpartition("/")[2]
-        topic = superseded_topic(site=self._here.site, kind=self._kind, name=last)
+        topic = superseded_topic(site=self._local_device.site, kind=self._kind, name=last)
         try:
-            self._here.node.publish_nowait(topic, payload, qos=1)
+            self._local_device.node.publish_nowait(topic, payload, qos=1)
         except Refused as error:
-            logger.warning("%s: %s was not published: %s", self._here.device, topic, error)
+            logger.warning("%s: %s was not published: %s", self._local_device.device, topic, error)

@@ -33,7 +33,7 @@ class DeviceDocuments:
 
     Args:
         kind: The kind of document: MODEL or SETTING.
-        here: This device.
+        local_device: This device.
         world: The device's world.
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
@@ -43,21 +43,21 @@ class DeviceDocuments:
     def __init__(
         self,
         kind: DocumentKind,
-        here: LocalDevice,
+        local_device: LocalDevice,
         world: World,
         trust: ModelTrust | None,
         state: Path,
         note: Callable[[str], None],
     ) -> None:
         self._kind = kind
-        self._node = here.node
+        self._node = local_device.node
         self._world = world
         self._note = note
         self.trust = trust
-        self.history = ManifestHistory(state / kind.file, self._is_revoked, here.site)
+        self.history = ManifestHistory(state / kind.file, self._is_revoked, local_device.site)
         self._lost = LostDocuments(state / f"lost-{kind.file}", self.history)
         self.conflicts = ConflictTracker(
-            kind.name, here, self.history, self._lost, trust, self._others, self._on_lost
+            kind.name, local_device, self.history, self._lost, trust, self._others, self._on_lost
         )
         self._restorers: dict[str, ManifestRestorer] = {}
         """The restorer of each topic."""

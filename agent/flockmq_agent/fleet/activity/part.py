@@ -32,7 +32,9 @@ class ActivityPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._path = Path(os.environ[VARIABLE])
         self._agents = context.parts.require(LocalAgents)
-        self._own_results = f"flock/v1/{context.here.site}/inference/{context.here.device}/"
+        self._own_results = (
+            f"flock/v1/{context.local_device.site}/inference/{context.local_device.device}/"
+        )
         self._has_new_result = False
         self._results_s: deque[float] = deque(maxlen=2)
         self._error = ""

@@ -51,7 +51,11 @@ class CatchUpPart(Part, CatchesUp):
     """Keeps `World.catch_up` current, and publishes it."""
 
     def __init__(self, context: PartContext) -> None:
-        self._node, self._world, self._here = context.node, context.world, context.here
+        self._node, self._world, self._local_device = (
+            context.node,
+            context.world,
+            context.local_device,
+        )
         self._emit = context.parts.emit
         self._neighbourhood = context.parts.require(NetworkPart).neighbourhood
         config = context.config
@@ -183,4 +187,4 @@ class CatchUpPart(Part, CatchesUp):
         if self._is_stored_as_new != self._is_new:
             self._is_stored_as_new = self._is_new
             self._node.stored_values.set(_NEW_BOARD, b"1" if self._is_new else None)
-        self._here.publish_local(CATCH_UP_TOPIC, {"state": self._world.catch_up})
+        self._local_device.publish_local(CATCH_UP_TOPIC, {"state": self._world.catch_up})

@@ -39,7 +39,7 @@ class HistoryPart(Part):
     def __init__(self, context: PartContext) -> None:
         config = context.config
         self._world = world = context.world
-        self._wall_ms = context.here.now_ms
+        self._wall_ms = context.local_device.now_ms
         self._is_loaded = config.history is None
         self.journal = EventJournal()
         self.recorder: HistoryRecorder | None = None

@@ -30,7 +30,11 @@ class FloorInterest:
 
     def __init__(self, context: PartContext) -> None:
         self._node, self._world, self._parts = context.node, context.world, context.parts
-        config, site, device = context.config, context.here.site, context.here.device
+        config, site, device = (
+            context.config,
+            context.local_device.site,
+            context.local_device.device,
+        )
         commands = [command.for_device(device) for command in config.command]
         self._surroundings = Surroundings(context.world, commands)
         self._wanted = Wanted({}, set(), {})

@@ -39,7 +39,9 @@ class NetworkPart(Part):
             from flockmq_broker.api.security import CredentialUpdater  # noqa: PLC0415 - only devices with an identity need it
 
             self.credentials = CredentialUpdater(context.node, tls.trust, config.site, tls.seals)
-        self._retired = RetiredDevices(context.here, tls.seals) if tls and tls.seals else None
+        self._retired = (
+            RetiredDevices(context.local_device, tls.seals) if tls and tls.seals else None
+        )
         self._signs_all = config.tls is not None and config.tls.tags == "signed"
         host = config.broker.host if config.tls is None else config.tls.host
         self.neighbourhood = Neighbourhood(
@@ -61,7 +63,9 @@ class NetworkPart(Part):
 
     async def start(self) -> None:
         config = self._context.config
-        self._context.here.publish_local(DEVICE_TOPIC, introduction(config.device, config.site))
+        self._context.local_device.publish_local(
+            DEVICE_TOPIC, introduction(config.device, config.site)
+        )
         await self.neighbourhood.start()
 
     def runs(self) -> PartTasks:

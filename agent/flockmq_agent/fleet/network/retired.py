@@ -33,12 +33,12 @@ class RetiredDevices:
     """Reads and publishes what new devices need to know about revoked ones.
 
     Args:
-        here: This device.
+        local_device: This device.
         seals: Holds the certificates that the device knows.
     """
 
-    def __init__(self, here: LocalDevice, seals: BundleAuthenticator) -> None:
-        self._here = here
+    def __init__(self, local_device: LocalDevice, seals: BundleAuthenticator) -> None:
+        self._local_device = local_device
         self._seals = seals
         self._retained: dict[str, int] = {}
         """By device: the signer whose certificate its topic retains."""
@@ -49,12 +49,12 @@ class RetiredDevices:
         if topic != self._topic(name):
             return
         self._retained.pop(name, None)
-        if payload := self._here.node.retained_value(topic):
+        if payload := self._local_device.node.retained_value(topic):
             try:
                 certificate = msgspec.json.decode(payload, type=_Payload).certificate
                 self._retained[name] = self._seals.add_certificate(certificate)
             except (ValueError, RecursionError) as error:  # includes an untrusted certificate
-                logger.warning("%s: %s is ignored: %s", self._here.device, topic, error)
+                logger.warning("%s: %s is ignored: %s", self._local_device.device, topic, error)
 
     def publish_missing(self) -> None:
         """Publish a certificate or a status wherever the retained one would mislead a new device, or not reach it."""
@@ -75,7 +75,7 @@ class RetiredDevices:
             if self._retained.get(name) not in fitting:
                 payload = msgspec.json.encode(_Payload(by_number[fitting[-1]].der))
                 with suppress(Refused):  # the next call tries again
-                    self._here.node.publish_nowait(self._topic(name), payload)
+                    self._local_device.node.publish_nowait(self._topic(name), payload)
 
     def _republish_statuses(self) -> None:
         """Replace each `down` or `lost` that a revoked device has signed with this device's own report.
@@ -83,15 +83,19 @@ class RetiredDevices:
         Hubs and earlier releases refuse such a signature, and a `down` could hide that a successor is lost. An `up` is
         left to `Presence`, since the device may still run.
         """
-        here, node = self._here, self._here.node
-        for topic, payload, _ in list(node.retained_entries(f"flock/v1/{here.site}/status/+")):
+        local_device, node = self._local_device, self._local_device.node
+        for topic, payload, _ in list(
+            node.retained_entries(f"flock/v1/{local_device.site}/status/+")
+        ):
             if payload and node.has_revoked_proof(topic):
                 with suppress(ValueError, RecursionError, Refused):  # the next call tries again
                     status = msgspec.json.decode(payload, type=Status)
                     # If this device is the revoked one, it would replace its own reports for ever.
-                    if status.state != "up" and status.by != here.device:
-                        report = msgspec.structs.replace(status, state="lost", by=here.device)
+                    if status.state != "up" and status.by != local_device.device:
+                        report = msgspec.structs.replace(
+                            status, state="lost", by=local_device.device
+                        )
                         node.publish_nowait(topic, msgspec.json.encode(report))
 
     def _topic(self, name: str) -> str:
-        return topic_names.retired_topic(site=self._here.site, device=name)
+        return topic_names.retired_topic(site=self._local_device.site, device=name)

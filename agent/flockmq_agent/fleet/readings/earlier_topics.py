@@ -53,14 +53,17 @@ class EarlierTopicsPart(Part):
             yield _warning(reader, sorted(readings))
 
     def _readers(self, device: str, name: str, reading: Mapping[str, object]) -> Iterator[str]:
-        here = self._context.here
+        local_device = self._context.local_device
         for reader, path in self._wildcards.items():
             if path.matches(device, name) and value_at(reading, path.field) is not None:
                 yield reader
         if self._context.parts.has_listeners(ProgramReadingEvent):
             yield "the model's Python features"  # their snapshot has the readings of all devices
-        prefix = f"flock/v1/{here.site}/sensor/{device}/"
-        if all(here.node.has_subscribers(prefix + spelling) for spelling in (name, id_for(name))):
+        prefix = f"flock/v1/{local_device.site}/sensor/{device}/"
+        if all(
+            local_device.node.has_subscribers(prefix + spelling)
+            for spelling in (name, id_for(name))
+        ):
             yield _SUBSCRIBER
 
 

@@ -56,7 +56,7 @@ class ReadingsExchange:
     """The client and the server of the call.
 
     Args:
-        here: This device.
+        local_device: This device.
         calls: The device's calls, where the service is registered.
         replica: The device's readings.
         trusts_copies: Whether readings may come from another device than their origin.
@@ -64,13 +64,13 @@ class ReadingsExchange:
 
     def __init__(
         self,
-        here: LocalDevice,
+        local_device: LocalDevice,
         calls: RpcEndpoint,
         replica: ReadingsReplica,
         *,
         trusts_copies: bool,
     ) -> None:
-        self._here = here
+        self._local_device = local_device
         self._calls = calls
         self._replica = replica
         self._trusts_copies = trusts_copies
@@ -124,8 +124,8 @@ class ReadingsExchange:
 
     def _answer(self, request: Request) -> bytes:
         query = msgspec.msgpack.decode(request.payload, type=_Query)
-        replica, own = self._replica, self._here.device
-        before = quiet_before(self._here.node.incarnation, self._here.now_ms())
+        replica, own = self._replica, self._local_device.device
+        before = quiet_before(self._local_device.node.incarnation, self._local_device.now_ms())
         for reading in query.returned if self._trusts_copies else ():
             if reading.device == own and reading.version < before:
                 replica.merge_own(reading, time.monotonic_ns())

@@ -80,14 +80,20 @@ class ReadingsPart(Part):
     """Announces, stores and repairs quiet readings, and names the sensors that fail."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here, self._world, config = context.here, context.world, context.config
+        self._local_device, self._world, config = (
+            context.local_device,
+            context.world,
+            context.config,
+        )
         self._emit = context.parts.emit
         self._replica = ReadingsReplica(context.world, time.monotonic_ns())
-        self._typed = TypedReadings(context.here, context.world, config.broker.not_readings or ())
-        self._file = ReadingsFile(Path(config.state), context.here, self._replica)
+        self._typed = TypedReadings(
+            context.local_device, context.world, config.broker.not_readings or ()
+        )
+        self._file = ReadingsFile(Path(config.state), context.local_device, self._replica)
         self._trusts_copies = config.tls is None or config.tls.tags != "signed"
         self._exchange = ReadingsExchange(
-            context.here, context.calls, self._replica, trusts_copies=self._trusts_copies
+            context.local_device, context.calls, self._replica, trusts_copies=self._trusts_copies
         )
         self._absent: list[str] = []
         self._absent_checksum = 0
@@ -119,8 +125,8 @@ class ReadingsPart(Part):
         self._typed.review()
         self._review_devices()
         self._exchange.has_recovered = False
-        before = quiet_before(self._here.node.incarnation, resources.at_ms)
-        quiet = self._replica.checksum(self._here.device, before)
+        before = quiet_before(self._local_device.node.incarnation, resources.at_ms)
+        quiet = self._replica.checksum(self._local_device.device, before)
         return msgspec.structs.replace(resources, quiet=quiet, absent=self._absent_checksum)
 
     def problems(self) -> Iterator[ProblemFinding]:
@@ -133,7 +139,7 @@ class ReadingsPart(Part):
         now_ns = time.monotonic_ns()
         for (device, _), sensor in self._world.readings.failures.sensors.items():
             is_recent = now_ns - sensor.failed_ns < RECENT_S * 1e9
-            if device == self._here.device or (is_recent and self._must_report_for(device)):
+            if device == self._local_device.device or (is_recent and self._must_report_for(device)):
                 yield from failure_problems(device, sensor, now_ns)
 
     def _must_report_for(self, device: str) -> bool:
@@ -156,7 +162,7 @@ class ReadingsPart(Part):
         device, resources = message.origin, self._world.resources(message.origin)
         if outcome is not Outcome.APPLIED or resources is None:
             return
-        if device == self._here.device:
+        if device == self._local_device.device:
             self._world.readings.verify(device, time.monotonic_ns())
         elif supports(resources.release, Feature.READING_CHECKSUMS):
             before = quiet_before(message.incarnation, resources.at_ms)
@@ -216,7 +222,7 @@ class ReadingsPart(Part):
             mismatch.topics = await self._exchange.fetch(mismatch.device, origins, mismatch.before)
         except (CallError, Refused, msgspec.DecodeError):  # the next checksum repeats the attempt
             mismatch.topics = [
-                f"flock/v1/{self._here.site}/sensor/{origin}/+" for origin in origins
+                f"flock/v1/{self._local_device.site}/sensor/{origin}/+" for origin in origins
             ]
             return
         for other in alike:

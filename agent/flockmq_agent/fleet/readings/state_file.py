@@ -63,19 +63,19 @@ class ReadingsFile:
 
     Args:
         folder: The device's state folder.
-        here: This device.
+        local_device: This device.
         replica: The device's readings.
     """
 
-    def __init__(self, folder: Path, here: LocalDevice, replica: ReadingsReplica) -> None:
+    def __init__(self, folder: Path, local_device: LocalDevice, replica: ReadingsReplica) -> None:
         consequence = "the device recovers only those of its readings that other devices still have"
         self._file = StoredValue(folder / FILE, _File, _File(0, []), consequence, is_binary=True)
-        self._here = here
+        self._local_device = local_device
         self._replica = replica
         stored = self._file.stored
-        if stored.site not in {"", here.site}:
+        if stored.site not in {"", local_device.site}:
             stored = _File(0, [])
-        self._downtime = Downtime(stored.at_ms, stored.clock, here.node.ran_until_ms)
+        self._downtime = Downtime(stored.at_ms, stored.clock, local_device.node.ran_until_ms)
         self._earlier = [(batch, Downtime(batch.at_ms, batch.clock)) for batch in stored.waiting]
         """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
         waiting = _versions(*stored.waiting)
@@ -96,10 +96,10 @@ class ReadingsFile:
 
         If a step back of the clock shows that the power cut was shorter, they get their true age.
         """
-        node = self._here.node
+        node = self._local_device.node
         if not (self._is_restored or self._may_restore()):
             return
-        changes = [downtime.settle(self._here.now_ms()) for _, downtime in self._earlier]
+        changes = [downtime.settle(self._local_device.now_ms()) for _, downtime in self._earlier]
         if any(changes):
             versions = self._replica.versions(node.device)
             for reading in self._aged():
@@ -114,8 +114,8 @@ class ReadingsFile:
 
     async def save_changes(self) -> None:
         """Save the readings outside streams if they have changed and the write rate allows it. Call every second."""
-        versions = self._replica.versions(self._here.device)
-        before = quiet_before(self._here.node.incarnation, self._here.now_ms())
+        versions = self._replica.versions(self._local_device.device)
+        before = quiet_before(self._local_device.node.incarnation, self._local_device.now_ms())
         recent = {name: version for name, version in versions.items() if version >= before}
         self._changes = {
             name: self._changes.get(name, 0) + (self._recent.get(name) != version)
@@ -130,7 +130,7 @@ class ReadingsFile:
     async def save_all(self) -> None:
         """Save all readings, since the device stops."""
         self.restore()  # the clock may just have stepped back
-        await self._save(self._replica.versions(self._here.device))
+        await self._save(self._replica.versions(self._local_device.device))
 
     def _may_restore(self) -> bool:
         """Return whether the clock is reliable enough to restore readings without making old ones look recent.
@@ -138,18 +138,18 @@ class ReadingsFile:
         A clock without a battery omits the time of a power cut until it is set, or has a neighbour to follow. That
         neighbour may have had the same power cut, so the ages are then only lower bounds.
         """
-        node = self._here.node
+        node = self._local_device.node
         return not node.clock_may_lag or (
             bool(node.progress().neighbours)
             and all(reading.age_ms >= UNCERTAIN_AGE_MS for reading in self._aged())
         )
 
     async def _save(self, versions: Versions) -> None:
-        stored, now_ms = self._file.stored, self._here.now_ms()
+        stored, now_ms = self._file.stored, self._local_device.now_ms()
         has_stepped = self._downtime.has_stepped(stored.at_ms, stored.clock, now_ms)
         if versions == self._saved and not has_stepped:
             return
-        device, now_ns = self._here.device, time.monotonic_ns()
+        device, now_ns = self._local_device.device, time.monotonic_ns()
         copies = (self._replica.copy(device, name, now_ns) for name in versions)
         readings = [reading for reading in copies if len(reading.payload) <= STORED_BYTES_MAX]
         batches = self._waiting()
@@ -157,7 +157,9 @@ class ReadingsFile:
             readings += [
                 reading for reading in self._aged() if waiting.get(reading.name) == reading.version
             ]
-        state = _File(now_ms, readings, self._downtime.to_save(now_ms), batches, self._here.site)
+        state = _File(
+            now_ms, readings, self._downtime.to_save(now_ms), batches, self._local_device.site
+        )
         if has_stepped or _versions(state) != _versions(stored):
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
             if not await self._file.save(state):
@@ -166,9 +168,9 @@ class ReadingsFile:
 
     def _waiting(self) -> list[_Batch]:
         """Return the readings of earlier starts that are neither restored nor replaced."""
-        if self._is_restored or self._replica.is_full(self._here.device):
+        if self._is_restored or self._replica.is_full(self._local_device.device):
             return []
-        versions, waiting = self._replica.versions(self._here.device), []
+        versions, waiting = self._replica.versions(self._local_device.device), []
         for batch, _ in self._earlier:
             left = [
                 reading
@@ -181,7 +183,7 @@ class ReadingsFile:
 
     def _aged(self) -> list[Reading]:
         """Return the readings of earlier starts with their present age."""
-        now_ms = self._here.now_ms()
+        now_ms = self._local_device.now_ms()
         return [
             msgspec.structs.replace(reading, age_ms=downtime.age_ms(reading.age_ms, now_ms))
             for batch, downtime in self._earlier

@@ -26,9 +26,9 @@ class TypedReadings:
     Messages under the `excluded` names, and those whose payload cannot be a reading, stay plain MQTT.
     """
 
-    def __init__(self, here: LocalDevice, world: World, excluded: Iterable[str]) -> None:
-        self._here, self._world = here, world
-        self.prefix = f"flock/v1/{here.site}/sensor/{here.device}/"
+    def __init__(self, local_device: LocalDevice, world: World, excluded: Iterable[str]) -> None:
+        self._local_device, self._world = local_device, world
+        self.prefix = f"flock/v1/{local_device.site}/sensor/{local_device.device}/"
         self._excluded = {self.prefix + id_for(read_name(name)) for name in excluded}
         """The topics that their copies would have."""
         self._may_exist: dict[str, bool] = {}
@@ -37,8 +37,8 @@ class TypedReadings:
 
     def on_other(self, message: Delivered, _: object) -> None:
         """Handle a message outside the contract. Only a new one that was published at this device is a reading."""
-        here, topic = self._here, message.topic
-        is_own = message.origin == here.device and not (message.rebuild or message.via)
+        local_device, topic = self._local_device, message.topic
+        is_own = message.origin == local_device.device and not (message.rebuild or message.via)
         typed = typed_reading(topic) if is_own and topic.startswith(self.prefix) else None
         if typed is None or typed.topic in self._excluded:
             return
@@ -46,7 +46,7 @@ class TypedReadings:
         deletes = not copy and (self._may_exist.get(typed.topic, True) or self._exists(typed.topic))
         if remember(self._may_exist, typed.topic, _is_reading(copy)) or deletes:
             with suppress(Refused):  # as for any reading while the mesh is full
-                here.node.publish_nowait(
+                local_device.node.publish_nowait(
                     typed.topic, copy, qos=message.qos, properties=message.properties, since_ns=message.published_ns
                 )  # fmt: skip
 
@@ -55,7 +55,7 @@ class TypedReadings:
         for topic in sorted(self._excluded):
             if self._exists(topic):
                 with suppress(Refused):
-                    self._here.node.publish_nowait(topic, b"", qos=1)
+                    self._local_device.node.publish_nowait(topic, b"", qos=1)
 
     def _exists(self, topic: str) -> bool:
         """Return whether the world has a reading on a copy's topic."""
@@ -63,7 +63,7 @@ class TypedReadings:
 
     def current(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield the newest reading for a new subscriber of its typed topic, unless it gets a retained one."""
-        if (typed := typed_reading(topic)) and not self._here.node.retained_value(topic):
+        if (typed := typed_reading(topic)) and not self._local_device.node.retained_value(topic):
             for _, payload, qos in self._world.newest(typed.topic, time.monotonic_ns()):
                 yield topic, without_name(payload, typed.name), qos
 

@@ -28,7 +28,7 @@ class SettingsPart(Part, OverridesConfig):
     """The part that receives operators' settings and passes them to `SettingStore`."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = context.here
+        self._local_device = context.local_device
         self._world = context.world
         tls = context.tls
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
@@ -55,13 +55,13 @@ class SettingsPart(Part, OverridesConfig):
     async def start(self) -> None:
         """Restore the stored settings, and apply those that the mesh currently retains."""
         if self._trust is not None:  # a key replaced for a model is invalid for settings too
-            for topic, payload, _ in self._here.node.retained_entries("flock/v1/+/model/+"):
+            for topic, payload, _ in self._local_device.node.retained_entries("flock/v1/+/model/+"):
                 self._trust.learn_key(topic, payload)
         if (self._state / SETTING.file).exists():
             self._loaded()
         for kind in ("unconfirmed-setting", "setting", "device-setting"):
-            topics = f"flock/v1/{self._here.site}/{kind}/#"
-            for topic, payload, _ in self._here.node.retained_entries(topics):
+            topics = f"flock/v1/{self._local_device.site}/{kind}/#"
+            for topic, payload, _ in self._local_device.node.retained_entries(topics):
                 self._take(topic, payload)
 
     def in_force(self) -> dict[str, str]:
@@ -120,8 +120,13 @@ class SettingsPart(Part, OverridesConfig):
             from flockmq_agent.fleet.settings.overrides import Overrides  # noqa: PLC0415 - most fleets have none
             from flockmq_agent.fleet.settings.store import SettingStore  # noqa: PLC0415 - most fleets have none
 
-            self._overrides = Overrides(self._here.device, self._followers)
+            self._overrides = Overrides(self._local_device.device, self._followers)
             self._settings = SettingStore(
-                self._here, self._world, self._trust, self._state, self._note, self._on_value
+                self._local_device,
+                self._world,
+                self._trust,
+                self._state,
+                self._note,
+                self._on_value,
             )
         return self._settings

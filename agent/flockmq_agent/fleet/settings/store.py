@@ -83,7 +83,7 @@ class SettingStore:
     """The settings of one device.
 
     Args:
-        here: This device.
+        local_device: This device.
         world: Receives the values.
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
@@ -94,20 +94,20 @@ class SettingStore:
 
     def __init__(
         self,
-        here: LocalDevice,
+        local_device: LocalDevice,
         world: World,
         trust: ModelTrust | None,
         state: Path,
         note: Callable[[str], None],
         on_value: Callable[[str, object], None],
     ) -> None:
-        self._here = here
-        self._node = here.node
+        self._local_device = local_device
+        self._node = local_device.node
         self._world = world
         self._trust = trust
         self._note = note
         self._on_value = on_value
-        self._documents = DeviceDocuments(SETTING, here, world, trust, state, note)
+        self._documents = DeviceDocuments(SETTING, local_device, world, trust, state, note)
         self._documents.conflicts.start()
         self._history = self._documents.history
         self._rules = DocumentValidator(self._history, trust)
@@ -124,7 +124,7 @@ class SettingStore:
         self._refused: dict[str, tuple[bytes, str]] = {}
         """The payload and the flaw of each invalid hall that the mesh retains."""
         self._late_writes = WriteRetrier()
-        self._unconfirmed = None if trust is None else UnconfirmedWork(here.site, trust)
+        self._unconfirmed = None if trust is None else UnconfirmedWork(local_device.site, trust)
         self._load_stored()
         if trust is not None:
             trust.on_revocation.append(self._on_revocation)
@@ -351,7 +351,7 @@ class SettingStore:
             SettingError: The setting is invalid, or is for another key or site.
         """
         setting = read_setting(document.data)
-        if (setting.site, setting.key) != (self._here.site, name):
+        if (setting.site, setting.key) != (self._local_device.site, name):
             raise SettingError(f"it is for {setting.key} of site {setting.site}")
         return _CurrentSetting(setting, document.payload, document.version)
 
@@ -423,7 +423,7 @@ class SettingStore:
 
     def _topic(self, key: str) -> str:
         device, _, name = key.rpartition("/")
-        return setting_topic(site=self._here.site, name=name, device=device)
+        return setting_topic(site=self._local_device.site, name=name, device=device)
 
 
 def _name_of(key: str) -> str:

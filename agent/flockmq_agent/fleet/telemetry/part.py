@@ -52,22 +52,22 @@ class TelemetryPart(Part):
     """Publishes one device's periodic messages, from its status `up` to its status `down`."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = here = context.here
+        self._local_device = local_device = context.local_device
         self._node = node = context.node
-        self._site, self._device = here.site, here.device
+        self._site, self._device = local_device.site, local_device.device
         self._world = world = context.world
         self._parts = context.parts
         self._is_secured = context.tls is not None
         self._has_rules = bool(context.config.rule)
         self._presence = Presence(self._device, lambda: node.incarnation, node.rise_above)
-        self._links = LinkTopics(here, world)
+        self._links = LinkTopics(local_device, world)
         self._links_up: set[str] = set()
         self._links_lost: dict[str, None] = dict.fromkeys(
             neighbour.name for neighbour in context.config.neighbour
         )
         """Neighbours without a link, which this device declares lost if they are silent."""
         self._counters = context.parts.require(FleetCounters)
-        self._heartbeat = HeartbeatPublisher(here, world)
+        self._heartbeat = HeartbeatPublisher(local_device, world)
         self._loop_lag_ms = 0.0
         """The event loop's greatest delay since the last periodic resources message."""
         self._cpu = CpuMeter()
@@ -100,14 +100,19 @@ class TelemetryPart(Part):
 
     def _publish_status(self, state: Literal["up", "down"]) -> None:
         topic = topic_names.status_topic(site=self._site, device=self._device)
-        self._here.publish(topic, self._presence.own_status(state, self._here.now_ms()))
+        self._local_device.publish(
+            topic, self._presence.own_status(state, self._local_device.now_ms())
+        )
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.topic == REMOVE_TOPIC:
             removed = remove_device(
-                self._here, self._world.snapshot(), message.payload, secured=self._is_secured
+                self._local_device,
+                self._world.snapshot(),
+                message.payload,
+                secured=self._is_secured,
             )
-            self._here.publish_local(REMOVED_TOPIC, removed)
+            self._local_device.publish_local(REMOVED_TOPIC, removed)
 
     def _on_link(self, link: LinkChangedEvent) -> None:
         peer = link.peer
@@ -140,7 +145,7 @@ class TelemetryPart(Part):
                 self._world.liveness.exclude_pause(int(lag_s * 1e9), time.monotonic_ns())
 
     def _publish_often(self) -> None:
-        now_ms = self._here.now_ms()
+        now_ms = self._local_device.now_ms()
         self._world.expire_until(time.monotonic_ns())
         self._node.set_fleet_size(len(self._world.liveness.peers.frozen()) + 1)
         self._heartbeat.on_second(uptime_s=self.uptime_s, links=len(self._links_up))
@@ -159,14 +164,16 @@ class TelemetryPart(Part):
         snapshot = self._world.snapshot()
         answer = self._presence.refute(snapshot.status.get(self._device), now_ms)
         if answer is not None:
-            self._here.publish(
+            self._local_device.publish(
                 topic_names.status_topic(site=self._site, device=self._device), answer
             )
         if self.uptime_s < LOST_FROM_S:
             return
         lost = self._presence.lost(self._links_lost, snapshot, time.monotonic_ns(), now_ms)
         for name, status in lost:
-            self._here.publish(topic_names.status_topic(site=self._site, device=name), status)
+            self._local_device.publish(
+                topic_names.status_topic(site=self._site, device=name), status
+            )
 
     def _publish_slow(self) -> None:
         self._publish_resources()
@@ -175,9 +182,9 @@ class TelemetryPart(Part):
         in_use = self._parts.names()
         if in_use is not None:
             world = self._world.snapshot()
-            delete_former_names(self._here, world, in_use)
+            delete_former_names(self._local_device, world, in_use)
             if self.uptime_s >= FORMER_RULES_S:
-                delete_former_alerts(self._here, world, in_use["alert"])
+                delete_former_alerts(self._local_device, world, in_use["alert"])
 
     def _publish_resources(self) -> None:
         self._must_announce_rules = False
@@ -186,9 +193,9 @@ class TelemetryPart(Part):
             rss_mb=rss_mb(),
             loop_lag_ms=self._loop_lag_ms,
             temperature_c=temperature_c(),
-            at_ms=self._here.now_ms(),
+            at_ms=self._local_device.now_ms(),
             release=self._release,
             digest=shared_digest(self._world.snapshot()),
         )
         topic = topic_names.resources_topic(site=self._site, device=self._device)
-        self._here.publish(topic, self._parts.resources(resources))
+        self._local_device.publish(topic, self._parts.resources(resources))

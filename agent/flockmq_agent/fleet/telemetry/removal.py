@@ -24,7 +24,7 @@ logger = get_logger(__name__)
 
 
 def remove_device(
-    here: LocalDevice, world: Snapshot, name: bytes, *, secured: bool
+    local_device: LocalDevice, world: Snapshot, name: bytes, *, secured: bool
 ) -> dict[str, Any]:
     """Delete the retained topics about a removed device, and return a summary.
 
@@ -32,22 +32,22 @@ def remove_device(
     republish. An alert that it has raised about another device stays if a live device has the rule, and can end it.
 
     Args:
-        here: This device.
+        local_device: This device.
         world: This device's snapshot of the world.
         name: The id of the device to remove, from REMOVE_TOPIC.
         secured: Whether the fleet has identities. If so, the device's status and model status cannot be deleted on its
             behalf.
     """
-    device, site = name.decode(errors="replace"), here.site
-    alive = device in {*world.alive(time.monotonic_ns()), here.device}
+    device, site = name.decode(errors="replace"), local_device.site
+    alive = device in {*world.alive(time.monotonic_ns()), local_device.device}
     topics = [
         topic_names.link_topic(site=site, device=of, neighbour=to)
         for of, to in world.links
         if device in {of, to}
     ]
     if not alive:
-        topics += home_assistant_topics(here.node, site, device)
-        rules = _rules_of(world, {*world.alive(time.monotonic_ns()), here.device})
+        topics += home_assistant_topics(local_device.node, site, device)
+        rules = _rules_of(world, {*world.alive(time.monotonic_ns()), local_device.device})
         topics += [
             topic_names.alert_topic(site=site, rule=rule, device=about, name=value)
             for (rule, about, value), heard in world.alerts.items()
@@ -55,29 +55,31 @@ def remove_device(
         ]
         if topic_names.is_id(device):
             claim = topic_names.commands_topic(site=site, device=device)
-            topics += [claim] if here.node.retained_value(claim) else []
+            topics += [claim] if local_device.node.retained_value(claim) else []
     if not alive and not secured:
         if device in world.status:
             topics.append(topic_names.status_topic(site=site, device=device))
         if topic_names.is_id(device):  # the device may have been the site's gateway
             wanted_topic = topic_names.wanted_topic(site=site, device=device)
-            if here.node.retained_value(wanted_topic):
+            if local_device.node.retained_value(wanted_topic):
                 topics.append(wanted_topic)
         topics += [topic for _, _, topic in _named(world, site, device)]
-    removed = sum(here.delete(topic) for topic in topics)
+    removed = sum(local_device.delete(topic) for topic in topics)
     return {"device": device, "topics": removed, "alive": alive}
 
 
-def delete_former_names(here: LocalDevice, world: Snapshot, in_use: Mapping[str, set[str]]) -> None:
+def delete_former_names(
+    local_device: LocalDevice, world: Snapshot, in_use: Mapping[str, set[str]]
+) -> None:
     """Delete what this device has published under names that device.toml no longer has."""
-    for topic_class, name, topic in _named(world, here.site, here.device):
+    for topic_class, name, topic in _named(world, local_device.site, local_device.device):
         if name not in in_use[topic_class]:
-            here.delete(topic)
+            local_device.delete(topic)
 
 
-def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]) -> None:
+def delete_former_alerts(local_device: LocalDevice, world: Snapshot, own_rules: set[str]) -> None:
     """Delete this device's alerts for rules that no live device has any more."""
-    own = [key for key, heard in world.alerts.items() if heard.message.by == here.device]
+    own = [key for key, heard in world.alerts.items() if heard.message.by == local_device.device]
     if not own:
         return
     rules = own_rules | _rules_of(world, world.alive(time.monotonic_ns()))
@@ -88,8 +90,8 @@ def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]
                 logger.warning(
                     "the rule %s was removed while its alert was on; it had %s, so undo that by hand", rule, alert.done,
                 )  # fmt: skip
-            here.delete(
-                topic_names.alert_topic(site=here.site, rule=rule, device=device, name=name)
+            local_device.delete(
+                topic_names.alert_topic(site=local_device.site, rule=rule, device=device, name=name)
             )
 
 

@@ -91,7 +91,7 @@ class FilledInput(NamedTuple):
 class AdapterContext(NamedTuple):
     """What an adapter needs from the device and the model."""
 
-    here: LocalDevice
+    local_device: LocalDevice
     world: World
     results_topic: str
     submit: Callable[[Trigger], None]
@@ -145,7 +145,9 @@ class InputAdapter(ABC):
         """Topic and `id` field of the newest reading with an id. They are cleared when the model gets that reading."""
 
     def _matchers_for(self, paths: Iterable[ValuePath]) -> list[Callable[[str], object]]:
-        filters = dict.fromkeys(path.topic_filter(self._context.here.site) for path in paths)
+        filters = dict.fromkeys(
+            path.topic_filter(self._context.local_device.site) for path in paths
+        )
         return [topic_names.topic_matcher(topic_filter) for topic_filter in filters]
 
     @abstractmethod
@@ -315,6 +317,6 @@ class InputAdapter(ABC):
         self._error = reason_of(error)
         if self._error not in self._logged and len(self._logged) < LOGGED_MAX:
             self._logged.add(self._error)
-            device = self._context.here.device
+            device = self._context.local_device.device
             logger.error("%s: the features failed: %s", device, traceback_of(error))
         return self._error

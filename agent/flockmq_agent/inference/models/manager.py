@@ -98,7 +98,7 @@ class DeviceModels:
     """The models of one device.
 
     Args:
-        here: This device.
+        local_device: This device.
         calls: The device's call service.
         world: The device's world.
         store: The store for model files.
@@ -110,7 +110,7 @@ class DeviceModels:
 
     def __init__(
         self,
-        here: LocalDevice,
+        local_device: LocalDevice,
         calls: RpcEndpoint,
         world: World,
         store: ContentStore,
@@ -119,14 +119,14 @@ class DeviceModels:
         accepts: Accepts,
         emit: Callable[[object], None],
     ) -> None:
-        self._here = here
+        self._local_device = local_device
         self._world = world
         self._documents = documents
         self._accepts = accepts
         self._emit = emit
-        transfers = Transfers(here.node, calls, store, here.site, self._holders)
+        transfers = Transfers(local_device.node, calls, store, local_device.site, self._holders)
         self.library = ModelLibrary(packages, store, transfers)
-        self._uploads = UploadReceiver(calls, here.device, self.library, self._check)
+        self._uploads = UploadReceiver(calls, local_device.device, self.library, self._check)
         self._followers: dict[str, list[ModelFollower]] = {}
         """The followers, by the topic of their manifest."""
         self.status_names: set[str] = set()
@@ -160,7 +160,7 @@ class DeviceModels:
             inputs: The source of the inputs, if this device fills them.
             main: Whether it is the model of `[model]`.
         """
-        topic = topic_names.model_topic(site=self._here.site, name=model)
+        topic = topic_names.model_topic(site=self._local_device.site, name=model)
         name = status_name(model, stage)
         self.status_names.add(name)
 
@@ -173,9 +173,9 @@ class DeviceModels:
             await self.library.protect_stages(*dict.fromkeys(every))
 
         context = FollowerContext(
-            self._here.device,
+            self._local_device.device,
             lambda status: self._publish_status(msgspec.structs.replace(status, name=name)),
-            self._here.now_ms,
+            self._local_device.now_ms,
             lambda: self._fleet(name),
             describe_misfit,
             partial(self._documents.restore, topic),
@@ -193,7 +193,7 @@ class DeviceModels:
     def on_manifest(self, topic: str) -> None:
         """Pass the manifest that is now retained on a topic to its followers."""
         followers = self._followers.get(topic)
-        payload = self._here.node.retained_value(topic) if followers else None
+        payload = self._local_device.node.retained_value(topic) if followers else None
         if followers and payload:
             for follower in followers:
                 follower.on_manifest(payload)
@@ -203,10 +203,10 @@ class DeviceModels:
 
         A new device, or one that has lost its disk, would then refuse that version.
         """
-        now_ms = self._here.now_ms()
+        now_ms = self._local_device.now_ms()
         for topic, followers in self._followers.items():
             active = followers[0].active
-            if active is None or active.payload != self._here.node.retained_value(topic):
+            if active is None or active.payload != self._local_device.node.retained_value(topic):
                 continue
             manifest = active.manifest
             life = ValidityPeriod(manifest.made_ms, manifest.expires_ms)
@@ -244,7 +244,7 @@ class DeviceModels:
 
         Offline devices are left out: querying them would get them avoided for long after their return.
         """
-        snapshot, node = self._world.snapshot(), self._here.node
+        snapshot, node = self._world.snapshot(), self._local_device.node
         alive = frozenset(snapshot.alive(time.monotonic_ns()))
         statuses = [
             (device, status)
@@ -260,16 +260,16 @@ class DeviceModels:
         statuses = {
             device: status
             for (device, about), status in snapshot.model_status.items()
-            if about == name and device != self._here.device
+            if about == name and device != self._local_device.device
         }
         return FleetStatus(frozenset(snapshot.alive(time.monotonic_ns())), statuses)
 
     def _publish_status(self, status: ModelStatus) -> bool:
         """Publish a model's status on `model-status/`. Return True if that failed and must be retried."""
         topic = topic_names.model_status_topic(
-            site=self._here.site, device=self._here.device, name=status.name
+            site=self._local_device.site, device=self._local_device.device, name=status.name
         )
-        is_published = self._here.publish(topic, status)
+        is_published = self._local_device.publish(topic, status)
         if status.state in RUNNING:
             self._emit(ModelActiveEvent(status.name, status.version, status.sha256))
         return not is_published

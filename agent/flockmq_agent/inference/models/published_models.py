@@ -23,12 +23,12 @@ class PublishedModels:
     """The published manifests, including those of models that this device does not run.
 
     Args:
-        here: This device.
+        local_device: This device.
     """
 
-    def __init__(self, here: LocalDevice) -> None:
-        self._node = here.node
-        self._site = here.site
+    def __init__(self, local_device: LocalDevice) -> None:
+        self._node = local_device.node
+        self._site = local_device.site
         self._manifests: dict[str, tuple[bytes, Manifest]] = {}
         """Cache of (payload, parsed manifest), by model name."""
 

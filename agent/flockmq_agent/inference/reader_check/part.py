@@ -44,7 +44,7 @@ class ReaderCheckPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         self._world, self._emit = context.world, context.parts.emit
-        self._published = PublishedModels(context.here)
+        self._published = PublishedModels(context.local_device)
         inference = context.parts.find(HasInputPaths)
         self._config = context.config
         self._inputs = inputs = list(inference.input_paths()) if inference is not None else []

@@ -76,7 +76,7 @@ class HomeAssistantPart(Part):
     """Publishes the discovery payload and aggregate topics of a device that has `[home_assistant]`."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = context.here
+        self._local_device = context.local_device
         self._world = context.world
         self._has_sensors = bool(context.sensors)
         self._silent: Sequence[str] = ()
@@ -111,8 +111,8 @@ class HomeAssistantPart(Part):
 
     async def _run(self) -> None:
         """Publish changes until cancelled."""
-        here = self._here
-        site, device = here.site, here.device
+        local_device = self._local_device
+        site, device = local_device.site, local_device.device
         topics = topics_below(self._prefix, site, device)
         config_topic, obstacles_topic, rules_topic, silent_topic = topics
         described = _description(site, device, self._model, obstacles_topic, self._page_url)
@@ -129,7 +129,7 @@ class HomeAssistantPart(Part):
         while True:
             if time.monotonic() >= repeat_at:
                 repeat_at = time.monotonic() + REPEAT_S
-                retained = here.node.retained_value
+                retained = local_device.node.retained_value
                 published = {
                     key: value for key, value in published.items() if retained(key) == value
                 }
@@ -152,7 +152,9 @@ class HomeAssistantPart(Part):
 
     def _while_up(self, entities: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
         """Mark entities as unavailable while the device is not up, because its last values are stale then."""
-        status = topic_names.status_topic(site=self._here.site, device=self._here.device)
+        status = topic_names.status_topic(
+            site=self._local_device.site, device=self._local_device.device
+        )
         available = {"availability_topic": status, "availability_template": _AVAILABILITY}
         return {
             key: entity | available if "unique_id" in entity else entity
@@ -178,7 +180,7 @@ class HomeAssistantPart(Part):
 
     def _sensor_entities(self) -> dict[str, dict[str, Any]]:
         """Return a problem entity for each named sensor, which is on while the sensor delivers nothing."""
-        site, device = self._here.site, self._here.device
+        site, device = self._local_device.site, self._local_device.device
         entities: dict[str, dict[str, Any]] = {}
         for name in self._sensors:  # the names have only characters that are safe in templates
             state = f"value_json.sensors['{name}']"
@@ -195,7 +197,7 @@ class HomeAssistantPart(Part):
 
     def _rule_entities(self, topic: str) -> dict[str, dict[str, Any]]:
         """Return a binary sensor per rule that shows whether an alert is on; an event is lost while offline."""
-        site, device = self._here.site, self._here.device
+        site, device = self._local_device.site, self._local_device.device
         return {
             f"{_RULE}{rule}_on": {
                 "platform": "binary_sensor",
@@ -217,7 +219,7 @@ class HomeAssistantPart(Part):
 
     def _picture_entities(self) -> dict[str, dict[str, Any]]:
         """Return an image entity for each camera whose images may leave the device."""
-        site, device = self._here.site, self._here.device
+        site, device = self._local_device.site, self._local_device.device
         return {
             f"{_PICTURE}{name}": {
                 "platform": "image",
@@ -231,7 +233,7 @@ class HomeAssistantPart(Part):
 
     def _described_before(self, config_topic: str) -> dict[str, dict[str, Any]]:
         """Return the entities of the retained discovery payload from before this start, by key."""
-        retained = self._here.node.retained_value(config_topic)
+        retained = self._local_device.node.retained_value(config_topic)
         try:
             payload = msgspec.json.decode(retained or b"{}", type=_DiscoveryPayload)
         except msgspec.MsgspecError:  # another program published the payload
@@ -241,7 +243,7 @@ class HomeAssistantPart(Part):
     def _publish(self, topic: str, payload: bytes) -> bool:
         """Publish a retained value. Return False if a limit refuses it; the next round retries."""
         try:
-            self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
+            self._local_device.node.publish_nowait(topic, payload, qos=1, retained=True)
         except Refused:
             return False
         return True
@@ -252,9 +254,9 @@ class HomeAssistantPart(Part):
         If there are none while a sensor is silent, the number is unknown (None).
         """
         world = self._world.snapshot()
-        obstacles, resources = world.obstacles, world.resources.get(self._here.device)
+        obstacles, resources = world.obstacles, world.resources.get(self._local_device.device)
         is_blind = resources is not None and bool(silent_sensors(resources.message.sensors))
-        seen = sorted(key for key in obstacles if key[0] == self._here.device)
+        seen = sorted(key for key in obstacles if key[0] == self._local_device.device)
         details = [
             {"id": obstacles[key].name, "kind": event.kind, "approach": event.approach}
             for key in seen[:DETAILED_MAX]

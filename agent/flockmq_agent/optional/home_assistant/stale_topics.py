@@ -23,10 +23,10 @@ class StaleTopicCleaner(Part):
     """Deletes topics that were published under another prefix, or all of them if `[home_assistant]` is absent."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = here = context.here
+        self._local_device = local_device = context.local_device
         self._in_use: tuple[str, ...] = ()
         if (config := context.config.home_assistant) is not None:
-            topics = topics_below(config.prefix, here.site, here.device)
+            topics = topics_below(config.prefix, local_device.site, local_device.device)
             self._in_use = tuple(
                 compress(topics, (True, True, context.config.rule, context.sensors))
             )
@@ -39,11 +39,11 @@ class StaleTopicCleaner(Part):
 
         A device that lost its disk first has to receive the topics from the mesh.
         """
-        here, node = self._here, self._here.node
+        local_device, node = self._local_device, self._local_device.node
         while True:
             was_joining = node.joining
-            topics = home_assistant_topics(node, here.site, here.device)
-            deleted = [here.delete(topic) for topic in topics if topic not in self._in_use]
+            topics = home_assistant_topics(node, local_device.site, local_device.device)
+            deleted = [local_device.delete(topic) for topic in topics if topic not in self._in_use]
             if all(deleted) and not was_joining:
                 return
             await asyncio.sleep(AGAIN_S)

@@ -61,11 +61,13 @@ class HourlyCountsPart(Part):
     """The part that produces the hourly counts configured with `[[hourly]]`."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = here = context.here
+        self._local_device = local_device = context.local_device
         self._world = context.world
         hourly = context.config.hourly
         self._hourly = {table.name: table for table in hourly}
-        self._paths = {table.name: parse_path(table.count, context.here.device) for table in hourly}
+        self._paths = {
+            table.name: parse_path(table.count, context.local_device.device) for table in hourly
+        }
         self._ledger = HourlyLedger(Path(context.config.state) / FILE, self._with_noise)
         self._silent: list[str] = []
         """Names of the counts whose sensors are all silent."""
@@ -74,7 +76,9 @@ class HourlyCountsPart(Part):
         self._problems = {
             name: f"there is no value at {path} yet" for name, path in self._paths.items()
         }
-        self._readings = topic_names.sensor_topic(site=here.site, device=here.device, name="x")[:-1]
+        self._readings = topic_names.sensor_topic(
+            site=local_device.site, device=local_device.device, name="x"
+        )[:-1]
         """The topic prefix of this device's readings."""
 
     def listens(self) -> Listeners:
@@ -116,7 +120,7 @@ class HourlyCountsPart(Part):
         self._follow_clock()
         problem, stored = self._ledger.problem, self._ledger.stored
         if not problem and not self._ledger.is_counting:
-            problem = LEFT_OUT if self._here.now_ms() >= CLOCK_SET_MS else CLOCK_UNSET
+            problem = LEFT_OUT if self._local_device.now_ms() >= CLOCK_SET_MS else CLOCK_UNSET
         report["hourly"] = HourlyStatus(
             problem=problem,
             last_ms=stored[-1].hour * HOUR_MS if stored else None,
@@ -125,17 +129,17 @@ class HourlyCountsPart(Part):
 
     def _poll(self) -> None:
         """Update which sensors are silent, and advance the ledger to the current hour."""
-        resources = self._world.snapshot().resources.get(self._here.device)
+        resources = self._world.snapshot().resources.get(self._local_device.device)
         states = {} if resources is None else resources.message.sensors
         self._silent = [name for name, path in self._paths.items() if _is_silent(path, states)]
         self._follow_clock()
 
     def _follow_clock(self) -> None:
-        now_ms = self._here.now_ms()
+        now_ms = self._local_device.now_ms()
         self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None, self._silent)
 
     def _on_reading(self, message: Delivered, _: object) -> None:
-        is_own = message.origin == self._here.device and not message.rebuild
+        is_own = message.origin == self._local_device.device and not message.rebuild
         if is_own and message.topic.startswith(self._readings):
             self._read(message.topic[len(self._readings) :], message.payload)
 
@@ -187,13 +191,15 @@ class HourlyCountsPart(Part):
 
     def _publish(self) -> None:
         """Publish the results that are on the disk and were not sent since the start."""
-        here = self._here
+        local_device = self._local_device
         for result in self._ledger.stored:
             if result.hour in self._sent:
                 continue
             for name, message in result.messages.items():
-                topic = topic_names.hourly_topic(site=here.site, device=here.device, name=name)
-                if name in self._hourly and not here.publish(topic, message):
+                topic = topic_names.hourly_topic(
+                    site=local_device.site, device=local_device.device, name=name
+                )
+                if name in self._hourly and not local_device.publish(topic, message):
                     return  # the mesh is full; the next poll continues
             self._sent.add(result.hour)
         self._sent &= {result.hour for result in self._ledger.stored}

@@ -33,7 +33,7 @@ class KServePart(Part):
 
     def __init__(self, context: PartContext) -> None:
         shared = context.parts.require(OffloadingPart).shared_inference
-        self._service = OpenInference(context.here, shared.runner)
+        self._service = OpenInference(context.local_device, shared.runner)
         self._grpc = _grpc_server(context, self._service)
 
     @property

@@ -63,14 +63,14 @@ class OpenInference:
     """The Open Inference Protocol's operations on the models that are available through this device.
 
     Args:
-        here: This device.
+        local_device: This device.
         runner: Runs the inference jobs.
     """
 
-    def __init__(self, here: LocalDevice, runner: JobRunner) -> None:
-        self._node = here.node
+    def __init__(self, local_device: LocalDevice, runner: JobRunner) -> None:
+        self._node = local_device.node
         self._runner = runner
-        self._published = PublishedModels(here)
+        self._published = PublishedModels(local_device)
         self._release = version()
         self.refused: Counter[InferenceErrorCode] = Counter()
         """Number of refused requests by reason, over HTTP and gRPC."""

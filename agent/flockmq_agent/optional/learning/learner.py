@@ -75,7 +75,7 @@ class Learner:
         client: Runs the model.
         follower: Provides the running version.
         library: Provides the files of versions.
-        here: This device.
+        local_device: This device.
         world: The device's world, with the lessons of other devices.
     """
 
@@ -87,7 +87,7 @@ class Learner:
         client: FailoverClient,
         follower: ModelFollower,
         library: ModelLibrary,
-        here: LocalDevice,
+        local_device: LocalDevice,
         world: World,
     ) -> None:
         self._config = config
@@ -95,9 +95,11 @@ class Learner:
         self._client = client
         self._follower = follower
         self._library = library
-        self._here = here
+        self._local_device = local_device
         self._world = world
-        self._topic = topic_names.lesson_topic(site=here.site, device=here.device, name=name)
+        self._topic = topic_names.lesson_topic(
+            site=local_device.site, device=local_device.device, name=name
+        )
         self._examples = ExampleFolder(folder)
         self._stored: list[StoredLesson] = []
         self._own = OwnLessons()
@@ -136,7 +138,7 @@ class Learner:
         label = self._recognise(decision)
         if label != self._published_label:
             self._published_label = label
-            self._here.publish_local(f"{LABEL_TOPIC}{self._name}", {"label": label})
+            self._local_device.publish_local(f"{LABEL_TOPIC}{self._name}", {"label": label})
         return label
 
     def may_publish(self, label: str) -> bool:
@@ -422,7 +424,7 @@ class Learner:
         if not mine and len({label_key(lesson.label) for lesson in self._stored}) >= LABELS_MAX:
             raise NotTaught(f"this device was taught {LABELS_MAX} labels; let it forget one first")
         try:
-            stored = self._examples.add(label, by, self._here.now_ms(), model_inputs)
+            stored = self._examples.add(label, by, self._local_device.now_ms(), model_inputs)
             every = [*self._stored, stored]
             evicted: list[StoredLesson] = []
             while sum(lesson.size_bytes for lesson in every) > BYTES_MAX or (
@@ -471,13 +473,13 @@ class Learner:
     async def _teach_own(self) -> None:
         """Update this device's votes from its own lessons, and publish the shared means if they have changed."""
         self._votes.teach(OWN, self._own.means())
-        before = self._world.snapshot().lessons.get((self._here.device, self._name))
+        before = self._world.snapshot().lessons.get((self._local_device.device, self._name))
         means = self._own.shared() if self._config.share else {}
         lesson = Lesson(space=self._space_id, labels=means) if means else None
         if lesson is None and before is not None:
-            self._here.delete(self._topic)
+            self._local_device.delete(self._topic)
         elif lesson is not None and lesson != before:
-            self._here.publish(self._topic, lesson)
+            self._local_device.publish(self._topic, lesson)
         await self._aggregate()
 
     # Lessons of other devices.
@@ -496,7 +498,7 @@ class Learner:
         lessons = {
             device: lesson
             for (device, model), lesson in self._world.snapshot().lessons.items()
-            if model == self._name and device != self._here.device
+            if model == self._name and device != self._local_device.device
         }
         self._ignored = {
             device: problem

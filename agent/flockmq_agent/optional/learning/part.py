@@ -48,11 +48,11 @@ class LearningPart(Part):
                 model.client,
                 model.follower,
                 inference.models.library,
-                context.here,
+                context.local_device,
                 context.world,
             )
             model.enable_learning(self.learner)
-            self._requests = TeachingRequests(self.learner, context.here)
+            self._requests = TeachingRequests(self.learner, context.local_device)
 
     def listens(self) -> Listeners:
         return {"local": self._on_local, "lesson": self._on_lesson}
@@ -74,7 +74,7 @@ class LearningPart(Part):
         if message.topic != TEACH_TOPIC:
             return
         if self._requests is None:
-            self._context.here.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
+            self._context.local_device.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
         else:
             self._requests.take(message.payload)
 

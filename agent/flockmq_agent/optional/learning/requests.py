@@ -61,12 +61,12 @@ class TeachingRequests:
 
     Args:
         learner: The device's learner.
-        here: This device.
+        local_device: This device.
     """
 
-    def __init__(self, learner: Learner, here: LocalDevice) -> None:
+    def __init__(self, learner: Learner, local_device: LocalDevice) -> None:
         self._learner = learner
-        self._here = here
+        self._local_device = local_device
         self._tasks: set[asyncio.Task[None]] = set()
 
     def take(self, payload: bytes) -> None:
@@ -112,7 +112,7 @@ class TeachingRequests:
         self._answer(TeachingAnswer(id=request_id, problem=problem))
 
     def _answer(self, answer: TeachingAnswer) -> None:
-        self._here.publish_local(TAUGHT_TOPIC, msgspec.to_builtins(answer))
+        self._local_device.publish_local(TAUGHT_TOPIC, msgspec.to_builtins(answer))
 
 
 def read_request(payload: bytes) -> TeachingRequest:

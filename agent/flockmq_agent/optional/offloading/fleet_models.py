@@ -136,10 +136,10 @@ class SharedModels:
         return runs_here or bool(manifest.why_not_shared or self._runner.ranked(name, 0))
 
 
-def models_of_others(here: LocalDevice, calls: RpcEndpoint, world: World) -> SharedModels:
+def models_of_others(local_device: LocalDevice, calls: RpcEndpoint, world: World) -> SharedModels:
     """Return the shared models for a member of the fleet that runs none itself."""
-    runner = JobRunner(here, calls, world, RemoteWorkerSelector(SelectionPenalties()), [])
-    published = PublishedModels(here)
+    runner = JobRunner(local_device, calls, world, RemoteWorkerSelector(SelectionPenalties()), [])
+    published = PublishedModels(local_device)
     return SharedModels(published, runner, HelperInterfaces(published, calls))
 
 

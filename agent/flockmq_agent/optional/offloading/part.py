@@ -32,7 +32,13 @@ class OffloadingPart(InferencePart, HasFleetModels):
         share, ask, follower = config.share, config.ask, own.follower if own else None
         self._stage_inputs = StageInputs(share, world) if share and share.inputs else None
         self.shared_inference = shared = OffloadManager(
-            config, context.here, self.calls, world, self.models, follower, self._stage_inputs
+            config,
+            context.local_device,
+            self.calls,
+            world,
+            self.models,
+            follower,
+            self._stage_inputs,
         )
         self.fleet_models = shared.models
         if ask is not None and own is not None:

@@ -98,7 +98,7 @@ class InferenceJob(NamedTuple):
     """Whether another device sent the job. That device has already added any privacy noise that it wants."""
     caller: str = ""
     """The device that sent the job; empty for this device. Cached answers are reused only for the same caller."""
-    here: int = 0
+    local_stages: int = 0
     """Number of upcoming stages that must run on this device."""
     purpose: DelegatedDecision | None = None
     output_shape: tuple[int, ...] | None = None
@@ -147,7 +147,7 @@ class JobRunner:
     """Runs this device's jobs, and serves the requests of other devices.
 
     Args:
-        here: This device.
+        local_device: This device.
         calls: The device's RPC layer.
         world: The device's world, which has the offers of other devices.
         selector: Ranks the remote workers.
@@ -157,14 +157,14 @@ class JobRunner:
 
     def __init__(
         self,
-        here: LocalDevice,
+        local_device: LocalDevice,
         calls: RpcEndpoint,
         world: World,
         selector: RemoteWorkerSelector,
         served: Sequence[ServedModel],
         privacy: Privacy | None = None,
     ) -> None:
-        self._device = here.device
+        self._device = local_device.device
         self._calls = calls
         self._world = world
         self._selector = selector
@@ -228,20 +228,22 @@ class JobRunner:
         kind: AnswerKind = "full"
         while True:
             served = self.served(job.wanted, own=job.own)
-            if not job.here:
+            if not job.local_stages:
                 if served is not None and not served.id:  # no version is loaded yet
                     served = None
                 remote = await self._try_remote_workers(job, served)
                 if remote is not None:
                     return remote._replace(steps=steps + remote.steps)
             if served is None:
-                where = f"{self._device} does not run" if job.here else "no device answers for"
+                where = (
+                    f"{self._device} does not run" if job.local_stages else "no device answers for"
+                )
                 raise JobRefusedError("unknown", f"{where} {job.wanted[:32]}")
             try:
                 packed, step, cached = await self._run_here(served, job)
             except JobRefusedError as refusal:
                 remote = None
-                if refusal.failure == "busy" and not (job.here or served.streams):
+                if refusal.failure == "busy" and not (job.local_stages or served.streams):
                     remote = await self._try_remote_workers(job, None)
                 if remote is None:
                     raise
@@ -253,8 +255,10 @@ class JobRunner:
                     latency_ms = (time.monotonic() - job.captured_s) * 1000
                     served.publish(packed, step.version, job.purpose, latency_ms)
                 return JobResult(packed, steps, kind)
-            here = max(0, job.here - 1)
-            job = job._replace(packed=packed, stages=job.stages[1:], here=here, stream=None)
+            local_stages = max(0, job.local_stages - 1)
+            job = job._replace(
+                packed=packed, stages=job.stages[1:], local_stages=local_stages, stream=None
+            )
 
     async def _run_here(
         self, served: ServedModel, job: InferenceJob
@@ -509,7 +513,7 @@ class JobRunner:
             request.model,
             own=False,
             relayed=True,
-            here=1,
+            local_stages=1,
             purpose=request.purpose,
             caller=call.sender,
             stream=request.stream,

@@ -91,7 +91,7 @@ class OffloadManager:
 
     Args:
         config: The device's configuration.
-        here: This device.
+        local_device: This device.
         calls: The device's RPC layer.
         world: The device's world.
         models: Tracks and rolls out model versions.
@@ -102,7 +102,7 @@ class OffloadManager:
     def __init__(
         self,
         config: Config,
-        here: LocalDevice,
+        local_device: LocalDevice,
         calls: RpcEndpoint,
         world: World,
         models: DeviceModels,
@@ -112,7 +112,7 @@ class OffloadManager:
         self._device = config.device
         self._models = models
         self._config = config
-        self._here = here
+        self._local_device = local_device
         self._stage_inputs = stage_inputs
         self._main = main
         self._main_name = config.model.name if config.model is not None else ""
@@ -135,12 +135,12 @@ class OffloadManager:
             protect = config.ask.privacy
             if protect is not None:
                 path = Path(config.state) / FILE
-                budget = PrivacyBudget(path, protect.epsilon_per_day, here.now_ms)
+                budget = PrivacyBudget(path, protect.epsilon_per_day, local_device.now_ms)
                 privacy = Privacy(protect, budget)
         self._privacy = privacy
         self.helpers = RemoteWorkerSelector(penalties)
-        self.runner = JobRunner(here, calls, world, self.helpers, self._served, privacy)
-        published = PublishedModels(here)
+        self.runner = JobRunner(local_device, calls, world, self.helpers, self._served, privacy)
+        published = PublishedModels(local_device)
         self._interfaces = HelperInterfaces(published, calls)
         self.models = SharedModels(published, self.runner, self._interfaces)
         """The interface through which this device's sensors and programs run models by name."""
@@ -356,7 +356,7 @@ class OffloadManager:
             waiting_max,
             shared=shared,
             inputs=self._stage_inputs,
-            results=ResultTopic(self._here, model, readers),
+            results=ResultTopic(self._local_device, model, readers),
         )
         self._clients.append(client)
         self._served.append(served)

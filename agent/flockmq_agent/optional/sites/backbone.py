@@ -85,7 +85,7 @@ class BackboneConnection:
 
     Args:
         at: The broker's address and options.
-        here: This device.
+        local_device: This device.
         world: The device's state of its own site.
         calls: Used to deliver imported messages to other devices.
         random: Source of jitter.
@@ -96,15 +96,15 @@ class BackboneConnection:
     def __init__(
         self,
         at: BackboneSettings,
-        here: LocalDevice,
+        local_device: LocalDevice,
         world: World,
         calls: RpcEndpoint,
         random: Random,
         credentials: CredentialUpdater | None = None,
     ) -> None:
         self._at = at
-        self._node = node = here.node
-        self._site = here.site
+        self._node = node = local_device.node
+        self._site = local_device.site
         self._calls = calls
         self._credentials = credentials
         self._unsigned = 0
@@ -114,11 +114,11 @@ class BackboneConnection:
         self._random = random
         self._address = at.address
         self._lookup = HostLookup(at.address.host, at.address.port)
-        self._claims = ClaimTopics(here.site, node.device, at.name)
+        self._claims = ClaimTopics(local_device.site, node.device, at.name)
         self._gateway = Gateway(
             node.device,
-            here.site,
-            MeshView(here, world, self._revoked),
+            local_device.site,
+            MeshView(local_device, world, self._revoked),
             f"{node.device}-{node.incarnation:x}",
             bytes_s_max=at.bytes_s_max,
             now_ns=time.monotonic_ns(),

@@ -117,14 +117,14 @@ class RemoteSitePages(Part, ShowsOtherSites):
     """The part that serves the pages and summaries of all remote sites."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = context.here
+        self._local_device = context.local_device
         self._sites = context.parts.require(SitesPart)
         self._pages: dict[str, RemoteSitePage] = {}
         """The pages by site, least recently requested first."""
 
     def routes(self, routes: HttpRoutes) -> None:
         """Add the routes of the summaries."""
-        SiteRoutes(self._sites.summaries, self._here.now_ms).add_to(routes)
+        SiteRoutes(self._sites.summaries, self._local_device.now_ms).add_to(routes)
         routes.app.on_shutdown.append(self._disconnect)
 
     def page_of(self, name: str) -> RemoteSitePage:
@@ -136,7 +136,7 @@ class RemoteSitePages(Part, ShowsOtherSites):
         page = self._pages.pop(name, None)
         if page is None:
             self._evict_if_full()
-            page = RemoteSitePage(name, self._sites, self._here.node.clock)
+            page = RemoteSitePage(name, self._sites, self._local_device.node.clock)
         self._pages[name] = page
         return page
 

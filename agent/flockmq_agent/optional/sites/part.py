@@ -33,7 +33,7 @@ class SitesPart(Part):
     """The part that gives a device access to remote sites, and runs its gateway if one is configured."""
 
     def __init__(self, context: PartContext) -> None:
-        self._here = here = context.here
+        self._local_device = local_device = context.local_device
         self._world = world = context.world
         network = context.parts.require(NetworkPart)
         inference = context.parts.find(RunsModel)
@@ -41,7 +41,7 @@ class SitesPart(Part):
         """Topics of the remote readings that the device's model takes as input."""
         self._remote: RemoteSites | None = None
         """None until a client subscribes to another site."""
-        here.node.site_filter.site = here.site
+        local_device.node.site_filter.site = local_device.site
         self._backbone: BackboneConnection | None = None
         self._calls = context.calls
         at = next(
@@ -53,16 +53,16 @@ class SitesPart(Part):
 
             random = Random()  # noqa: S311 - jitter, nothing secret
             self._backbone = BackboneConnection(
-                at, here, world, self._calls, random, network.credentials
+                at, local_device, world, self._calls, random, network.credentials
             )
-        here.node.clients.watch_subscriptions(self._on_subscribed)
+        local_device.node.clients.watch_subscriptions(self._on_subscribed)
 
     def listens(self) -> Listeners:
-        return {"wanted": lambda *_: self._here.node.site_filter.refresh()}
+        return {"wanted": lambda *_: self._local_device.node.site_filter.refresh()}
 
     async def start(self) -> None:
         """Restore the remote subscriptions of persistent sessions."""
-        node, site = self._here.node, self._here.site
+        node, site = self._local_device.node, self._local_device.site
         for topic_filter in node.clients.filters_below("flock", "v1"):
             self._on_subscribed(topic_filter)
         interest_topic = wanted_topic(site=site, device=node.device)
@@ -101,7 +101,9 @@ class SitesPart(Part):
 
     def _on_subscribed(self, topic_filter: str) -> None:
         """Refresh the subscription interests if a filter names a remote site, or the summaries of all sites."""
-        if topic_filter == "flock/v1/+/summary" or is_of_other_site(topic_filter, self._here.site):
+        if topic_filter == "flock/v1/+/summary" or is_of_other_site(
+            topic_filter, self._local_device.site
+        ):
             loop = asyncio.get_running_loop()
             loop.call_soon(self._remote_sites().refresh)
 
@@ -110,7 +112,7 @@ class SitesPart(Part):
             from flockmq_agent.optional.sites.remote_subscriptions import RemoteSites  # noqa: PLC0415 - most devices need no other site
 
             self._remote = RemoteSites(
-                self._here,
+                self._local_device,
                 self._calls,
                 self._world,
                 self._used,

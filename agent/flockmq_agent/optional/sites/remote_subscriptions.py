@@ -62,7 +62,7 @@ class RemoteSites:
     """One device's subscriptions to remote sites, with a cache of the received values.
 
     Args:
-        here: This device.
+        local_device: This device.
         calls: The device's call service, where the gateway's deliveries arrive.
         world: Receives the remote readings that this device itself uses.
         used: The topics of those readings.
@@ -71,7 +71,7 @@ class RemoteSites:
 
     def __init__(
         self,
-        here: LocalDevice,
+        local_device: LocalDevice,
         calls: RpcEndpoint,
         world: World,
         used: Sequence[str] = (),
@@ -83,9 +83,9 @@ class RemoteSites:
         self._used = frozenset(used)
         self._summaries_until_s = 0.0
         """Until this time, the device itself subscribes to the summaries of all sites."""
-        self._node = here.node
-        self._site = here.site
-        self._topic = wanted_topic(site=here.site, device=here.device)
+        self._node = local_device.node
+        self._site = local_device.site
+        self._topic = wanted_topic(site=local_device.site, device=local_device.device)
         self._cache = LastValueCache()
         self._watchers: dict[str, Callable[[list[SiteMessage]], None]] = {}
         """By site: the callback that receives all messages of that site."""

@@ -40,13 +40,13 @@ class OwnLayout:
     """The layouts of one device: that of its own frame, and one for each other frame whose hall it has.
 
     Args:
-        here: This device.
+        local_device: This device.
         world: Its world, which gets the walls and shelves of `config`.
         config: Its `[floor]`.
     """
 
-    def __init__(self, here: LocalDevice, world: World, config: FloorConfig) -> None:
-        self._here, self._world, self._config = here, world, config
+    def __init__(self, local_device: LocalDevice, world: World, config: FloorConfig) -> None:
+        self._local_device, self._world, self._config = local_device, world, config
         self._zones = config.zones
         """The zones in force, which a setting may have changed."""
         self._unconfirmed: tuple[str, ...] = ()
@@ -65,7 +65,7 @@ class OwnLayout:
 
     def publish(self) -> None:
         """Publish the layouts that have changed, and delete those that have become empty."""
-        config, here = self._config, self._here
+        config, local_device = self._config, self._local_device
         digests = {frame: floor.hall.digest for frame, floor in self._world.floors().items()}
         layouts = {
             frame_level(frame): FloorLayout(frame=frame, hall=digest)
@@ -83,11 +83,13 @@ class OwnLayout:
             )
         before, self.levels = self.levels, set(layouts)
         for level in sorted(before | self.levels):
-            topic = topic_names.floor_topic(site=here.site, device=here.device, name=level)
+            topic = topic_names.floor_topic(
+                site=local_device.site, device=local_device.device, name=level
+            )
             if level not in layouts:
-                here.delete(topic)
-            elif here.node.retained_value(topic) != encode(layouts[level]):
-                here.publish(topic, layouts[level])
+                local_device.delete(topic)
+            elif local_device.node.retained_value(topic) != encode(layouts[level]):
+                local_device.publish(topic, layouts[level])
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield the halls that are disputed or unused, and this device's zones that do not work."""
@@ -132,7 +134,7 @@ class OwnLayout:
         }
         if len(set(digests.values())) < 2:
             return
-        alive = {self._here.device, *self._world.snapshot().alive(time.monotonic_ns())}
+        alive = {self._local_device.device, *self._world.snapshot().alive(time.monotonic_ns())}
         groups: dict[str, list[str]] = {}
         for device in sorted(digests.keys() & alive):
             groups.setdefault(digests[device], []).append(device)

@@ -21,8 +21,8 @@ class Side:
     def __init__(self, name, origins, sensors=0, called=None):
         self.world, self.called, self.sent_bytes = World("home", name), called, 0
         self.replica = ReadingsReplica(self.world, 0)
-        here = SimpleNamespace(device=name, node=SimpleNamespace(incarnation=1), now_ms=int)
-        self.exchange = ReadingsExchange(here, self, self.replica, trusts_copies=True)
+        local_device = SimpleNamespace(device=name, node=SimpleNamespace(incarnation=1), now_ms=int)
+        self.exchange = ReadingsExchange(local_device, self, self.replica, trusts_copies=True)
         for origin in origins:
             self.set_status(origin, LOST, CLOCK)
             for number in range(sensors):

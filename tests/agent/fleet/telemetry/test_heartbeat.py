@@ -29,7 +29,7 @@ def heartbeats(tmp_path, monkeypatch):
                 now_ns,
             )
         device = Device({"device": "a", "site": SITE, "state": str(tmp_path)})
-        local_device = device._context.here
+        local_device = device._context.local_device
         monkeypatch.setattr(local_device, "publish", lambda topic, _: topics.append(topic))
         publisher = HeartbeatPublisher(local_device, world)
         for second in range(12):

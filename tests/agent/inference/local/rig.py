@@ -136,7 +136,7 @@ class Rig:
         self.node = node = SimpleNamespace(
             publish_nowait=lambda _, data: self.published.append(json.loads(data))
         )
-        here = SimpleNamespace(device="pi", site=SITE, node=node, now_ms=lambda: 5)
+        local_device = SimpleNamespace(device="pi", site=SITE, node=node, now_ms=lambda: 5)
         models = SimpleNamespace(library=None, follow=self.follower.follow)
         with (
             patch.object(pipeline, "FailoverClient", self._make_worker),
@@ -144,7 +144,7 @@ class Rig:
         ):
             config = ModelConfig(name="m", **keys)
             self.own = pipeline.OwnModel(
-                here, config, self.world, models, self.events.append, self.readers
+                local_device, config, self.world, models, self.events.append, self.readers
             )
         if running is not None:
             self.activate(running)

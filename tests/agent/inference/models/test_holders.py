@@ -49,7 +49,7 @@ def test_only_devices_that_are_alive_are_asked():
     world = SimpleNamespace(model_status=found, alive=lambda _: ("b",))
     models = SimpleNamespace(
         _world=SimpleNamespace(snapshot=lambda: world),
-        _here=SimpleNamespace(node=None),
+        _local_device=SimpleNamespace(node=None),
         _followers={},
     )
     assert DeviceModels._holders(models, WHOLE) == ["b"]

@@ -90,9 +90,9 @@ def test_link_to_the_live_page_is_shown_where_it_works(host, port, link, monkeyp
     assert home_assistant._page_url(HttpConfig(host=host, port=port)) == link
 
 
-def part(here, config):
+def part(local_device, config):
     return home_assistant.HomeAssistantPart(
-        SimpleNamespace(here=here, world=None, config=config, sensors={})
+        SimpleNamespace(local_device=local_device, world=None, config=config, sensors={})
     )
 
 
@@ -248,8 +248,8 @@ async def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
 @pytest.mark.parametrize(("pictures", "images"), [("fleet", 1), ("device", 0), ("off", 0)])
 def test_only_pictures_that_may_leave_the_device_have_an_entity(tmp_path, pictures, images):
     door = SensorConfig(name="door", options={"pictures": pictures})
-    here = SimpleNamespace(site="town", device="lot-1")
-    described = part(here, config(tmp_path, sensor=(door,)))
+    local_device = SimpleNamespace(site="town", device="lot-1")
+    described = part(local_device, config(tmp_path, sensor=(door,)))
     found = described._picture_entities()
     topics = [each["image_topic"] for each in found.values()]
     assert topics == ["flock/v1/town/picture/lot-1/door"] * images
@@ -459,8 +459,10 @@ async def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
     node = SimpleNamespace(
         joining=False, retained_entries=lambda _: [(*each, 1) for each in retained.items()]
     )
-    here = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
-    made = StaleTopicCleaner(SimpleNamespace(here=here, config=config(tmp_path, prefix=None)))
+    local_device = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
+    made = StaleTopicCleaner(
+        SimpleNamespace(local_device=local_device, config=config(tmp_path, prefix=None))
+    )
     await made._delete()
     assert not retained
 

@@ -31,7 +31,9 @@ class Here:
     def start(self):
         """Start the device, as after a crash."""
         config = SimpleNamespace(hourly=self.hourly, state=self.folder)
-        self.counts = HourlyCountsPart(SimpleNamespace(config=config, here=self, world=self))
+        self.counts = HourlyCountsPart(
+            SimpleNamespace(config=config, local_device=self, world=self)
+        )
 
     def snapshot(self):
         resources = SimpleNamespace(message=SimpleNamespace(sensors=self.sensors))

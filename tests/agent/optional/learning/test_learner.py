@@ -231,7 +231,7 @@ async def test_lessons_that_do_not_fit_change_nothing(tmp_path):
         for device, about, vector in (("b", "0" * 64, mean), ("c", space, mean[:-2])):
             lesson = Lesson(space=about, labels={"drill": LabelMean(examples=9, mean=vector)})
             topic = topic_names.lesson_topic(site=SITE, device=device, name="motion")
-            each._context.here.publish(topic, lesson)
+            each._context.local_device.publish(topic, lesson)
         await until(lambda: len(each._learner.report()["ignored"]) == 2, "both")
         assert each._learner.report()["ignored"] == {
             "b": "it belongs to another version of the model",

@@ -150,7 +150,7 @@ async def test_control_characters_in_labels_of_other_devices_do_not_count(tmp_pa
         known = {" gate\nopen ": mean, "\x1b[31mred": mean, "\u202etrat": mean}
         lesson = Lesson(space=each._learner._space_id, labels=known)
         topic = topic_names.lesson_topic(site=SITE, device="b", name="motion")
-        each._context.here.publish(topic, lesson)
+        each._context.local_device.publish(topic, lesson)
         await until(lambda: labels(each), "the lesson")
         assert [*labels(each)] == ["gate open"]
 
@@ -165,8 +165,8 @@ async def test_refusal_reaches_whoever_has_asked(tmp_path):
 
     async with fleets.device(tmp_path) as each:
         answers = []
-        publish = each._context.here.publish_local
-        each._context.here.publish_local = lambda topic, value: (
+        publish = each._context.local_device.publish_local
+        each._context.local_device.publish_local = lambda topic, value: (
             answers.append(value) if topic == TAUGHT_TOPIC else publish(topic, value)
         )
         for request in ({"label": 7}, {"label": "x", "by": "y" * 65}):

@@ -151,7 +151,7 @@ async def test_stage_that_must_run_here_is_never_sent_to_others(device):
     with pytest.raises(
         JobRefusedError
     ) as refused:  # `see` has just been replaced by another version
-        await made.runner.run(job("see", "encode", here=1))
+        await made.runner.run(job("see", "encode", local_stages=1))
     assert refused.value.failure == "unknown"
     assert made.calls.asked == []
 
@@ -172,7 +172,7 @@ def test_others_are_asked_if_the_own_queue_is_full(device):
     made = device(full)
     assert asyncio.run(made.runner.run(job(model="m", own=False))).steps[0].device == "b"
     with pytest.raises(JobRefusedError, match="waiting"):
-        asyncio.run(made.runner.run(job(model="m", own=False, here=1)))
+        asyncio.run(made.runner.run(job(model="m", own=False, local_stages=1)))
     with pytest.raises(JobRefusedError, match="waiting"):
         asyncio.run(device(full, others=()).runner.run(job(model="m", own=False)))
 
@@ -181,7 +181,7 @@ async def test_stage_that_is_not_shared_does_not_run_for_others(device):
     made = device(Model("encode"), Model("decide", "it is not in models of [share]"), others=())
     assert len((await made.runner.run(job("encode", "decide"))).steps) == 2
     with pytest.raises(JobRefusedError) as refused:
-        await made.runner.run(job("encode", "decide", own=False, here=1))
+        await made.runner.run(job("encode", "decide", own=False, local_stages=1))
     assert refused.value.failure == "unknown"
 
 
@@ -267,7 +267,7 @@ async def test_device_is_not_blamed_for_the_next_one_in_the_chain(device):
     gateway = device(Model("encode"), others=("light",))
     gateway.calls.answer = Unreachable("light", "infer")
     with pytest.raises(JobRefusedError) as refused:
-        await gateway.runner.run(job("encode", "decide", own=False, here=1))
+        await gateway.runner.run(job("encode", "decide", own=False, local_stages=1))
     camera = device()
     camera.calls.answer = refused.value.answer()
     with pytest.raises(JobRefusedError):

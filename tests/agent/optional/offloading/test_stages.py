@@ -103,5 +103,5 @@ def test_quicker_device_gets_only_the_stages_that_may_leave(monkeypatch):
     (values,) = inputs(DRAFT, 1)
     whole = job(DRAFT, values, ["see", "encode", "forecast"])
     for stages in (1, 2):
-        asyncio.run(camera.run(whole._replace(here=stages)))
+        asyncio.run(camera.run(whole._replace(local_stages=stages)))
     assert asked == [("encode", "forecast"), ("forecast",)]

@@ -80,7 +80,7 @@ async def test_teacher_gets_the_original_of_each_file_in_a_burst(workbench):
         take = inputs.take_picture
         inputs.take_picture = lambda *given: (originals.append(given[2]), take(*given))
         for _ in range(30):
-            camera.device._context.here.node.publish_nowait(TOPIC, photo("red"))
+            camera.device._context.local_device.node.publish_nowait(TOPIC, photo("red"))
         assert {each["by"] for each in await camera.results(30)} == {"gateway"}
         assert all(originals)
 

@@ -26,13 +26,13 @@ def test_dead_sensor_of_any_device_is_named(device):
 
 
 def test_processor_that_stays_hot_is_named(monkeypatch):
-    world, here = World(SITE, "a"), SimpleNamespace(site=SITE, now_ms=lambda: WALL_MS)
+    world, local_device = World(SITE, "a"), SimpleNamespace(site=SITE, now_ms=lambda: WALL_MS)
     used = Resources(
         cpu_percent=1.0, rss_mb=80.0, loop_lag_ms=0.0, temperature_c=85.0, at_ms=WALL_MS
     )
     topic = topic_names.resources_topic(site=SITE, device="a")
     world.apply_batch([delivered("a", clock(), topic, used)], S)
-    view, times_ns = MeshView(here, world, frozenset), iter([S, 61 * S])
+    view, times_ns = MeshView(local_device, world, frozenset), iter([S, 61 * S])
     monkeypatch.setattr(mesh_view, "time", SimpleNamespace(monotonic_ns=lambda: next(times_ns)))
     assert view.summary().problems == ()
     assert view.summary().problems == ("a: the CPU is too hot, and slows down",)

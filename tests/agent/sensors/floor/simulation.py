@@ -46,7 +46,9 @@ class SimulatedDevice:
         self.sightings = []
         """What the last scan has left for obstacle events."""
         config = msgspec.convert({"frame": FRAME, **floor}, FloorConfig)
-        context = SimpleNamespace(here=self, world=self.world, config=SimpleNamespace(floor=config))
+        context = SimpleNamespace(
+            local_device=self, world=self.world, config=SimpleNamespace(floor=config)
+        )
         self.observer = FloorObserver(
             context, "", 10_000, PoseHistory(config), lambda _, why: self.rejected.append(why)
         )

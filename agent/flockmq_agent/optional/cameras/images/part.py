@@ -81,8 +81,8 @@ class ImagesPart(Part):
         history = context.config.history or HistoryConfig()
         folder = Path(context.config.state) / FOLDER
         self._album = ImageStore(folder, history.pictures_mb * 1_000_000, history.days)
-        self._here = context.here
-        self._wall_ms = context.here.now_ms
+        self._local_device = context.local_device
+        self._wall_ms = context.local_device.now_ms
         self._thread = ThreadPoolExecutor(1, "pictures")
         self._first_ms: dict[tuple[str, str], int] = {}
         """By sensor and id: when the first image of each object in sight was taken."""
@@ -196,14 +196,14 @@ class ImagesPart(Part):
 
     async def _send(self) -> None:
         """Publish the newest frame of each camera whose images may leave the device."""
-        site, device = self._here.site, self._here.device
+        site, device = self._local_device.site, self._local_device.device
         for name, pictures in self.sensors.items():
             if pictures.access != "fleet":
                 continue
             jpeg = await self.newest(name, SENT_SIDE_MAX, SENT_BYTES_MAX)
             if jpeg is not None:
                 topic = picture_topic(site=site, device=device, sensor=name)
-                self._here.node.publish_nowait(topic, jpeg)
+                self._local_device.node.publish_nowait(topic, jpeg)
 
     async def _in_thread(self, work: Callable[..., Any], *arguments: Any) -> Any:
         """Run a function in the image thread and return its result; None if it fails."""

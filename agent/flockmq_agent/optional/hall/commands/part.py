@@ -68,7 +68,7 @@ class CommandsPart(Part):
         config = context.config
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
-        tables = [table.for_device(context.here.device) for table in config.command]
+        tables = [table.for_device(context.local_device.device) for table in config.command]
         self._commands = [
             Command(table, config.floor, context.world, self._node) for table in tables
         ]
@@ -87,7 +87,7 @@ class CommandsPart(Part):
         for command in self._commands:
             pauser = _pauser_for(command, context) if command.config.pause else None
             problems = CommandProblems(
-                command, context.here.device, pauser.latch if pauser else None
+                command, context.local_device.device, pauser.latch if pauser else None
             )
             self._pausers += [pauser] if pauser else []
             self._problems.append(problems)

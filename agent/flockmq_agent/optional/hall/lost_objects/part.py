@@ -44,7 +44,7 @@ class LostObjectsPart(Part):
     """The lost objects of a device that has a command with `safe`, or a rule about the floor."""
 
     def __init__(self, context: PartContext) -> None:
-        self._floor, self._device = context.world.floor_state, context.here.device
+        self._floor, self._device = context.world.floor_state, context.local_device.device
         self._is_robot = bool(context.config.floor and context.config.floor.pose_reading)
         path = Path(context.config.state) / FILE
         self._file = StoredValue(path, list[LostTrack], [], "lost objects are forgotten")

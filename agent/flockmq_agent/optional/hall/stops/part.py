@@ -24,7 +24,9 @@ class StopsPart(Part):
     def __init__(self, context: PartContext) -> None:
         history, floor = context.parts.find(HistoryPart), context.config.floor
         store = history.recorder if history and history.recorder else RecentStops()
-        self._log = StopLog(context.world, floor.frame if floor else "", store, context.here.now_ms)
+        self._log = StopLog(
+            context.world, floor.frame if floor else "", store, context.local_device.now_ms
+        )
         context.calls.serve(SERVICE, self._log.answer, binary=True)
 
     def listens(self) -> Listeners:

@@ -40,7 +40,7 @@ class RefitPart(Part):
                 OffloadingPart
             ).shared_inference.on_teacher_answer = self._keeper.keep
         self._service = RefitService(
-            context.here,
+            context.local_device,
             tls.seals.models if tls is not None and tls.seals is not None else None,
             inference.own_model.follower,
             inference.models.library,

@@ -73,7 +73,7 @@ class RefitService:
     """Answers the requests of `flockmq model refit`.
 
     Args:
-        here: This device.
+        local_device: This device.
         trust: Verifies signatures; None in a fleet without identities, where every client is an operator.
         follower: Provides the running version.
         library: Provides its file.
@@ -85,7 +85,7 @@ class RefitService:
 
     def __init__(
         self,
-        here: LocalDevice,
+        local_device: LocalDevice,
         trust: ModelTrust | None,
         follower: ModelFollower,
         library: ModelLibrary,
@@ -95,7 +95,7 @@ class RefitService:
         *,
         uses_earlier_lessons: bool = False,
     ) -> None:
-        self._here = here
+        self._local_device = local_device
         self._trust = trust
         self._follower = follower
         self._library = library
@@ -135,7 +135,11 @@ class RefitService:
             self._trust.verify_request(SIGNATURE_KIND, call.payload)
         signed = manifest_in(read_envelope(call.payload))
         read = msgspec.json.decode(signed, type=AddressedRequest)
-        if (read.site, read.device, read.via) != (self._here.site, self._here.device, call.sender):
+        if (read.site, read.device, read.via) != (
+            self._local_device.site,
+            self._local_device.device,
+            call.sender,
+        ):
             raise ValueError("the request is for other devices")
         return read.request
 
@@ -171,7 +175,7 @@ class RefitService:
         manifest = active.manifest
         if version_id(manifest) != job.version:
             return f"its answers are for version {manifest.version}, which it runs; refit the package of that version"
-        logger.info("%s: refitting version %s", self._here.device, manifest.version)
+        logger.info("%s: refitting version %s", self._local_device.device, manifest.version)
         self._session, self._offered = _Session(self._offered, manifest), secrets.token_hex(16)
         if self._process is not None:
             self._process.kill()
@@ -212,7 +216,9 @@ class RefitService:
         assert self._process is not None
         if (reply := await _reply_unless_starved(self._process, job)) is not None:
             return reply
-        logger.info("%s: no core is idle, so the refit takes a share of one", self._here.device)
+        logger.info(
+            "%s: no core is idle, so the refit takes a share of one", self._local_device.device
+        )
         self._process.close()
         self._process = None
         return await self._do(job, manifest, is_idle_only=False)

@@ -93,7 +93,7 @@ class Consultant:
     async def ask_gate(self, query: OffloadQuery, name: str) -> FloatArray:
         """Return the weight of each expert, from the gate on this device."""
         _, job = self._question(query, name, "gate")
-        return (await self._runner.run(job._replace(here=1))).values().ravel()
+        return (await self._runner.run(job._replace(local_stages=1))).values().ravel()
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield the models whose last answer may have been misread."""

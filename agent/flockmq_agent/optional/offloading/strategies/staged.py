@@ -67,18 +67,18 @@ class StagedPlan(OffloadPlan):
     async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`."""
         stages = query.manifest.stages
-        here = list(takewhile(lambda stage: stage.name in self._names, stages))
+        local_stages = list(takewhile(lambda stage: stage.name in self._names, stages))
         ids = [stage.id for stage in stages]
         if query.info.joined:
-            return await self._ask_without_fallback(query, ids, len(here))
-        if not here or any(self._runner.served(stage.id) is None for stage in here):
+            return await self._ask_without_fallback(query, ids, len(local_stages))
+        if not local_stages or any(self._runner.served(stage.id) is None for stage in local_stages):
             return await query.own()  # this version has no stages, or they are not loaded yet
-        return await answer_with_fallback(query, self._ask(query, ids, len(here)))
+        return await answer_with_fallback(query, self._ask(query, ids, len(local_stages)))
 
     async def _ask_without_fallback(
-        self, query: OffloadQuery, stages: list[str], here: int
+        self, query: OffloadQuery, stages: list[str], local_stages: int
     ) -> InferenceResult:
-        if not here:
+        if not local_stages:
             raise InputRefused(
                 f"stages in [ask] must name {query.manifest.stages[0].name}, the first stage"
             )
@@ -87,10 +87,12 @@ class StagedPlan(OffloadPlan):
                 f"the last stage takes {', '.join(query.info.joined)} from its device; set decide_at in [ask]"
             )
         try:
-            return await self._ask(query, stages, here)
+            return await self._ask(query, stages, local_stages)
         except JobRefusedError as refusal:
             raise InputRefused(f"its stages give no answer: {refusal.reason}") from None
 
-    async def _ask(self, query: OffloadQuery, stages: list[str], here: int) -> InferenceResult:
-        job = query.job(*stages)._replace(here=here)
+    async def _ask(
+        self, query: OffloadQuery, stages: list[str], local_stages: int
+    ) -> InferenceResult:
+        job = query.job(*stages)._replace(local_stages=local_stages)
         return query.result(await self._runner.run(job))

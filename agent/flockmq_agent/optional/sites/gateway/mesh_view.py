@@ -33,23 +33,23 @@ class MeshView:
     """The `SiteView` of a running device.
 
     Args:
-        here: This device.
+        local_device: This device.
         world: The device's world.
         revoked: Returns the site's revoked devices.
     """
 
     def __init__(
-        self, here: LocalDevice, world: World, revoked: Callable[[], frozenset[str]]
+        self, local_device: LocalDevice, world: World, revoked: Callable[[], frozenset[str]]
     ) -> None:
         self._revoked = revoked
-        self._here = here
+        self._local_device = local_device
         self._world = world
-        self._interest_prefix = wanted_topic(site=here.site, device="x")[:-1]
+        self._interest_prefix = wanted_topic(site=local_device.site, device="x")[:-1]
         self._problems = ProblemList()
 
     def current(self, topic_filter: str) -> Iterator[SiteMessage]:
         """See `SiteView.current`."""
-        node = self._here.node
+        node = self._local_device.node
         for topic, payload, _ in node.retained_entries(topic_filter):
             yield SiteMessage(topic, payload, node.retained_clock(topic))
         now_ns = time.monotonic_ns()
@@ -62,7 +62,9 @@ class MeshView:
         """See `SiteView.wanted`."""
         interests = {}
         states: dict[str, str] | None = None
-        for topic, payload, _ in self._here.node.retained_entries(f"{self._interest_prefix}+"):
+        for topic, payload, _ in self._local_device.node.retained_entries(
+            f"{self._interest_prefix}+"
+        ):
             interest = decode_interest(payload) if payload else None
             if interest is None or not interest.filters:
                 continue
@@ -75,7 +77,7 @@ class MeshView:
     def summary(self) -> SiteSummary:
         """See `SiteView.summary`."""
         world = self._world.snapshot()
-        return summarise(world, time.monotonic_ns(), self._here.now_ms(), self._problems)
+        return summarise(world, time.monotonic_ns(), self._local_device.now_ms(), self._problems)
 
     def is_revoked(self, device: str) -> bool:
         """See `SiteView.is_revoked`."""
