@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.spread import intake
+from flockmq_broker.mesh.spread import delivery, intake
 from flockmq_broker.mesh.wire import frame
 
 if TYPE_CHECKING:
@@ -21,7 +21,11 @@ CACHE_SIZE: Final = 256
 @contextmanager
 def shared_decoding() -> Iterator[None]:
     """Memoise the bundle decoders within the context."""
-    decoders: list[tuple[Any, str]] = [(frame, "decode_header"), (intake, "decode_body")]
+    decoders: list[tuple[Any, str]] = [
+        (frame, "decode_header"),
+        (intake, "decode_body"),
+        (delivery, "decode_body"),
+    ]
     originals = [getattr(module, name) for module, name in decoders]
     for (module, name), original in zip(decoders, originals, strict=True):
         setattr(module, name, lru_cache(CACHE_SIZE)(original))

@@ -43,7 +43,7 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     yield "log bytes", state.log.size_bytes, logs * limits.LOG_BYTES_MAX
     yield "streams", len(state.kept) + len(state.fresh), limits.STREAMS_MAX
     yield "fresh topics", len(state.newest_clocks), limits.FRESH_TOPICS_MAX
-    yield "expected duplicates", len(mesh._intake._expected), limits.EXPECTED_MAX
+    yield "expected duplicates", len(mesh._merger._expected), limits.EXPECTED_MAX
     yield "retained values", state.retained.live, limits.RETAINED_MERGED_TOPICS_MAX
     deletions = max(limits.RETAINED_ENTRIES_MAX - state.retained.live, limits.TOMBSTONES_MIN)
     yield "retained deletions", len(state.retained) - state.retained.live, deletions

@@ -17,7 +17,7 @@ from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.retained import reconcile
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.spread import log
-from flockmq_broker.mesh.spread.intake import BundleIntake
+from flockmq_broker.mesh.spread.delivery import BundleDelivery
 from flockmq_broker.mesh.spread.streams import ReliableStream, SequenceWindow
 from flockmq_broker.mesh.spread.unicast import Unicast
 from flockmq_broker.mesh.state_machine import Mesh
@@ -51,7 +51,7 @@ class PlantedBug(NamedTuple):
 
 
 def _history_as_news(original: Any) -> Any:
-    def bug(self: BundleIntake, stored: EncodedBundle, now_ns: int, **options: bool) -> None:
+    def bug(self: BundleDelivery, stored: EncodedBundle, now_ns: int, **options: bool) -> None:
         original(self, stored, now_ns, **options | {"rebuild": False})
 
     return bug
@@ -130,7 +130,7 @@ def _value(value: int) -> Callable[[Any], int]:
 PLANTS: Final = {
     "history-as-news": PlantedBug(
         "history fetched after a boot is delivered as news",
-        "restart", BundleIntake, "deliver_bundle", _history_as_news,
+        "restart", BundleDelivery, "deliver_bundle", _history_as_news,
     ),
     "positions-not-stored": PlantedBug(
         "positions are not stored, so messages are delivered again after a boot",

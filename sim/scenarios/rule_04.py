@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.spread.intake import BundleIntake
+from flockmq_broker.mesh.retained.merger import RetainedMerger
 from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
@@ -15,14 +15,14 @@ RULE = "a superseded message completes its place in the stream and is not delive
 
 
 def _always(original: Any) -> Any:
-    def bug(self: BundleIntake, origin: str, message: Message, **options: Any) -> bool:
+    def bug(self: RetainedMerger, origin: str, message: Message, **options: Any) -> bool:
         original(self, origin, message, **options)
         return True
 
     return bug
 
 
-BUG = PlantedBug("superseded values are delivered", "", BundleIntake, "retain", _always)
+BUG = PlantedBug("superseded values are delivered", "", RetainedMerger, "retain", _always)
 
 
 def run(scene: Scene) -> None:

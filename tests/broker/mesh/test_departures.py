@@ -115,7 +115,7 @@ def test_bundle_of_a_forgotten_origin_is_counted_and_not_delivered_again():
     ((stream, position),) = mesh.positions().items()
     (bundle,) = mesh._state.log.between(stream, (0, 0), position)
     let_pass(network, 11 * DAY_MS)
-    mesh._intake.deliver_bundle(bundle, network.now_ns)
+    mesh._delivery.deliver_bundle(bundle, network.now_ns)
     network.turn("b")
     assert network.payloads("b") == [program.encode()]
     assert mesh.statistics().counters["forgotten_bundles"] == 1

@@ -13,7 +13,7 @@ from flockmq_broker.mesh.limits import (
     SEARCH_PAUSE_MAX_MS,
 )
 from flockmq_broker.mesh.repair.holes import Holes
-from flockmq_broker.mesh.spread import intake
+from flockmq_broker.mesh.spread import delivery
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.bundle import Header
 from sim.faults.fault_mix import FaultMix
@@ -151,8 +151,10 @@ def test_device_does_not_claim_to_hold_the_bundles_that_it_has_moved_past():
 @pytest.mark.interpreted
 def test_late_large_message_survives_a_restart_between_its_pieces(monkeypatch):
     payload = Random(1).randbytes(300_000)
-    network, pieces, join_late = moved_past([payload]), [], intake.join_late
-    monkeypatch.setattr(intake, "join_late", lambda *what: pieces.append(what) or join_late(*what))
+    network, pieces, join_late = moved_past([payload]), [], delivery.join_late
+    monkeypatch.setattr(
+        delivery, "join_late", lambda *what: pieces.append(what) or join_late(*what)
+    )
     network.heal()
     for _ in range(1_500):
         if not pieces:

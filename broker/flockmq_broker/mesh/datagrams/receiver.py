@@ -20,7 +20,7 @@ from flockmq_broker.mesh.wire.parts import PartAssembler
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
     from flockmq_broker.mesh.interest.wishes import Wishes
-    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.spread.delivery import BundleDelivery
 
 POLL_MS: Final = 100
 """How often `due_wishes` is polled, and so how soon an unanswered subscription is repeated: the period of one scan."""
@@ -56,8 +56,8 @@ class _Origin:
 class DatagramReceiver:
     """Subscribes to other devices' latest values over datagram channels, and delivers the values that arrive."""
 
-    def __init__(self, wishes: Wishes, intake: BundleIntake) -> None:
-        self._wishes, self._intake = wishes, intake
+    def __init__(self, wishes: Wishes, delivery: BundleDelivery) -> None:
+        self._wishes, self._delivery = wishes, delivery
         self._origins: dict[str, _Origin] = {}
         self.refused = 0
 
@@ -117,4 +117,4 @@ class DatagramReceiver:
         stored = EncodedBundle(header, head, body, sent_ns + remaining_ms * MS, 1)
         follows_loss, origin.channel.has_missed = origin.channel.has_missed, False
         topics = self._wishes.topics(header.origin)
-        self._intake.deliver_early(stored, topics, now_ns, follows_loss=follows_loss)
+        self._delivery.deliver_early(stored, topics, now_ns, follows_loss=follows_loss)

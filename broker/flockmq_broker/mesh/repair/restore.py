@@ -46,7 +46,7 @@ if TYPE_CHECKING:
         RestoredState,
         StoredEvents,
     )
-    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.spread.delivery import BundleDelivery
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Header, Message, Stream
@@ -286,14 +286,14 @@ class HistoryLoader:
 
     Args:
         state: The mesh's state, with its log restored.
-        intake: Delivers the messages.
+        delivery: Delivers the messages.
         guard: Checks the permissions of the origins.
     """
 
-    __slots__ = ("_bundles", "_guard", "_intake", "pending")
+    __slots__ = ("_bundles", "_delivery", "_guard", "pending")
 
-    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
-        self._intake = intake
+    def __init__(self, state: MeshState, delivery: BundleDelivery, guard: BundleGuard) -> None:
+        self._delivery = delivery
         self._guard = guard
         self._bundles = state.log.all()
         self.pending = len(state.log) > 0
@@ -313,4 +313,4 @@ class HistoryLoader:
                     continue  # retained values are stored whole; other large messages are not restored
                 left -= len(messages)
                 stored.messages = self._guard.permitted(stored.header, messages)
-                self._intake.deliver_bundle(stored, now_ns, rebuild=True)
+                self._delivery.deliver_bundle(stored, now_ns, rebuild=True)

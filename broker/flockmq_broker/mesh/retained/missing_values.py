@@ -54,8 +54,8 @@ from flockmq_broker.mesh.wire.pieces import (
 )
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
-    from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.pieces import Piece
@@ -81,7 +81,7 @@ class MissingValues:
         "_clock",
         "_due_ns",
         "_guard",
-        "_intake",
+        "_merger",
         "_pause_ms",
         "_pieces",
         "_refused",
@@ -89,9 +89,9 @@ class MissingValues:
         "_tries",
     )
 
-    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
+    def __init__(self, state: MeshState, merger: RetainedMerger, guard: BundleGuard) -> None:
         self._state = state
-        self._intake = intake
+        self._merger = merger
         self._guard = guard
         self._asked_device = ""
         """The device that was asked last."""
@@ -195,7 +195,7 @@ class MissingValues:
             if proof is None
             else proven_published_ns(state, value, left_ms, now_ns)
         )
-        if published_ns is None or not self._intake.retain(
+        if published_ns is None or not self._merger.retain(
             placeholder.origin, value, published_ns, reconciled=True
         ):
             return False

@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
     from flockmq_broker.mesh.retained.map_exchange import MapExchange
+    from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
-    from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
 
@@ -79,16 +79,16 @@ class OldValues:
         "_answers",
         "_due",
         "_guard",
-        "_intake",
+        "_merger",
         "_questions",
         "_send_after_ns",
         "_state",
         "_wanted",
     )
 
-    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
+    def __init__(self, state: MeshState, merger: RetainedMerger, guard: BundleGuard) -> None:
         self._state = state
-        self._intake = intake
+        self._merger = merger
         self._guard = guard
         self._questions: dict[str, None] = {}
         self._wanted: set[str] = set()
@@ -194,10 +194,10 @@ class OldValues:
 
     def _republish(self, topic: str, entry: RetainedEntry, now_ns: int) -> None:
         state = self._state
-        clock = self._intake.next_clock(topic, entry.payload, entry.rank, now_ns)
+        clock = self._merger.next_clock(topic, entry.payload, entry.rank, now_ns)
         properties = state.retained.current_properties(topic, now_ns)
         message = retained_message(topic, entry._replace(clock=clock, properties=properties))
-        if self._intake.retain_own(message, now_ns):
+        if self._merger.retain_own(message, now_ns):
             priority = CONTROL_PRIORITY if share_of(topic) == CONTROL else NORMAL_PRIORITY
             size = estimate_body_bytes(topic, entry.payload, properties)
             state.origin.add(lane_of(priority, kept=entry.qos > 0), message, size)

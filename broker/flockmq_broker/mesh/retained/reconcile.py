@@ -76,9 +76,9 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.ranges import Range
     from flockmq_broker.mesh.retained.retained_map import Row, Version
-    from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Message
@@ -94,19 +94,19 @@ class Reconciler:
     __slots__ = (
         "_fetch_paused_until_ns",
         "_guard",
-        "_intake",
+        "_merger",
         "_old_values",
         "_policy",
         "_state",
         "fetches_compacted",
     )
 
-    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
+    def __init__(self, state: MeshState, merger: RetainedMerger, guard: BundleGuard) -> None:
         self._guard = guard
         self._state = state
-        self._intake = intake
+        self._merger = merger
         self._policy = state.authenticator.policy if state.authenticator is not None else None
-        self._old_values = OldValues(state, intake, guard)
+        self._old_values = OldValues(state, merger, guard)
         self.fetches_compacted = True
         self._fetch_paused_until_ns = 0
         """Until when no compacted tombstones are requested, because a neighbour is sending some."""
@@ -343,7 +343,7 @@ class Reconciler:
         """
         state, topic, clock = self._state, message.topic, message.clock
         before = state.retained.get(topic)
-        accepted = self._intake.retain(origin, message, published_ns, reconciled=True)
+        accepted = self._merger.retain(origin, message, published_ns, reconciled=True)
         if stored is not None:
             state.store_proofs(stored, [message])
         if accepted:
@@ -353,7 +353,7 @@ class Reconciler:
             if topic in state.retained.missing or is_copy(before, state.retained.get(topic)):
                 pass  # the value is delivered once it arrives, or was delivered already
             elif before is not None and _has_same_content(before, state.retained.get(topic)):
-                self._intake.expect_duplicate(topic, clock)
+                self._merger.expect_duplicate(topic, clock)
             elif not state.has_expired(message, published_ns, now_ns):
                 state.deliver(origin, 0, [message], published_ns=published_ns)
             self._forward(peer, topic, clock)

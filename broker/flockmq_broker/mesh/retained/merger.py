@@ -1,0 +1,156 @@
+"""Merges retained messages into this device's map, and stamps those that it publishes itself.
+
+A retained value may come from a local publish, from a neighbour's bundle, or from reconciliation. All three pass
+through `RetainedMerger.retain`, which keeps the log, the expiry timers and the changes to store in step with the map.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.clock import LARGE_MARK, LOGICAL_BITS, WILL_MARK, is_will
+from flockmq_broker.mesh.limits import (
+    EXPECTED_MAX,
+)
+from flockmq_broker.mesh.retained.backdating import backdated_stamp
+from flockmq_broker.mesh.retained.retained_map import entry_of
+from flockmq_broker.mesh.spread.will_deduplication import PublishedWills, is_copy
+from flockmq_broker.mesh.wire.pieces import (
+    is_large,
+)
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.wire.bundle import (
+        Message,
+    )
+
+
+class RetainedMerger:
+    """Applies retained messages to the map, and says which of them subscribers should get."""
+
+    __slots__ = ("_backdated", "_expected", "_guard", "_state", "wills")
+
+    def __init__(self, state: MeshState, guard: BundleGuard) -> None:
+        self._state = state
+        self._guard = guard
+        self.wills = PublishedWills(state)
+        self._backdated = 0
+        """The number of backdated stamps that this device has issued."""
+        self._expected: OrderedDict[str, int] = OrderedDict()
+        """By topic: the stamp of a value that was reconciled but not delivered, since only its stamp had changed. The
+        bundle that published the value is still delivered when it arrives."""
+
+    def retain(
+        self,
+        origin: str,
+        message: Message,
+        published_ns: int,
+        *,
+        reconciled: bool = False,
+        complete: bool = True,
+        is_late: bool = False,
+    ) -> bool:
+        """Merge a retained message into the map. Returns whether to deliver it, which is False if it is superseded.
+
+        `published_ns` is when the message was published, on the monotonic clock; it matters only if the value expires.
+
+        A log may still have a deleted value whose compacted tombstone has not arrived here, or never existed. So an old
+        value on an unknown topic is not taken from a log (`is_late`), but from a neighbour's map (`reconciled`).
+        The same holds for a signed value under a compacted tombstone, which is unsigned and so cannot delete it.
+        A large value of this device is not persisted before it is `complete`.
+        """
+        state, entry = self._state, entry_of(origin, message)
+        is_old = is_late and (
+            message.clock < state.retained.horizon
+            or state.retained.is_covered(message.topic, entry)
+        )
+        if (is_old and message.topic not in state.retained) or self._guard.is_deleted(
+            message.topic, entry
+        ):
+            state.counters["retained_too_old"] += 1
+            return False
+        is_known, replaced = False, None
+        if origin != state.device and (
+            message.clock & WILL_MARK or message.topic in self.wills.guarded_topics
+        ):
+            is_known = is_copy(state.retained.get(message.topic), entry)
+            replaced = self.wills.replaced(message)
+        accepted = state.retained.merge(message.topic, entry)
+        if accepted:
+            state.log.supersede(message.topic)
+            if message.properties:
+                state.retained.schedule_expiry(message.topic, published_ns)
+            if complete:
+                state.store_retained(message.topic, entry)
+            if replaced is not None:
+                state.events.append(replaced)
+            accepted = reconciled or not is_known
+        elif not reconciled and self._expected.get(message.topic) == message.clock:
+            del self._expected[message.topic]
+            accepted = state.retained.get(message.topic) == entry
+        else:
+            state.counters["superseded"] += 1
+        evicted = state.retained.take_evicted()
+        state.note_ended(evicted)
+        for topic in evicted:
+            state.counters["retained_evicted"] += 1
+            state.log.supersede(topic)
+            state.changes.retain(topic, None)
+        return accepted
+
+    def retain_own(self, message: Message, now_ns: int, written_ms: int = 0) -> bool:
+        """Merge a retained message that this device publishes. A large one is stored with its last piece."""
+        state, complete = self._state, not is_large(message.payload)
+        if state.recall.covers(message.topic):
+            for peer in state.peers.values():
+                if peer.exchange.recall_wait.add(message.topic, now_ns):
+                    peer.send(*state.recall.requests([message.topic]))
+        if state.clock.may_lag and state.is_alone():
+            written = (written_ms << LOGICAL_BITS) or min(message.clock, state.clock.last)
+            state.write_times.note(message.topic, message.clock, written, state.changes)
+        return self.retain(state.device, message, now_ns, complete=complete)
+
+    def next_clock(
+        self,
+        topic: str,
+        payload: bytes,
+        rank: int,
+        now_ns: int,
+        properties: bytes = b"",
+        written_ms: int = 0,
+    ) -> int:
+        """Return the stamp for a retained value of this device, greater than the stamp of the value it replaces.
+
+        That may be a value, a tombstone or a compacted tombstone. `Mesh.publish` explains `written_ms`.
+        """
+        state = self._state
+        current, before = state.retained.get(topic), 0
+        if current is not None:
+            before = current.clock if current.rank == rank else 0
+            if current.origin != state.device or is_will(before):
+                before |= LARGE_MARK  # also exceed any will that a third device may publish
+        before = state.retained.after_deletion(topic, before)
+        clock = state.clock.tick_after(before, now_ns)
+        if written_ms and clock > before:  # otherwise no valid stamp is greater
+            self._backdated += 1
+            clock = backdated_stamp(written_ms, before, self._backdated)
+        if is_large(payload):
+            return state.clock.mark_large(clock)
+        if payload and properties and state.retained.would_be_transient(topic, properties, now_ns):
+            return state.clock.mark_transient(clock)
+        return state.clock.mark_lasting(clock)
+
+    def publish_will(self, lane: int, will: Message, number: int, now_ns: int) -> None:
+        """Add a will of this device to its own bundles."""
+        stamped = self.wills.stamp(will, number)
+        if not will.retained or self.retain(self._state.device, stamped, now_ns):
+            self._state.origin.add_will(lane, stamped, will)
+
+    def expect_duplicate(self, topic: str, clock: int) -> None:
+        """Note that reconciliation changed only a value's stamp, so that its bundle is still delivered on arrival."""
+        self._expected[topic] = clock
+        if len(self._expected) > EXPECTED_MAX:
+            self._expected.popitem(last=False)
