@@ -144,6 +144,8 @@ def inviting(*arguments):
             r"flockmq fleet enroll (\S+) --at 127.0.0.1:(\d+)", process.stdout.readline()
         )
         assert found, process.communicate()
+        # `communicate` would return this line only if `readline` had not buffered it yet.
+        assert "on a new board" in process.stdout.readline()
         yield process, found[1], int(found[2])
 
 
