@@ -12,6 +12,7 @@ from flockmq.version import version
 from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_agent.contract.messages import Resources
+from flockmq_agent.contract.payloads.base import DURATION_MS_MAX
 from flockmq_agent.contract.releases import Feature
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
@@ -191,7 +192,7 @@ class TelemetryPart(Part):
         resources = Resources(
             cpu_percent=self._cpu.percent(),
             rss_mb=rss_mb(),
-            loop_lag_ms=self._loop_lag_ms,
+            loop_lag_ms=min(self._loop_lag_ms, DURATION_MS_MAX),
             temperature_c=temperature_c(),
             at_ms=self._local_device.now_ms(),
             release=self._release,

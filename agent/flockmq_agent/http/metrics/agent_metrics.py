@@ -40,7 +40,7 @@ def world_metrics(world: World) -> Families:
     heard = snapshot.resources.get(world.device)
     own = heard.message if heard is not None else None
     lag_s = own.loop_lag_ms / 1000 if own is not None else None
-    yield gauge("event_loop_lag_seconds", "How late the event loop's last timer was", lag_s)
+    yield gauge("event_loop_lag_seconds", "The event loop's greatest recent delay", lag_s)
     celsius = own.temperature_c if own is not None else None
     yield gauge("temperature_celsius", "The CPU's temperature", celsius)
 
