@@ -91,18 +91,18 @@ def test_full_digest_is_sent_if_resending_the_last_ones_did_not_help():
     for stamp in (5, 6, 7):
         progress.mark_digest_sent(stamp)
     progress.resend_digests()
-    assert progress.sent_stamp == 5
+    assert progress.sent_revision == 5
     progress.mark_digest_sent(8)
     progress.resend_digests()
-    assert progress.sent_stamp == 0
+    assert progress.sent_revision == 0
     for stamp in (9, 10):
         progress.mark_digest_sent(stamp)
     progress.resend_digests()
-    assert progress.sent_stamp == 0  # as before the full digest
+    assert progress.sent_revision == 0  # as before the full digest
     for stamp in (11, 12, 13):
         progress.mark_digest_sent(stamp)
     progress.resend_digests()
-    assert progress.sent_stamp == 11
+    assert progress.sent_revision == 11
 
 
 def test_only_the_latest_former_peers_are_remembered():

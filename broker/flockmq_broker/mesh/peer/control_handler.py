@@ -253,8 +253,8 @@ class ControlHandler:
 
     def correct_timing(self, peer: Peer, sent_ns: int, now_ns: int) -> None:
         """Send this device's time to a neighbour whose bundle is dated in the future, or implausibly early."""
-        if now_ns >= peer.next_stamp_ns:
-            peer.next_stamp_ns = now_ns + PING_INTERVAL_MS * MS
+        if now_ns >= peer.next_clock_ping_ns:
+            peer.next_clock_ping_ns = now_ns + PING_INTERVAL_MS * MS
             if sent_ns > now_ns:
                 self.send_hello(peer, now_ns)
             elif now_ns - sent_ns < DOUBTFUL_TRANSIT_MS * MS + peer.queueing_ns:

@@ -91,8 +91,8 @@ class VersionVector:
 
     def digests(self, peer: Peer, retained: RetainedMap, *, settled: bool) -> list[Digest]:
         """Return the digest records for a neighbour, and record them as sent."""
-        vector_hash, full = self.update(), peer.progress.sent_stamp == 0
-        rows = self.since(peer.progress.sent_stamp)
+        vector_hash, full = self.update(), peer.progress.sent_revision == 0
+        rows = self.since(peer.progress.sent_revision)
         if not peer.frame_builder.skips:
             vector_hash, rows = self._without_skips(rows)
         peer.progress.mark_digest_sent(self.stamp)
