@@ -53,7 +53,7 @@ def known_start(state: MeshState, peer: Peer) -> int:
     return max(state.known_incarnation(peer.name), min(heard, INCARNATION_KNOWN_MAX))
 
 
-def held_positions(state: MeshState, origin: str) -> list[tuple[int, int, int]]:
+def positions_of_origin(state: MeshState, origin: str) -> list[tuple[int, int, int]]:
     """Return lane and position of a neighbour's streams, for the hello to that neighbour."""
     streams = [(lane, state.kept.get((origin, lane))) for lane in _CONTINUED_LANES]
     return [
@@ -79,7 +79,7 @@ def on_lost_start(state: MeshState, lost_incarnation: int, positions: dict[int, 
     present, after = state.origin.incarnation, state.provisional_after
     provisional = {stream: _provisional(state, stream) for stream in _own_streams(state)}
     if not state.rebuilding:
-        moving = {stream: _not_held(state, stream) for stream in provisional}
+        moving = {stream: _unreplicated(state, stream) for stream in provisional}
         state.counters["messages_stranded"] += _count_messages(provisional) - _count_messages(
             moving
         )
@@ -129,17 +129,17 @@ def _count_messages(bundles: dict[Stream, list[EncodedBundle]]) -> int:
     return sum([counted_messages(stored.header) for rows in bundles.values() for stored in rows])
 
 
-def _not_held(state: MeshState, stream: Stream) -> list[EncodedBundle]:
+def _unreplicated(state: MeshState, stream: Stream) -> list[EncodedBundle]:
     """Return the bundles of the present incarnation that no neighbour is known to have."""
     start = (state.origin.incarnation, 0)
-    return bundles_after(state.log, stream, max(_held_by_neighbours(state, stream), start))
+    return bundles_after(state.log, stream, max(_replicated_upto(state, stream), start))
 
 
 def _own_streams(state: MeshState) -> list[Stream]:
     return [stream for stream in state.kept if stream[0] == state.device]
 
 
-def _held_by_neighbours(state: MeshState, stream: Stream) -> Position:
+def _replicated_upto(state: MeshState, stream: Stream) -> Position:
     """Return the furthest position of any neighbour in an own stream, ignoring those beyond this device's position."""
     mine = state.kept[stream].position
     positions = (

@@ -115,10 +115,10 @@ def test_large_message_survives_a_new_incarnation_in_its_middle(is_first_minute)
     a, b = (network.devices[name].running for name in "ab")
     network.publish("a", "t", LARGE, qos=1)
     stream = ("a", 5)
-    while incarnations._held_by_neighbours(a._state, stream)[1] < 5:
+    while incarnations._replicated_upto(a._state, stream)[1] < 5:
         b._state.peers["a"].digest_due = True
         network.run(0.1)
-    assert incarnations._held_by_neighbours(a._state, stream)[1] < PIECES_MAX
+    assert incarnations._replicated_upto(a._state, stream)[1] < PIECES_MAX
     a._state.rebuilding = is_first_minute
     incarnations.on_lost_start(a._state, a.incarnation, {})
     network.publish("a", "t", b"after", qos=1)

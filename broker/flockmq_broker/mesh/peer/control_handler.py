@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.incarnations import (
     check_incarnation,
-    held_positions,
     known_start,
     on_lost_start,
+    positions_of_origin,
 )
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
@@ -244,7 +244,7 @@ class ControlHandler:
                 stamp=now_ns,
                 skips=True,
                 previews=True,
-                positions=held_positions(state, peer.name),
+                positions=positions_of_origin(state, peer.name),
                 medium=self._attachments.medium,
                 is_program=state.is_program,
                 former_lags_ms=sorted(former_lags_ms),
@@ -356,7 +356,7 @@ class ControlHandler:
             position = peer.progress.entries[stream][0]
             state.note_incarnation(stream[0], position[0])
             if stream[0] == state.device:
-                self._on_own_stream_held(stream, peer)
+                self._on_own_stream_replicated(stream, peer)
             if state.joining and digest.settled:
                 self._adopt_history(stream, position, now_ns)
         self._request_missing(peer, streams, now_ns, at_once=peer.progress.digests_received <= 1)
@@ -407,7 +407,7 @@ class ControlHandler:
             self._intake.deliver_in_order(stream, now_ns)
             state.waiting_bytes += started.waiting_bytes - mine.waiting_bytes
 
-    def _on_own_stream_held(self, stream: Stream, peer: Peer) -> None:
+    def _on_own_stream_replicated(self, stream: Stream, peer: Peer) -> None:
         """Handle a neighbour's position in one of this device's own streams.
 
         Stored bundles that a neighbour has may be deleted. The newest ones stay on disk anyway, since the neighbour's
