@@ -194,7 +194,7 @@ certificates, and as many alerts or statuses. It keeps one device's programs fro
 need, for example for a revocation."""
 RETAINED_WRITER_OWN_BYTES_MAX: Final = 3 * 1024 * 1024
 """Quota in bytes for one device's retained values on flockmq's own topics, and separately on control topics."""
-RETAINED_GROWTH_SHARE: Final = 8
+RETAINED_GROWTH_DIVISOR: Final = 8
 """An existing value that grows may exceed a byte limit by the limit divided by this number. A new image seldom has the
 same size as the previous one."""
 RETAINED_MERGED_TOPICS_MAX: Final = 2 * (
@@ -205,8 +205,8 @@ unless both have also filled the tables with different keys. The objects take 56
 limit the oldest record or value of a program is evicted. That must be the same value on every device and release."""
 RETAINED_MERGED_BYTES_MAX: Final = (
     (2 * (RETAINED_BYTES_MAX + RETAINED_OWN_BYTES_MAX + RETAINED_CONTROL_BYTES_MAX))
-    * (RETAINED_GROWTH_SHARE + 1)
-    // RETAINED_GROWTH_SHARE
+    * (RETAINED_GROWTH_DIVISOR + 1)
+    // RETAINED_GROWTH_DIVISOR
 )
 """Bytes in the retained map after two partitions of a fleet have merged: 81 MiB. Beyond this, entries are evicted."""
 RETAINED_ENTRIES_MAX: Final = 40_000

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.retained.quotas import PROGRAMS, share_of
+from flockmq_broker.mesh.retained.quotas import PROGRAMS, quota_group_of
 from flockmq_broker.node.statistics import RetainedStatistics
 from flockmq_broker.server.links.manager import LINKS_MAX
 
@@ -102,14 +102,16 @@ class NodeProblems:
 
     def retained_statistics(self, values: RetainedMap) -> RetainedStatistics:
         """Return how full the retained map is, and what did not fit."""
-        shares, crowd = values.shares(), ""
+        shares, crowd = values.quota_usage(), ""
         programs = shares[PROGRAMS]
         if programs.topics * 10 > programs.topics_max * 9 or (
             programs.size_bytes * 10 > programs.bytes_max * 9
         ):
             sample = islice(values.items(), 0, None, SAMPLED)
             crowd = describe_common_prefix(
-                topic for topic, value in sample if value.payload and share_of(topic) == PROGRAMS
+                topic
+                for topic, value in sample
+                if value.payload and quota_group_of(topic) == PROGRAMS
             )
         return RetainedStatistics(
             shares, self.not_retained_count, self.last_not_retained, values.discarded, crowd

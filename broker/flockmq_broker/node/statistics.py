@@ -10,7 +10,7 @@ import msgspec
 if TYPE_CHECKING:
     from flockmq_broker.bridge.connection import BridgeStatistics
     from flockmq_broker.bridge.hubs.hub import HubStatistics
-    from flockmq_broker.mesh.retained.retained_map import ShareUsage
+    from flockmq_broker.mesh.retained.retained_map import QuotaUsage
     from flockmq_broker.mesh.state import MeshStatistics
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.statistics import BrokerStatistics
@@ -35,7 +35,7 @@ class NodeProgress(NamedTuple):
 class RetainedStatistics(NamedTuple):
     """How full the retained map is, and which values did not fit."""
 
-    shares: tuple[ShareUsage, ...]
+    shares: tuple[QuotaUsage, ...]
     """Usage of the quotas: for programs, for flockmq itself, for control messages, and for tables."""
     not_retained: int
     """Number of this device's values that did not fit into the retained map."""

@@ -4,7 +4,7 @@ import pytest
 
 from flockmq_broker.mesh import limits
 from flockmq_broker.mesh.retained import quotas, retained_map
-from flockmq_broker.mesh.retained.quotas import CONTROL, OWN, PROGRAMS, share_of
+from flockmq_broker.mesh.retained.quotas import CONTROL, OWN, PROGRAMS, quota_group_of
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.topics.contract import TABLE, Priority
 
@@ -35,19 +35,19 @@ def small_limits(monkeypatch):
                 monkeypatch.setattr(module, name, value)
 
 
-def put(held, share, names, payload=b"v", clock=5):
+def put(held, group, names, payload=b"v", clock=5):
     """Merge topics of a share, each with a newer clock than the one before."""
     for later, name in enumerate(names):
-        held.merge(TOPICS[share].format(name), RetainedEntry(0, clock + later, "o", payload, 1))
+        held.merge(TOPICS[group].format(name), RetainedEntry(0, clock + later, "o", payload, 1))
 
 
-def has_room(held, share, name="new", payload=b"v"):
-    return held.has_room(TOPICS[share].format(name), payload)
+def has_room(held, group, name="new", payload=b"v"):
+    return held.has_room(TOPICS[group].format(name), payload)
 
 
-def names(held, share):
+def names(held, group):
     """Return the names of a share's topics that have a value."""
-    prefix = TOPICS[share].format("")
+    prefix = TOPICS[group].format("")
     return {t.removeprefix(prefix) for t, e in held.items() if t.startswith(prefix) and e.payload}
 
 
@@ -59,22 +59,22 @@ def test_shares_match_the_topic_contract():
         expected = PROGRAMS if row.name in {"other", "lesson", "landmark"} else OWN
         if row.priority is Priority.CONTROL and row.name != "lesson":
             expected = CONTROL
-        assert share_of(topic) == expected, topic
-        assert share_of(f"{topic}/more") == PROGRAMS
-        assert share_of(topic.upper()) == PROGRAMS
-    assert share_of("flock/v1/s") == share_of("local/mine") == PROGRAMS
-    assert share_of("local/flockmq/status") == share_of("$SYS/broker/uptime") == OWN
+        assert quota_group_of(topic) == expected, topic
+        assert quota_group_of(f"{topic}/more") == PROGRAMS
+        assert quota_group_of(topic.upper()) == PROGRAMS
+    assert quota_group_of("flock/v1/s") == quota_group_of("local/mine") == PROGRAMS
+    assert quota_group_of("local/flockmq/status") == quota_group_of("$SYS/broker/uptime") == OWN
 
 
 def test_full_share_does_not_limit_the_others(small_limits):
     held = RetainedMap()
     put(held, PROGRAMS, range(5))
-    assert [has_room(held, share) for share in TOPICS] == [False, True, True]
+    assert [has_room(held, group) for group in TOPICS] == [False, True, True]
     put(held, CONTROL, range(3))
-    assert [has_room(held, share) for share in TOPICS] == [False, True, False]
+    assert [has_room(held, group) for group in TOPICS] == [False, True, False]
     put(held, PROGRAMS, "0", b"", clock=99)
-    assert [has_room(held, share) for share in TOPICS] == [True, True, False]
-    assert [share.topics for share in held.shares()] == [4, 0, 3, 0]
+    assert [has_room(held, group) for group in TOPICS] == [True, True, False]
+    assert [group.topics for group in held.quota_usage()] == [4, 0, 3, 0]
 
 
 def test_value_may_be_replaced_in_a_full_map(small_limits):
@@ -85,31 +85,31 @@ def test_value_may_be_replaced_in_a_full_map(small_limits):
 
 
 @pytest.mark.parametrize("share", TOPICS)
-def test_growing_values_may_slightly_exceed_the_byte_limit(share):
+def test_growing_values_may_slightly_exceed_the_byte_limit(group):
     held = RetainedMap()
     counts = []
     for size in (200_000, 250_000):
         count = 0
-        while has_room(held, share, count, bytes(size)):
-            put(held, share, [count], bytes(size), clock=size)
+        while has_room(held, group, count, bytes(size)):
+            put(held, group, [count], bytes(size), clock=size)
             count += 1
         counts.append(count)
     before, grown = counts
     assert 0 < grown < before
-    _, _, size_bytes, bytes_max = held.shares()[share]
-    assert bytes_max < size_bytes <= bytes_max + bytes_max // limits.RETAINED_GROWTH_SHARE
+    _, _, size_bytes, bytes_max = held.quota_usage()[group]
+    assert bytes_max < size_bytes <= bytes_max + bytes_max // limits.RETAINED_GROWTH_DIVISOR
 
 
 def test_merge_of_two_full_maps_evicts_nothing(small_limits):
     both = [RetainedMap(), RetainedMap()]
     for side, held in zip("ab", both, strict=True):
-        for share, topics_max in ((PROGRAMS, 5), (OWN, 4), (CONTROL, 3)):
-            put(held, share, (f"{side}{number}" for number in range(topics_max)))
-            put(held, share, (f"gone-{side}{number}" for number in range(topics_max)), b"")
+        for group, topics_max in ((PROGRAMS, 5), (OWN, 4), (CONTROL, 3)):
+            put(held, group, (f"{side}{number}" for number in range(topics_max)))
+            put(held, group, (f"gone-{side}{number}" for number in range(topics_max)), b"")
     one, other = both
     for topic, entry in other.items():
         one.merge(topic, entry)
-    assert [len(names(one, share)) for share in TOPICS] == [10, 8, 6]
+    assert [len(names(one, group)) for group in TOPICS] == [10, 8, 6]
     assert one.discarded == 0
 
 
@@ -128,9 +128,9 @@ def test_values_of_programs_are_evicted_first_and_control_values_last(small_limi
     put(held, CONTROL, ["oldest"], clock=1)
     put(held, OWN, ["old"], clock=2)
     put(held, PROGRAMS, range(6), clock=3)
-    assert [names(held, share) for share in TOPICS] == [{"4", "5"}, {"old"}, {"oldest"}]
+    assert [names(held, group) for group in TOPICS] == [{"4", "5"}, {"old"}, {"oldest"}]
     put(held, CONTROL, range(3), clock=1)
-    assert [names(held, share) for share in TOPICS] == [set(), set(), {"oldest", "0", "1", "2"}]
+    assert [names(held, group) for group in TOPICS] == [set(), set(), {"oldest", "0", "1", "2"}]
     assert held.discarded == 7
 
 
@@ -155,11 +155,11 @@ def test_programs_of_one_device_may_retain_as_much_as_in_release_0_3(size, expec
 
 @pytest.mark.parametrize("share", [OWN, CONTROL])
 @pytest.mark.parametrize("size", [1, 60_000])
-def test_one_device_leaves_room_in_the_shares_of_flockmq(share, size):
+def test_one_device_leaves_room_in_the_shares_of_flockmq(group, size):
     """Otherwise one program could keep out a setting, or a revocation."""
     held, payload, number = retained_map.RetainedMap(), b"v" * size, 0
-    while held.has_room(TOPICS[share].format(number), payload, b"", "o"):
-        put(held, share, [number], payload)
+    while held.has_room(TOPICS[group].format(number), payload, b"", "o"):
+        put(held, group, [number], payload)
         number += 1
     assert number >= min(2_000, 50 * 60_000 // size)
-    assert held.has_room(TOPICS[share].format("other"), b"v" * 250_000, b"", "another")
+    assert held.has_room(TOPICS[group].format("other"), b"v" * 250_000, b"", "another")

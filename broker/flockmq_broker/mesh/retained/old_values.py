@@ -27,7 +27,7 @@ import msgspec
 from flockmq_broker.mesh.limits import MS, PIECES_FRESH_MS, RANGES_MAX, TICK_MS, TOMBSTONES_PAUSE_MS
 from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
 from flockmq_broker.mesh.retained.map_exchange import enqueue, take
-from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
+from flockmq_broker.mesh.retained.quotas import CONTROL, quota_group_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
     CONTROL_PRIORITY,
@@ -198,6 +198,6 @@ class OldValues:
         properties = state.retained.current_properties(topic, now_ns)
         message = retained_message(topic, entry._replace(clock=clock, properties=properties))
         if self._merger.retain_own(message, now_ns):
-            priority = CONTROL_PRIORITY if share_of(topic) == CONTROL else NORMAL_PRIORITY
+            priority = CONTROL_PRIORITY if quota_group_of(topic) == CONTROL else NORMAL_PRIORITY
             size = estimate_body_bytes(topic, entry.payload, properties)
             state.origin.add(lane_of(priority, kept=entry.qos > 0), message, size)

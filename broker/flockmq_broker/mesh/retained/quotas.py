@@ -1,6 +1,6 @@
 """Quotas of the retained map: tracks the usage, and decides at publish time whether another value fits.
 
-Each topic belongs to a share of the map: user programs, flockmq's own topics, control, or tables. The share depends
+Each topic belongs to a quota group: user programs, flockmq's own topics, control, or tables. The group depends
 only on the topic name, since all devices must evict the same values (`retained_map.py`). These names are all that the
 mesh core knows of topics.md.
 """
@@ -14,7 +14,7 @@ from flockmq_broker.mesh.limits import (
     RETAINED_BYTES_MAX,
     RETAINED_CONTROL_BYTES_MAX,
     RETAINED_CONTROL_TOPICS_MAX,
-    RETAINED_GROWTH_SHARE,
+    RETAINED_GROWTH_DIVISOR,
     RETAINED_OWN_BYTES_MAX,
     RETAINED_OWN_TOPICS_MAX,
     RETAINED_RECORDS_BYTES_MAX,
@@ -29,10 +29,10 @@ from flockmq_broker.mesh.wire.bundle import is_device_id
 PROGRAMS: Final = 0
 OWN: Final = 1
 CONTROL: Final = 2
-"""The quota groups (shares) of the retained map, in the order of eviction: programs, flockmq's own topics, control."""
+"""The quota groups of the retained map, in the order of eviction: programs, flockmq's own topics, control."""
 TABLES: Final = 3
 """The quota group of the records on `table/{name}/{key}`. Releases up to 0.9.0 count them as values of programs."""
-_SHARES_BY_CLASS: Final = {
+_GROUPS_BY_CLASS: Final = {
     "status": (CONTROL, 5),
     "model": (CONTROL, 5),
     "certificate": (CONTROL, 5),
@@ -62,7 +62,7 @@ _OWN_CHARACTERS_MAX: Final = 200
 """Upper bound on the length of flockmq's own topics. Longer topics skip the cache, which they would fill."""
 
 
-_shares: Final[dict[str, int]] = {}
+_groups: Final[dict[str, int]] = {}
 
 
 def is_record_topic(topic: str) -> bool:
@@ -70,37 +70,37 @@ def is_record_topic(topic: str) -> bool:
     return _RECORD.fullmatch(topic) is not None
 
 
-def share_of(topic: str) -> int:
+def quota_group_of(topic: str) -> int:
     """Return the quota group of the retained map that a valid topic belongs to: PROGRAMS, OWN, CONTROL or TABLES."""
     if topic.startswith("flock/v1/"):
-        cached_share = _shares.get(topic)
-        if cached_share is not None:
-            return cached_share
+        cached_group = _groups.get(topic)
+        if cached_group is not None:
+            return cached_group
         if is_record_topic(topic):  # not cached, since a table has thousands of keys
             return TABLES
         return (
-            remember(_shares, topic, _share_of(topic))
+            remember(_groups, topic, _quota_group_of(topic))
             if len(topic) <= _OWN_CHARACTERS_MAX
             else PROGRAMS
         )
     return OWN if topic.startswith(_LOCAL_PREFIXES) else PROGRAMS
 
 
-def _share_of(topic: str) -> int:
+def _quota_group_of(topic: str) -> int:
     levels = topic.split("/")
-    share, count = (
-        _SHARES_BY_CLASS.get(levels[3], (PROGRAMS, 0)) if len(levels) > 3 else (PROGRAMS, 0)
+    group, count = (
+        _GROUPS_BY_CLASS.get(levels[3], (PROGRAMS, 0)) if len(levels) > 3 else (PROGRAMS, 0)
     )
     fits = len(levels) == count and is_device_id(levels[2]) and all(map(is_device_id, levels[4:]))
-    return share if fits else PROGRAMS
+    return group if fits else PROGRAMS
 
 
-def is_of_users(share: int) -> bool:
+def is_of_users(group: int) -> bool:
     """Return whether a quota group of the retained map holds users' values, rather than flockmq's own."""
-    return share in {PROGRAMS, TABLES}
+    return group in {PROGRAMS, TABLES}
 
 
-class ShareUsage(NamedTuple):
+class QuotaUsage(NamedTuple):
     """Usage and limits of one quota group of the retained map."""
 
     topics: int
@@ -109,19 +109,19 @@ class ShareUsage(NamedTuple):
     bytes_max: int
 
 
-def _limits(share: int) -> tuple[int, int]:
+def _limits(group: int) -> tuple[int, int]:
     """Return the limits of a quota group of the retained map, in topics and bytes."""
-    if share == CONTROL:
+    if group == CONTROL:
         return RETAINED_CONTROL_TOPICS_MAX, RETAINED_CONTROL_BYTES_MAX
-    if share == TABLES:
+    if group == TABLES:
         return RETAINED_RECORDS_MAX, RETAINED_RECORDS_BYTES_MAX
-    if share == OWN:
+    if group == OWN:
         return RETAINED_OWN_TOPICS_MAX, RETAINED_OWN_BYTES_MAX
     return RETAINED_TOPICS_MAX, RETAINED_BYTES_MAX
 
 
 class RetainedQuotas:
-    """Tracks the usage of one retained map by quota group (share), and within each group by the publishing device."""
+    """Tracks the usage of one retained map by quota group, and within each group by the publishing device."""
 
     __slots__ = ("_bytes", "_topics", "_writers")
 
@@ -133,17 +133,17 @@ class RetainedQuotas:
 
     def count(self, topic: str, origin: str, size: int, sign: int) -> None:
         """Count a value that was added (1) or removed (-1); `size` is the signed length of value and topic."""
-        share = share_of(topic)
-        self._topics[share] += sign
-        self._bytes[share] += size
-        topics, used_bytes = self._writers.pop((share, origin), (0, 0))
+        group = quota_group_of(topic)
+        self._topics[group] += sign
+        self._bytes[group] += size
+        topics, used_bytes = self._writers.pop((group, origin), (0, 0))
         if topics + sign:
-            self._writers[share, origin] = topics + sign, used_bytes + size
+            self._writers[group, origin] = topics + sign, used_bytes + size
 
     def fits(self, topic: str, size: int, present_size: int | None, writer: str) -> bool:
-        """Return whether a value fits the quotas of its share. A replacement that is not larger always fits.
+        """Return whether a value fits the quotas of its group. A replacement that is not larger always fits.
 
-        One writer may fill the shares of programs and tables, but only a part of the other two.
+        One writer may fill the groups of programs and tables, but only a part of the other two.
 
         Args:
             topic: The value's topic.
@@ -151,24 +151,24 @@ class RetainedQuotas:
             present_size: The length of the value that it replaces; None if there is none.
             writer: The publishing device, if other devices have to store the value too.
         """
-        share = share_of(topic)
-        topics_max, bytes_max = _limits(share)
+        group = quota_group_of(topic)
+        topics_max, bytes_max = _limits(group)
         if present_size is not None:
             growth = size - present_size
-            bytes_max += bytes_max // RETAINED_GROWTH_SHARE
+            bytes_max += bytes_max // RETAINED_GROWTH_DIVISOR
         else:
             growth = size + len(topic)
-            if self._topics[share] >= topics_max:
+            if self._topics[group] >= topics_max:
                 return False
         if growth <= 0:
             return True
-        topics, used_bytes = self._writers.get((share, writer), (0, 0))
+        topics, used_bytes = self._writers.get((group, writer), (0, 0))
         topics, used_bytes = topics + (present_size is None), used_bytes + growth
         has_topic = present_size is not None or topics <= RETAINED_WRITER_OWN_TOPICS_MAX
         within_quota = has_topic and used_bytes <= RETAINED_WRITER_OWN_BYTES_MAX
-        return (is_of_users(share) or within_quota) and self._bytes[share] + growth <= bytes_max
+        return (is_of_users(group) or within_quota) and self._bytes[group] + growth <= bytes_max
 
-    def usage(self, share: int) -> ShareUsage:
+    def usage(self, group: int) -> QuotaUsage:
         """Return the usage and limits of one quota group of the retained map."""
-        topics_max, bytes_max = _limits(share)
-        return ShareUsage(self._topics[share], topics_max, self._bytes[share], bytes_max)
+        topics_max, bytes_max = _limits(group)
+        return QuotaUsage(self._topics[group], topics_max, self._bytes[group], bytes_max)

@@ -5,7 +5,7 @@ value which arrives late does not return. Rank comes first because some topics h
 model manifest's counter, and the map must agree with that order. Tombstones below the horizon (`horizon.py`) are
 compacted (`compacted_tombstones.py`), and so are those that are evicted.
 
-The map has four shares, each with its own quota: user programs, flockmq's own topics, control, and tables. So no
+The map has four groups, each with its own quota: user programs, flockmq's own topics, control, and tables. So no
 program can crowd out a revocation or a status. The quotas are enforced where a message is published. A map that merges
 two partitions of a fleet may hold more. Beyond a much higher limit the oldest values are evicted, program values first
 and control values last. The rule is the same everywhere, so two maps that have seen the same entries are equal.
@@ -37,10 +37,10 @@ from flockmq_broker.mesh.retained.quotas import (
     OWN,
     PROGRAMS,
     TABLES,
+    QuotaUsage,
     RetainedQuotas,
-    ShareUsage,
     is_of_users,
-    share_of,
+    quota_group_of,
 )
 from flockmq_broker.mesh.retained.ranges import RangeTree
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, message_of
@@ -57,10 +57,10 @@ if TYPE_CHECKING:
 __all__ = [
     "Comparison",
     "Proof",
+    "QuotaUsage",
     "RetainedEntry",
     "RetainedMap",
     "Row",
-    "ShareUsage",
     "Version",
     "entry_of",
     "retained_message",
@@ -143,8 +143,8 @@ def _is_deletion(entry: RetainedEntry) -> bool:
 
 def _eviction_row(topic: str, entry: RetainedEntry) -> tuple[int, Version, str]:
     """Return an entry's sort key for eviction: tombstones come first, then values by quota group and version."""
-    share = share_of(topic)
-    order = PROGRAMS if is_of_users(share) else share  # as in releases that have no tables
+    group = quota_group_of(topic)
+    order = PROGRAMS if is_of_users(group) else group  # as in releases that have no tables
     return (1 + order if entry.payload else 0, entry.version, topic)
 
 
@@ -277,7 +277,7 @@ class RetainedMap:
         return {
             topic: not self._entries[topic].payload
             for topic in self._ahead
-            if is_of_users(share_of(topic))
+            if is_of_users(quota_group_of(topic))
         }
 
     def ending_with(self, text: str) -> list[str]:
@@ -304,9 +304,9 @@ class RetainedMap:
         devices.
         """
         present = self._entries.get(topic)
-        return present is not None and bool(present.payload) and is_of_users(share_of(topic))
+        return present is not None and bool(present.payload) and is_of_users(quota_group_of(topic))
 
-    def shares(self) -> tuple[ShareUsage, ...]:
+    def quota_usage(self) -> tuple[QuotaUsage, ...]:
         """Return the usage of each quota group: programs, flockmq's own topics, control, tables."""
         usage = self._quotas.usage
         return usage(PROGRAMS), usage(OWN), usage(CONTROL), usage(TABLES)
@@ -314,8 +314,8 @@ class RetainedMap:
     def merge(self, topic: str, entry: RetainedEntry) -> bool:
         """Store an entry if it is newer than the current one or fills a placeholder. Return whether it was stored.
 
-        If the map is too full, the oldest tombstones are evicted, then the oldest values of the first share that has
-        any. The new entry itself may be evicted.
+        If the map is too full, the oldest tombstones are evicted, then the oldest values of the first quota group that
+        has any. The new entry itself may be evicted.
         """
         present = self._entries.get(topic)
         fills = False
@@ -477,7 +477,7 @@ class RetainedMap:
         entry = self._entries.get(topic)
         if entry is None or entry.version != version:
             return False
-        control = share_of(topic) == CONTROL
+        control = quota_group_of(topic) == CONTROL
         bytes_max = PROOFS_CONTROL_BYTES_MAX if control else PROOFS_BYTES_MAX
         self._proofs_for(topic).put(topic, proof, bytes_max)
         return True
@@ -487,7 +487,7 @@ class RetainedMap:
         return self._proofs_for(topic).bundles.get(topic)
 
     def _proofs_for(self, topic: str) -> _Proofs:
-        return self._proofs[share_of(topic) != CONTROL]
+        return self._proofs[quota_group_of(topic) != CONTROL]
 
     def _forget_proof(self, topic: str) -> None:
         self._proofs_for(topic).forget(topic)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.retained.quotas import is_of_users, share_of
+from flockmq_broker.mesh.retained.quotas import is_of_users, quota_group_of
 from flockmq_broker.mesh.wire.hashes import text_hash
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class ReturnedValues:
     def on_unknown_topic(self, topic: str, clock: int, present: int) -> None:
         """Record a value that reconciliation has brought for an unknown topic, if its deletion may be forgotten."""
         retained = self._retained
-        if clock >= retained.horizon or not is_of_users(share_of(topic)):
+        if clock >= retained.horizon or not is_of_users(quota_group_of(topic)):
             return
         if clock < max(self._tombstones_since, retained.compacted.complete_since(text_hash(topic))):
             if len(self._stamps) >= RETURNED_MAX:

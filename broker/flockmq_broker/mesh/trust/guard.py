@@ -36,7 +36,7 @@ from flockmq_broker.mesh.limits import (
     REPLAY_MARGIN_MS,
     STREAMS_MAX,
 )
-from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
+from flockmq_broker.mesh.retained.quotas import CONTROL, quota_group_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
@@ -180,7 +180,7 @@ class BundleGuard:
         authenticator = self._authenticator
         if authenticator is None or proof is None:
             return False
-        if not (entry.rank or share_of(topic) == CONTROL) or not self._is_revoked(proof):
+        if not (entry.rank or quota_group_of(topic) == CONTROL) or not self._is_revoked(proof):
             return False
         if not entry.rank:
             return self.is_too_late(decode_header(proof.head), retained_message(topic, entry))
