@@ -566,6 +566,34 @@ def test_log_does_not_restore_a_signed_value_whose_tombstone_was_evicted(tmp_pat
         assert not any(values(network).values())
 
 
+@pytest.mark.interpreted
+@pytest.mark.parametrize("restarts_alone", [False, True])
+def test_log_does_not_give_a_new_board_a_deleted_signed_value(
+    tmp_path, monkeypatch, restarts_alone
+):
+    """The log of `a` has the value. Its deletion is in no log, and only a compacted tombstone in the maps."""
+    for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
+        monkeypatch.setattr(f"flockmq_broker.mesh.retained.retained_map.{limit}", 2)
+    network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
+    for topic in "x", "x/current":
+        network.publish("a", topic, b"old", qos=1, retained=True)
+    network.run(500)
+    for topic in "xyzw":
+        network.publish("b", topic, b"", qos=0, retained=True)
+        network.run(500)
+    network.kill("b", disk_lost=True)
+    network.partition([("b", "r")])
+    network.restart("b")
+    if restarts_alone:  # it then takes the bundles as missed ones, not as history
+        network.run(5_000)
+        network.kill("b")
+        network.restart("b")
+    network.devices["b"].mesh._reconciler.fetches_compacted = False  # so the log comes first
+    network.heal()
+    network.run(30_000)
+    assert_values_everywhere(network, {"x/current": b"old"})
+
+
 def test_forged_compacted_tombstone_only_delays_a_signed_value(tmp_path):
     secured = TaggedFleet(tmp_path, TagStrength.SIGNED)
     network = secured.network

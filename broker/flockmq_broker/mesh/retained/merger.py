@@ -21,6 +21,7 @@ from flockmq_broker.mesh.wire.pieces import (
 )
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import (
@@ -56,20 +57,12 @@ class RetainedMerger:
         """Merge a retained message into the map. Returns whether to deliver it, which is False if it is superseded.
 
         `published_ns` is when the message was published, on the monotonic clock; it matters only if the value expires.
-
-        A log may still have a deleted value whose compacted tombstone has not arrived here, or never existed. So an old
-        value on an unknown topic is not taken from a log (`is_late`), but from a neighbour's map (`reconciled`).
-        The same holds for a signed value under a compacted tombstone, which is unsigned and so cannot delete it.
+        The message comes from a neighbour's map if it is `reconciled`, and from a log if it `is_late`.
         A large value of this device is not persisted before it is `complete`.
         """
         state, entry = self._state, entry_of(origin, message)
-        is_old = is_late and (
-            message.clock < state.retained.horizon
-            or state.retained.is_covered(message.topic, entry)
-        )
-        if (is_old and message.topic not in state.retained) or self._guard.is_deleted(
-            message.topic, entry
-        ):
+        is_in_doubt = is_late and self._may_be_deleted(message.topic, entry)
+        if is_in_doubt or self._guard.is_deleted(message.topic, entry):
             state.counters["retained_too_old"] += 1
             return False
         is_known, replaced = False, None
@@ -100,6 +93,26 @@ class RetainedMerger:
             state.log.supersede(topic)
             state.changes.retain(topic, None)
         return accepted
+
+    def _may_be_deleted(self, topic: str, entry: RetainedEntry) -> bool:
+        """Return whether a value from a log may have been deleted since, so that only a map may supply it.
+
+        That is so for an old value on an unknown topic, whose compacted tombstone may not have arrived here. A recent
+        signed value needs the same care, because a compacted tombstone is unsigned, and cannot delete it once it is in
+        the map. So a starting device doubts all signed values until it has the tombstones of its neighbours.
+        """
+        state, retained = self._state, self._state.retained
+        if topic in retained:
+            return False
+        if entry.clock < retained.horizon or retained.is_covered(topic, entry):
+            return True
+        needs_proof = state.authenticator is not None and state.authenticator.needs_proof(topic)
+        if not (needs_proof and state.rebuilding):
+            return False
+        return any(
+            peer.exchange.compacted.may_have_more_than(retained.compacted)
+            for peer in state.peers.values()
+        )
 
     def retain_own(self, message: Message, now_ns: int, written_ms: int = 0) -> bool:
         """Merge a retained message that this device publishes. A large one is stored with its last piece."""

@@ -81,9 +81,13 @@ class TombstoneExchange:
         self._fingerprint = fingerprint
         self._answered.clear()
 
+    def may_have_more_than(self, compacted: CompactedTombstones) -> bool:
+        """Return whether the neighbour's last digest has shown tombstones that differ from this device's."""
+        return self._fingerprint not in (None, 0, compacted.fingerprint)
+
     def start_fetch_if_due(self, compacted: CompactedTombstones, now_ns: int) -> bool:
         """Return whether to request the neighbour's tombstones. The back-off doubles while the checksums differ."""
-        if self._fingerprint in (None, 0, compacted.fingerprint):
+        if not self.may_have_more_than(compacted):
             self._pause_ms, self._fetch_after_ns = TOMBSTONES_PAUSE_MS, now_ns
             return False
         if not self._is_steady or now_ns < self._fetch_after_ns:
