@@ -117,8 +117,8 @@ class Network(Links):
             earliest_ms=WALL_MS,
         )
         mesh.set_wall_clock(self.wall_ms(device), self.now_ns, synchronised=device.synchronised)
-        mesh.set_medium(self.media.get(name, UNKNOWN), self.now_ns)
-        mesh.set_fleet_size(len(self.devices))
+        mesh.neighbours.set_medium(self.media.get(name, UNKNOWN), self.now_ns)
+        mesh.neighbours.set_fleet_size(len(self.devices))
         self.note(f"boot {name}")
         self.turn(name)
 

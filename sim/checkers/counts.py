@@ -80,7 +80,7 @@ class CountChecker(Checker):
                 self.checked += 1
                 true = sum(
                     messages
-                    for stream, holes in mesh.holes().items()
+                    for stream, holes in mesh.progress.holes().items()
                     if stream[0] == origin
                     for position, messages in self._published.get(stream, {}).items()
                     if any(after < position <= upto for after, upto in holes)

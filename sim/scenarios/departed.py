@@ -46,7 +46,9 @@ def run(scene: Scene) -> None:
     network.run(30_000)
     for name in "ab":
         mesh = network.devices[name].running
-        scene.expect_equal({origin for origin, _ in mesh.positions()}, {"b"}, f"origins at {name}")
+        scene.expect_equal(
+            {origin for origin, _ in mesh.progress.positions()}, {"b"}, f"origins at {name}"
+        )
         scene.expect_equal(network.retained(name), {}, f"retained values of {name}")
     network.set_wall_clock(PROGRAM, skew_ms=11 * DAY_MS, synchronised=True)
     network.restart(PROGRAM)

@@ -173,14 +173,14 @@ class NodeCore:
 
     def set_medium(self, medium: int) -> None:
         """Set how this device is connected (WIRED, WIRELESS or NEUTRAL), which decides the roles of its links."""
-        self._mesh.set_medium(medium, time.monotonic_ns())
+        self._mesh.neighbours.set_medium(medium, time.monotonic_ns())
         self.request_flush()
 
     def set_fleet_size(self, devices: int) -> None:
         """Set the number of devices in the mesh. A small mesh floods all obstacles, and announces on all links."""
         self.fleet_size = devices
         self._publisher.floods_all = devices <= FLOODED_DEVICES_MAX
-        self._mesh.set_fleet_size(devices)
+        self._mesh.neighbours.set_fleet_size(devices)
 
     def limit_history(self) -> None:
         """Fetch no history except obstacles. Only for a program's node, which links to one device and tells it so."""
@@ -496,20 +496,20 @@ class NodeCore:
     def progress(self) -> NodeProgress:
         """Return the node's replication progress, for checking whether two nodes have converged."""
         mesh = self._mesh
-        neighbours = frozenset(filter(mesh.is_established, self.links.reachable()))
+        neighbours = frozenset(filter(mesh.neighbours.is_established, self.links.reachable()))
         return NodeProgress(
-            neighbours, mesh.positions(), mesh.retained.hash, bool(self._turn.tick.held)
+            neighbours, mesh.progress.positions(), mesh.retained.hash, bool(self._turn.tick.held)
         )
 
     def has_values_of(self, neighbour: str) -> bool:
         """Return whether this node is known to have a neighbour's retained values. If not, request a new digest."""
         self.request_flush()
-        return self._mesh.has_values_of(neighbour, time.monotonic_ns())
+        return self._mesh.progress.has_values_of(neighbour, time.monotonic_ns())
 
     def caught_up_with(self, neighbours: list[str]) -> list[str]:
         """Return the neighbours whose retained values and obstacle events have arrived. A call may request a digest."""
         self.request_flush()
-        return self._mesh.caught_up_with(neighbours, time.monotonic_ns())
+        return self._mesh.progress.caught_up_with(neighbours, time.monotonic_ns())
 
     async def delivered(self) -> None:
         """Wait until all messages received so far have reached the subscribers that do not wait for the disk."""
@@ -518,7 +518,9 @@ class NodeCore:
     def is_replicated(self) -> bool:
         """Return whether a neighbour has all that this device has published. If unknown, query the neighbours."""
         self.request_flush()
-        return self.links.is_all_written() and self._mesh.is_replicated(time.monotonic_ns())
+        return self.links.is_all_written() and self._mesh.progress.is_replicated(
+            time.monotonic_ns()
+        )
 
     def list_clients(self) -> list[ClientRow]:
         """Return this device's MQTT clients."""

@@ -92,7 +92,7 @@ class GapSubscribers:
                 listed.setdefault(gap.stream, []).append(gap)
             else:
                 self._forget(gap)
-        for stream, holes in self._mesh.holes().items():
+        for stream, holes in self._mesh.progress.holes().items():
             for after, upto in holes:
                 if not any(gap.overlaps(stream, after, upto) for gap in listed.get(stream, ())):
                     self.on_gap(Gap(*stream, after, upto))
@@ -152,7 +152,7 @@ class GapSubscribers:
         return {origin: _attributed(count, by_origin[origin]) for origin, count in counts.items()}
 
     def _is_open(self, gap: _AttributedGap) -> bool:
-        return self._mesh.has_hole(gap.stream, gap.after, gap.upto)
+        return self._mesh.progress.has_hole(gap.stream, gap.after, gap.upto)
 
     def _store(self, gap: _AttributedGap) -> None:
         self._gaps[gap.key] = gap

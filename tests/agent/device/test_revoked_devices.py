@@ -229,7 +229,7 @@ def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch
 
     def link_up_through_hub(mesh, name, *arguments, **options):
         link_up(mesh, name, *arguments, **options)
-        mesh.mark_hub_link(name)
+        mesh.neighbours.mark_hub_link(name)
 
     monkeypatch.setattr(Mesh, "link_up", link_up_through_hub)
 

@@ -67,7 +67,7 @@ class Graph:
 
     def search_name(self, place, name, boot):
         """Search for a name, and return the results of all searches of this place."""
-        self.meshes[place].search_name(name, boot, self.now_ns)
+        self.meshes[place].neighbours.search_name(name, boot, self.now_ns)
         self.run()
         return [
             event.name_taken for event in self.events[place] if isinstance(event, NameSearchResult)

@@ -72,7 +72,7 @@ def new_mesh(restored=None):
 def mesh_with_neighbour(restored=None, *, known=0, clock=1):
     mesh = new_mesh(restored)
     mesh.link_up("h", NOW_NS)
-    mesh.disable_window("h")  # h answers no ping
+    mesh.neighbours.disable_window("h")  # h answers no ping
     receive(mesh, Hello(1, "h", 1, known, clock, True))
     return mesh
 

@@ -37,7 +37,7 @@ def let_pass(network, ms):
 
 
 def origins(network, name):
-    return {origin for origin, _ in network.devices[name].running.positions()}
+    return {origin for origin, _ in network.devices[name].running.progress.positions()}
 
 
 def test_only_unnamed_programs_are_forgotten_for_their_silence():
@@ -112,7 +112,7 @@ def test_bundle_of_a_forgotten_origin_is_counted_and_not_delivered_again():
     network = fleet_with([program])
     visit(network, program)
     mesh = network.devices["b"].running
-    ((stream, position),) = mesh.positions().items()
+    ((stream, position),) = mesh.progress.positions().items()
     (bundle,) = mesh._state.log.between(stream, (0, 0), position)
     let_pass(network, 11 * DAY_MS)
     mesh._delivery.deliver_bundle(bundle, network.now_ns)

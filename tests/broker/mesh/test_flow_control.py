@@ -65,7 +65,7 @@ def test_bytes_in_flight_do_not_exceed_the_granted_credit():
     network = Network("ab", [("a", "b")])
     network.run(1_000)
     network.conditions.capacity_bytes = 64 << 20
-    network.devices["a"].running.disable_window("b")
+    network.devices["a"].running.neighbours.disable_window("b")
     network.clog("a", "b", network.now_ns + 1_000_000_000)
     fill(network, "a", 2 << 20)
     credit = peer_of(network, "a", "b").credit
@@ -228,7 +228,7 @@ def test_neighbour_is_not_suspended_for_the_time_in_which_this_process_was_pause
 def test_congestion_ends_in_the_turn_that_sends_enough():
     graph = Graph({"a": "a", "b": "b"}, [("a", "b")])
     mesh, payload = graph.meshes["a"], Random(1).randbytes(30_000)
-    mesh.disable_window("b")
+    mesh.neighbours.disable_window("b")
     while not mesh.is_congested:
         mesh.publish("t", payload, graph.now_ns, qos=1)
         mesh.finish_bundles(graph.now_ns)

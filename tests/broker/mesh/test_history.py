@@ -60,7 +60,7 @@ def history_when_caught_up(network, within_ms):
     """Return how many events c has got back at the moment when it has caught up; None if it does not."""
     for _ in range(within_ms // 100):
         network.run(100)
-        if network.devices["c"].running.caught_up_with(["b"], network.now_ns):
+        if network.devices["c"].running.progress.caught_up_with(["b"], network.now_ns):
             return len(network.payloads("c", rebuild=True))
     return None
 
@@ -245,4 +245,4 @@ def test_relayed_bundle_on_the_disk_is_history_once_and_only_if_it_was_delivered
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=WALL_MS, restored=restored)
     mesh.finish_bundles(0)
     history = [(each.topic, each.payload) for event in mesh.events for each in event.messages]
-    assert (history, mesh.positions()) == ([("known", b"delivered")], passed)
+    assert (history, mesh.progress.positions()) == ([("known", b"delivered")], passed)

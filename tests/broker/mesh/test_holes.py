@@ -41,7 +41,7 @@ def moved_past(payloads, edges=(("a", "b"), ("a", "c"), ("b", "c")), **options):
     for name in sorted(network.devices.keys() - {"a"}):
         network.restart(name)
     network.run(GAP_TIMEOUT_AWAY_MS + 60_000)
-    assert network.devices["b"].running.holes()
+    assert network.devices["b"].running.progress.holes()
     assert not new_payloads(network, "b")
     return network
 
@@ -54,7 +54,7 @@ def test_messages_come_as_soon_as_their_origin_is_linked_again(payloads):
     network.heal()
     network.run(1_500)
     assert network.payloads("b") == new_payloads(network, "b") == payloads
-    assert not network.devices["b"].running.holes()
+    assert not network.devices["b"].running.progress.holes()
 
 
 @pytest.mark.slow
@@ -144,7 +144,7 @@ def test_device_does_not_claim_to_hold_the_bundles_that_it_has_moved_past():
     restored = RestoredState(2, passed={STREAM: (1, 2)}, first_boot=False)
     mesh = Mesh("b", Random(1), now_ns=0, wall_ms=WALL_MS, restored=restored)
     mesh._intake.skip_gap(STREAM, (1, 5), 0)
-    assert mesh.holes() == {STREAM: [((1, 2), (1, 5))]}
+    assert mesh.progress.holes() == {STREAM: [((1, 2), (1, 5))]}
     assert mesh._state.log.low_water_marks[STREAM] == (1, 5)
 
 

@@ -88,7 +88,7 @@ def test_random_hostile_frames_never_make_the_mesh_raise_or_spin(seed):
             if random.random() < 0.8:
                 hello = Hello(1, peer, 1, 0, 1, random.random() < 0.5, medium=random.randrange(4))
                 driver.receive_records(peer, hello)
-            driver.mesh.set_medium(random.randrange(3), driver.now_ns)
+            driver.mesh.neighbours.set_medium(random.randrange(3), driver.now_ns)
         elif drawn < 0.04:
             driver.link_down(peer)
         elif drawn < 0.1:

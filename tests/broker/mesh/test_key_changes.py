@@ -171,7 +171,7 @@ def test_values_of_a_revoked_device_but_no_irrefutable_status_reach_a_direct_nei
     revoke_a(fleet, tmp_path, known_to="rb")
     fleet.reconnect_until_hello()
     if not is_direct:
-        fleet.mesh().mark_hub_link("r")
+        fleet.mesh().neighbours.mark_hub_link("r")
     network.run(5_000)
     assert network.retained("r") == {"x": b"1"}
     assert fleet.received() == [("x", b"1")] * is_direct

@@ -10,9 +10,9 @@ def test_new_device_may_publish_during_a_search():
     mesh = graph.meshes["a"]
     graph.meshes["b"].publish(TOPIC, b"1", graph.now_ns)
     graph.run()
-    found = mesh.last_arrivals(TOPIC)
+    found = mesh.progress.last_arrivals(TOPIC)
     assert next(found).origin == "b"
     graph.meshes["c"].publish(TOPIC, b"2", graph.now_ns)
     graph.run()
     assert not list(found)
-    assert [each.origin for each in mesh.last_arrivals(TOPIC)] == ["b", "c"]
+    assert [each.origin for each in mesh.progress.last_arrivals(TOPIC)] == ["b", "c"]

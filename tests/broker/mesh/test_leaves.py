@@ -143,7 +143,7 @@ def test_chain_beyond_the_hop_limit_settles_and_stays_connected():
 @pytest.mark.parametrize("medium", [WIRED, NEUTRAL])
 def test_device_with_another_medium_stops_being_a_leaf(medium):
     network = hall()
-    network.devices["r"].running.set_medium(medium, network.now_ns)
+    network.devices["r"].running.neighbours.set_medium(medium, network.now_ns)
     network.turn("r")
     network.run(10)
     assert {*uses(network).values(), *uses(network, "b").values()} == {""}

@@ -143,7 +143,7 @@ def test_device_has_neighbours_while_any_link_is_established():
     assert not mesh.has_neighbours
     network.run(100)
     mesh.link_up("before-its-hello", network.now_ns)
-    mesh.disable_window("unknown")
+    mesh.neighbours.disable_window("unknown")
     assert mesh.has_neighbours
     mesh.link_down("b", network.now_ns)
     assert not mesh.has_neighbours

@@ -43,7 +43,7 @@ def test_device_with_other_links_is_not_its_own_duplicate():
 def test_lost_link_counts_as_an_answer():
     graph = Graph(same_names("a", "b"), [("a", "b")])
     mesh = graph.meshes["a"]
-    mesh.search_name("twin", SECOND, graph.now_ns)
+    mesh.neighbours.search_name("twin", SECOND, graph.now_ns)
     assert not mesh.events
     mesh.link_down("b", graph.now_ns)
     assert mesh.events.popleft() == NameSearchResult("twin", SECOND, name_taken=False)
@@ -94,7 +94,7 @@ def test_first_frame_contains_the_boot_number():
 
 def test_search_that_is_repeated_before_its_answer_still_finds_the_name():
     graph = Graph(same_names("twin", "a", "b"), LINE[:2], {"twin": FIRST})
-    graph.meshes["a"].search_name("twin", SECOND, graph.now_ns)
+    graph.meshes["a"].neighbours.search_name("twin", SECOND, graph.now_ns)
     assert graph.search_name("a", "twin", SECOND) == [True]
 
 
@@ -102,8 +102,8 @@ def test_search_that_is_repeated_before_its_answer_still_finds_the_name():
 def test_link_that_is_replaced_answers_a_search_unless_that_was_cancelled(is_cancelled):
     graph = Graph(same_names("a", "b"), [("a", "b")])
     mesh = graph.meshes["a"]
-    mesh.search_name("twin", SECOND, graph.now_ns)
+    mesh.neighbours.search_name("twin", SECOND, graph.now_ns)
     if is_cancelled:
-        mesh.cancel_name_search("twin", SECOND)
+        mesh.neighbours.cancel_name_search("twin", SECOND)
     mesh.link_up("b", graph.now_ns)
     assert len(mesh.events) == (not is_cancelled)

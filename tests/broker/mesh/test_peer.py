@@ -173,6 +173,6 @@ def test_steady_link_keeps_a_record_within_its_rate_unless_it_is_too_long_or_bul
 def test_direct_message_counts_as_one_frame_of_its_link():
     mesh = Graph({"a": "a", "b": "b"}, [("a", "b")]).meshes["a"]
     (before,) = mesh.statistics().peers
-    mesh.on_direct_sent("b", 70)
+    mesh.neighbours.on_direct_sent("b", 70)
     (after,) = mesh.statistics().peers
     assert (after.frames_out, after.bytes_out) == (before.frames_out + 1, before.bytes_out + 70)

@@ -104,7 +104,7 @@ def test_neighbour_that_sends_only_direct_messages_is_not_silent() -> None:
     pair.silent = "a"
     for _ in range(5):
         pair.run(1)
-        pair.meshes["b"].on_direct("a", 60_000, pair.now_ns)
+        pair.meshes["b"].neighbours.on_direct("a", 60_000, pair.now_ns)
     assert "b" not in pair.closed
 
 

@@ -39,7 +39,7 @@ def mesh_with_neighbour(count=0):
     restored = RestoredState(2, CLOCK, retained=retained, first_boot=False)
     mesh = Mesh("a", Random(1), now_ns=NOW_NS, wall_ms=WALL_MS, restored=restored)
     mesh.link_up("h", NOW_NS)
-    mesh.disable_window("h")  # h answers no ping
+    mesh.neighbours.disable_window("h")  # h answers no ping
     receive(mesh, Hello(1, "h", 1, 0, CLOCK, True))
     receive(mesh, Digest(True, True, False, 0, mesh.retained.hash, 0, []))
     mesh.frames_to_send("h", 1 << 24, NOW_NS)

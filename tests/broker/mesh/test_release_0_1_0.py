@@ -71,4 +71,7 @@ def test_neighbour_with_0_1_0_gets_no_direct_messages():
     names = {name: name for name in ("a", "b", "old")}
     graph = Graph(names, [("a", "b"), ("a", "old")], boots=BOOTS)
     graph.run(5_000)
-    assert [graph.meshes["a"].accepts_direct(name) for name in ("b", "old")] == [True, False]
+    assert [graph.meshes["a"].neighbours.accepts_direct(name) for name in ("b", "old")] == [
+        True,
+        False,
+    ]

@@ -138,7 +138,7 @@ def test_former_name_is_rewound_to_its_last_sent_position_if_that_is_known(evict
         door.finish_bundles(0)
     changes = door.take_changes()
     gate = boot("gate", 3, passed=changes.passed, own=changes.own[evicted:])
-    assert gate.positions()["door", 5] == position
+    assert gate.progress.positions()["door", 5] == position
 
 
 @pytest.mark.parametrize("network", [TagStrength.MAC], indirect=True)

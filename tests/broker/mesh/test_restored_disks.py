@@ -393,7 +393,9 @@ def test_fetched_branch_is_not_published_again_when_a_higher_lost_start_turns_up
     network.run(15_000)
     for name in "bc":
         assert sorted(network.payloads(name, rebuild=False)) == [b"1000", b"2000", b"3000"]
-    assert [sequence for _, sequence in network.devices["a"].mesh.positions().values()] == [1]
+    assert [
+        sequence for _, sequence in network.devices["a"].mesh.progress.positions().values()
+    ] == [1]
 
 
 def test_fork_of_an_origin_that_is_not_known_yet_is_reported():

@@ -167,7 +167,7 @@ def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
         radio.publish(f"picture/{next(numbers) % topics}", 100_000)
         radio.publish("order", 100, qos=1)
         assert not radio.mesh("a").is_congested
-        assert not radio.mesh("a").outruns_fast_link(radio.network.now_ns)
+        assert not radio.mesh("a").neighbours.outruns_fast_link(radio.network.now_ns)
 
     radio.scan(8, show)
     for name in "bc":
@@ -181,7 +181,7 @@ def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
 def test_tight_loop_at_qos_0_is_slowed_to_the_fast_link_and_not_to_the_weak_one():
     radio, sent = Radio(ab=2, ac=40), 0
     for _ in range(300):
-        while sent < 400 and not radio.mesh("a").outruns_fast_link(radio.network.now_ns):
+        while sent < 400 and not radio.mesh("a").neighbours.outruns_fast_link(radio.network.now_ns):
             radio.publish(f"tile/{sent}", 30_000)
             sent += 1
         radio.network.run(10)

@@ -134,7 +134,7 @@ def test_notice_whose_stamp_looks_like_that_of_a_will_is_delivered():
 def test_gap_without_published_messages_is_not_reported():
     network = in_a_row(3)
     miss(network, lambda: publish_bundles(network, 4, topics=(CLIENTS_TOPIC,)))
-    assert network.devices["b"].running.holes()
+    assert network.devices["b"].running.progress.holes()
     assert missing(network) == {}
 
 

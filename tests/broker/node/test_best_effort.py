@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.neighbours import Neighbours
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 
@@ -28,7 +28,7 @@ async def test_only_track_reports_and_commands_overtake_other_messages(tmp_path)
 @pytest.mark.interpreted
 async def test_only_messages_of_users_wait_for_a_fast_link(tmp_path, monkeypatch):
     async with chain(tmp_path, "a") as (node,):
-        monkeypatch.setattr(Mesh, "outruns_fast_link", lambda *_: True)
+        monkeypatch.setattr(Neighbours, "outruns_fast_link", lambda *_: True)
         publishing = asyncio.create_task(node.publish("t", b"1"))
         for topic in (TRACKS, "local/t") * 3:
             await node.publish(topic, b"{}")

@@ -195,6 +195,10 @@ class Device:
     def stored(self):
         return {name: value for name, value in self.values.items() if value is not None}
 
+    @property
+    def progress(self):
+        return self
+
     def holes(self):
         return {("c", 5): self.open}
 

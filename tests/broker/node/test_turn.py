@@ -75,7 +75,7 @@ async def test_remaining_frames_are_sent_in_the_next_turn():
     mesh.link_up("h", now_ns)
     mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
     mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
-    mesh.disable_window("h")
+    mesh.neighbours.disable_window("h")
     turn = turn_of(mesh, pipe)
     for topic in ("left", "right"):
         mesh.publish(topic, Random(1).randbytes(MESSAGE_BYTES_MAX), now_ns)
@@ -252,7 +252,7 @@ async def test_publisher_waits_until_the_neighbour_has_caught_up_or_the_node_sto
 @pytest.mark.parametrize(("sending_s", "waited_s"), [(0, 0), (0.195, 0.2), (5, 1)])
 async def test_stop_waits_for_busy_links_but_at_most_a_second(sending_s, waited_s):
     (mesh, turn), began_s = alone(), time.monotonic()
-    mesh.is_sending = lambda: time.monotonic() < began_s + sending_s
+    mesh.neighbours.is_sending = lambda: time.monotonic() < began_s + sending_s
     await turn.drain()
     turn.close()
     await turn.drain()

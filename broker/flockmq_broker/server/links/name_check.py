@@ -107,19 +107,19 @@ class NameCheck:
             return
         pending.first_frame = frame
         peer = pending.peer
-        if boot in (0, self._mesh.boot_of(peer)) or self._has_restarted(peer, boot):
+        if boot in (0, self._mesh.neighbours.boot_of(peer)) or self._has_restarted(peer, boot):
             self._accept(pending)
             return
         is_pending = self._is_search_pending(peer, boot)
         pending.boot = boot
         if not is_pending:
-            self._mesh.search_name(peer, boot, time.monotonic_ns())
+            self._mesh.neighbours.search_name(peer, boot, time.monotonic_ns())
             self._links.request_flush()
 
     def link_down(self, peer: str) -> None:
         """Remember when a link was lost, before the mesh forgets its boot number."""
         self._lost.pop(peer, None)
-        self._lost[peer] = (self._mesh.boot_of(peer), time.monotonic())
+        self._lost[peer] = (self._mesh.neighbours.boot_of(peer), time.monotonic())
         if len(self._lost) > PENDING_MAX:
             del self._lost[next(iter(self._lost))]
 
@@ -151,7 +151,7 @@ class NameCheck:
 
     def _accept(self, pending: _Pending) -> None:
         self._forget(pending)
-        if pending.boot and pending.boot != self._mesh.boot_of(pending.peer):
+        if pending.boot and pending.boot != self._mesh.neighbours.boot_of(pending.peer):
             self._links.drop(pending.peer)  # the old connection of a device that does not answer
         pending.attach()
         if pending.first_frame:
@@ -167,7 +167,7 @@ class NameCheck:
         if pending.timer is not None:
             pending.timer.cancel()
         if pending.boot and not self._is_search_pending(pending.peer, pending.boot):
-            self._mesh.cancel_name_search(pending.peer, pending.boot)
+            self._mesh.neighbours.cancel_name_search(pending.peer, pending.boot)
 
     def _is_search_pending(self, peer: str, boot: int) -> bool:
         """Return whether another connection waits for the same answer."""

@@ -145,7 +145,7 @@ class SessionMigration(Extension):
     async def _note_skipped_history(self) -> None:
         """Wait until the device has joined a fleet, whose earlier messages its sessions never get."""
         await wait_until(lambda: not self._host.mesh.joining, math.inf)
-        positions = self._host.mesh.history_positions().items()
+        positions = self._host.mesh.progress.history_positions().items()
         for gap in [
             (stream, START, position) for stream, position in positions if position > START
         ]:

@@ -79,7 +79,7 @@ class SessionDirectory:
     @property
     def is_catching_up(self) -> bool:
         """Whether the device has just started, and the lists may wait behind the messages that it has missed."""
-        return self._is_starting and self._host.mesh.lags_behind_neighbours()
+        return self._is_starting and self._host.mesh.progress.lags_behind_neighbours()
 
     def rows(self, key: int, line: int | None = None) -> list[tuple[str, DirectoryRow]]:
         """Return (device, row) pairs for a session key, or for one of its lineages, highest epoch first."""

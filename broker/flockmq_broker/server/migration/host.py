@@ -91,18 +91,22 @@ class MigrationHost:
 
     def vector(self) -> VersionVector:
         """Return this device's current version vector. Call `settle` first."""
-        return self.mesh.positions()
+        return self.mesh.progress.positions()
 
     def holes(self) -> list[StreamGap]:
         """Return the messages below this device's vector that are missing, and are delivered if they turn up."""
-        return [(stream, *hole) for stream, holes in self.mesh.holes().items() for hole in holes]
+        return [
+            (stream, *hole)
+            for stream, holes in self.mesh.progress.holes().items()
+            for hole in holes
+        ]
 
     def passed_vector(self) -> VersionVector:
         """Return the version vector up to which this device will never deliver a message again.
 
         Unlike `vector`, it also covers own messages that were sent but not stored before the process was killed.
         """
-        vector, boot_position = self.mesh.positions(), (self.mesh.incarnation, 0)
+        vector, boot_position = self.mesh.progress.positions(), (self.mesh.incarnation, 0)
         for priority in range(PRIORITIES):
             stream = self.device, priority << 1 | KEPT
             vector[stream] = max(vector.get(stream, boot_position), boot_position)
@@ -113,9 +117,9 @@ class MigrationHost:
         behind = [
             stream for stream, at in other.items() if at[1] and vector.get(stream, START) < at
         ]
-        if not all(self.mesh.may_have_forgotten(origin) for origin, _ in behind):
+        if not all(self.mesh.progress.may_have_forgotten(origin) for origin, _ in behind):
             return False
-        return not behind or self.mesh.positions().keys().isdisjoint(behind)
+        return not behind or self.mesh.progress.positions().keys().isdisjoint(behind)
 
     async def catch_up_to(self, vector: VersionVector, seconds: float) -> bool:
         """Wait until the sessions have all messages up to a vector, and return whether they did in time.

@@ -137,7 +137,7 @@ async def test_device_that_makes_readings_of_a_topic_is_listed_as_a_receiver(tmp
         a, b = (devices[each].node for each in "ab")
         await until(lambda: established(a) == {"b"}, "the link")
         await b.publish(LAMP, b"1", qos=1)
-        await until(lambda: any(a._mesh.last_arrivals(LAMP)), "the message")
+        await until(lambda: any(a._mesh.progress.last_arrivals(LAMP)), "the message")
         told = await traced(b)
     assert told["b"]["answer"]["gets"] == ["the device itself"]
     assert "elsewhere" in {each["why"] for each in told["a"]["answer"]["reasons"]}

@@ -199,7 +199,9 @@ async def newer_value(stage):
     await a.publish(LAMP, b"new", qos=1, retained=True)
     b.dial(Neighbour("a", "127.0.0.1", a.port))
     await until(lambda: established(a) == {"b"} and b.retained_value(LAMP) == b"new", "one value")
-    await until(lambda: next(filter(None, a._mesh.last_arrivals(LAMP))).origin == "b", "the older")
+    await until(
+        lambda: next(filter(None, a._mesh.progress.last_arrivals(LAMP))).origin == "b", "the older"
+    )
 
 
 async def value_was_deleted(stage):

@@ -379,6 +379,7 @@ class CheckingMesh:
     boot = 1
 
     def __init__(self):
+        self.neighbours = self
         self.up = set()
         self.sought = []
 

@@ -170,7 +170,7 @@ class ConflictResolver:
         """Name what sessions may lack as lost if the device that they await is back, and its session is nowhere."""
         # A list that comes by repair may be older than the session, so wait for the device's later notices.
         await asyncio.sleep(MEET_S)
-        await wait_until(lambda: not self._host.mesh.lags_behind_neighbours(), CATCH_UP_S)
+        await wait_until(lambda: not self._host.mesh.progress.lags_behind_neighbours(), CATCH_UP_S)
         for name, owned in self._owner.sessions.items():
             history = owned.tracker.history
             for line in [line for line, owner in history.awaited.items() if owner == device]:

@@ -172,7 +172,7 @@ class ProgressReporter:
             n: at_s for n, at_s in self._declined_s.items() if now_s - at_s < ASK_AGAIN_S
         }
         for name in sorted(host.linked, key=lambda peer: text_hash(f"{host.device}\0{peer}")):
-            if name not in self._declined_s and host.mesh.boot_of(name):
+            if name not in self._declined_s and host.mesh.neighbours.boot_of(name):
                 try:
                     is_willing = await self._channel.call(
                         name, ProbeRequest(0), bool, LAST_ANSWER_S
