@@ -129,7 +129,7 @@ def bundle(
 
 def bundles() -> dict[str, tuple[str, list[bytes]]]:
     """Return the records with messages: by name, a description and the records."""
-    kept, fresh = lane_of(2, kept=True), lane_of(3, kept=False)
+    reliable, best_effort = lane_of(2, reliable=True), lane_of(3, reliable=False)
     obstacle = Message(CLOCK, 2, 60_000, 0, "a/b", b"x")
     car = Message(CLOCK, 2, 60_000, 0, "flock/v1/town/obstacle/j-1-1/o-1", CAR)
     value = Message(CLOCK, 3, 0, 9, "a/é", b"")
@@ -143,51 +143,51 @@ def bundles() -> dict[str, tuple[str, list[bytes]]]:
         for index, chunk in enumerate((whole[:9], whole[9:]))
     ]
     never = frame.NO_EXPIRY
-    urgent = bundle(lane_of(1, kept=True), [obstacle, car], remaining_ms=35_000, sequence=9)
+    urgent = bundle(lane_of(1, reliable=True), [obstacle, car], remaining_ms=35_000, sequence=9)
     _, head, body, left_ms, _ = frame.decode_bundle(urgent[frame.RECORD_BYTES :])
     return {
         "bundle-kept": ("the first of its incarnation: closes the previous one at (6, 41)", [
-            bundle(kept, [obstacle], remaining_ms=59_000, hops=2, closes=(6, 41)),
+            bundle(reliable, [obstacle], remaining_ms=59_000, hops=2, closes=(6, 41)),
         ]),
         "bundle-properties": ("a message of an MQTT 5 client, with its content type", [
-            bundle(kept, [rich], remaining_ms=never, hops=1, sequence=2),
+            bundle(reliable, [rich], remaining_ms=never, hops=1, sequence=2),
         ]),
         "bundle-lost": ("the first of an incarnation whose origin lost its stored state", [
-            bundle(kept, [value], remaining_ms=never, closes_lost=True),
+            bundle(reliable, [value], remaining_ms=never, closes_lost=True),
         ]),
         "bundle-expired": ("expired: only the header is sent", [
-            bundle(kept, [obstacle], remaining_ms=0, sequence=2),
+            bundle(reliable, [obstacle], remaining_ms=0, sequence=2),
         ]),
         "bundle-compressed": ("with a compressed body", [
-            bundle(kept, alike, remaining_ms=never, sequence=3),
+            bundle(reliable, alike, remaining_ms=never, sequence=3),
         ]),
         "bundle-fresh": ("fresh, with the hashes of its topics", [
-            bundle(fresh, [reading], remaining_ms=990, hops=1, sequence=12,
+            bundle(best_effort, [reading], remaining_ms=990, hops=1, sequence=12,
                    topics=(text_hash("a/b"),)),
         ]),
         "timed": ("sent no earlier than 123,456,789 ns on the receiver's clock", [
-            frame.encode_timed(bundle(fresh, [reading], remaining_ms=990, topics=(text_hash("a/b"),)),
+            frame.encode_timed(bundle(best_effort, [reading], remaining_ms=990, topics=(text_hash("a/b"),)),
                                123_456_789, is_untimed=False),
         ]),
         "bundle-mac": ("resent on request, with a tag under fleet key 9", [
-            bundle(kept, [value, value], remaining_ms=never, hops=frame.RESENT, sequence=3,
+            bundle(reliable, [value, value], remaining_ms=never, hops=frame.RESENT, sequence=3,
                    authenticator=Mac()),
         ]),
         "bundle-mac-expired": ("an expired bundle with a tag under fleet key 9", [
-            bundle(kept, [obstacle], remaining_ms=0, sequence=4, authenticator=Mac()),
+            bundle(reliable, [obstacle], remaining_ms=0, sequence=4, authenticator=Mac()),
         ]),
         "bundle-signed": ("with a tag that its origin signed", [
-            bundle(kept, [value], remaining_ms=never, sequence=5, authenticator=Signature()),
+            bundle(reliable, [value], remaining_ms=never, sequence=5, authenticator=Signature()),
         ]),
         "packed": ("a single obstacle with a tag under fleet key 9, packed for the link", [
-            bundle(lane_of(1, kept=True), [car], remaining_ms=60_000, hops=1, authenticator=Mac(),
+            bundle(lane_of(1, reliable=True), [car], remaining_ms=60_000, hops=1, authenticator=Mac(),
                    packed=True),
         ]),
         "preview": ("of two events, only the second is still the newest on its topic", [
             frame.encode_preview(head, body, left_ms, [text_hash(car.topic)]),
         ]),
         "unicast": ("a message for one device", [
-            bundle(kept, [obstacle], remaining_ms=60_000, sequence=4, to="j-2-2"),
+            bundle(reliable, [obstacle], remaining_ms=60_000, sequence=4, to="j-2-2"),
         ]),
         "part": ("a record in two parts", parts),
     }  # fmt: skip

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 __all__ = ["DishonestDevice"]
 
 AHEAD_MS: Final = 10 * 365 * 24 * 3_600_000
-FORGED_LANE: Final = lane_of(4, kept=True)
+FORGED_LANE: Final = lane_of(4, reliable=True)
 BATCH: Final = 16
 """Messages or records sent before the event loop runs again."""
 BUNDLES_MAX: Final = 64

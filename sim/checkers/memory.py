@@ -41,19 +41,23 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     yield "log bundles", len(state.log), logs * limits.LOG_BUNDLES_MAX
     yield "skips", len(state.log._skips), limits.LOG_BUNDLES_MAX
     yield "log bytes", state.log.size_bytes, logs * limits.LOG_BYTES_MAX
-    yield "streams", len(state.kept) + len(state.fresh), limits.STREAMS_MAX
-    yield "fresh topics", len(state.newest_clocks), limits.FRESH_TOPICS_MAX
+    yield (
+        "streams",
+        len(state.reliable_streams) + len(state.best_effort_streams),
+        limits.STREAMS_MAX,
+    )
+    yield "best-effort topics", len(state.newest_clocks), limits.BEST_EFFORT_TOPICS_MAX
     yield "expected duplicates", len(mesh._merger._expected), limits.EXPECTED_MAX
     yield "retained values", state.retained.live, limits.RETAINED_MERGED_TOPICS_MAX
     deletions = max(limits.RETAINED_ENTRIES_MAX - state.retained.live, limits.TOMBSTONES_MIN)
     yield "retained deletions", len(state.retained) - state.retained.live, deletions
-    waiting = [stream.waiting for stream in state.kept.values() if stream.waiting]
+    waiting = [stream.waiting for stream in state.reliable_streams.values() if stream.waiting]
     yield "bundles waiting", max(map(len, waiting), default=0), limits.WAITING_BUNDLES_MAX
     weights = (stored.weight_bytes for rows in waiting for stored in rows.values())
     slack = 2 * limits.MESSAGE_BYTES_MAX
     yield "bytes waiting", sum(weights), limits.WAITING_BYTES_MAX + slack
     yield "holes", len(state.holes), limits.HOLES_MAX
-    yield "tallies", len(state.tallies._tallies), len(state.kept)
+    yield "tallies", len(state.tallies._tallies), len(state.reliable_streams)
     yield "deferred totals", len(state.tally_exchange.deferred), limits.STREAMS_MAX
     yield "searches", sum(map(len, state.hole_search.forwarded.values())), limits.SEARCHES_MAX
     yield "routes", len(state.routes), limits.ROUTES_MAX

@@ -40,7 +40,7 @@ SMALL: Final = {
     "UNICAST_RELAYED_MAX": 4,
     "RECORDS_MAX": 16,
     "FRAME_RECORDS": 16,
-    "FRESH_TOPICS_MAX": 64,
+    "BEST_EFFORT_TOPICS_MAX": 64,
     # Simulated payloads are mostly dots. If small bundles were compressed, they would never fill a queue.
     "COMPRESS_BYTES_MIN": 1_024,
 }

@@ -50,7 +50,7 @@ def as_text(result: Result, wall: dict[str, Any]) -> str:
         f"seed {result.options.seed}: {result.options.nodes} devices, faults: {kinds or 'none'}",
         f"published {figures['published']}, acknowledged {figures['acknowledged']}",
         f"{figures['frames']} frames, converged after {figures['converged_ms']} ms",
-        f"ms until a kept message reached all: {result.stable_ms or 'none did'}",
+        f"ms until a reliable message reached all: {result.stable_ms or 'none did'}",
         f"timeline {result.timeline}, {wall['seconds']} s on this machine",
     ]
     if result.violations:

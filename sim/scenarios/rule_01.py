@@ -1,7 +1,7 @@
 """Reliable and best-effort messages never share a bundle, and conflation drops only superseded values.
 
-A best-effort ("fresh") bundle may replace a queued one only if it covers all topics of that bundle. The path to `b` is
-full while `a` publishes best-effort values on two topics with reliable ("kept") messages between them, and the backlog
+A best-effort bundle may replace a queued one only if it covers all topics of that bundle. The path to `b` is
+full while `a` publishes best-effort values on two topics with reliable messages between them, and the backlog
 is so long that `b` is considered behind. On the busy topic the newest value must arrive, and on the other topic its
 only value. All reliable messages must arrive in order.
 """
@@ -18,7 +18,7 @@ from sim.path import PathConditions
 if TYPE_CHECKING:
     from sim.scene import Scene
 
-RULE = "a bundle is kept or fresh, and a queued fresh one is replaced only by one that covers it"
+RULE = "a bundle is reliable or best-effort, and a queued best-effort one is replaced only by one that covers it"
 
 
 def _replace_anything(_original: Any) -> Any:
@@ -26,7 +26,11 @@ def _replace_anything(_original: Any) -> Any:
 
 
 BUG = PlantedBug(
-    "a fresh bundle replaces any other of its lane", "", Outbox, "_supersedes", _replace_anything
+    "a best-effort bundle replaces any other of its lane",
+    "",
+    Outbox,
+    "_supersedes",
+    _replace_anything,
 )
 
 
@@ -51,4 +55,4 @@ def run(scene: Scene) -> None:
     }
     scene.expect_equal(of["once"], [b"5"], "values of the quiet topic")
     scene.expect_equal(of["often"][-1:], [b"19"], "the newest value of the busy topic")
-    scene.expect_equal(of["kept"], [b"%d" % number for number in range(20)], "kept messages")
+    scene.expect_equal(of["kept"], [b"%d" % number for number in range(20)], "reliable messages")

@@ -11,7 +11,7 @@ from sim.faults.plants import PlantedBug
 if TYPE_CHECKING:
     from sim.scene import Scene
 
-RULE = "lifetime travels as remaining milliseconds; an expired kept bundle closes its sequence"
+RULE = "lifetime travels as remaining milliseconds; an expired reliable bundle closes its sequence"
 
 
 def _ageless(_: Any) -> Any:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from sim.network import Network
     from sim.scene import Scene
 
-RULE = "the newest fresh bundle of each origin is announced; if it is missing, the tree is grafted"
+RULE = "the newest best-effort bundle of each origin is announced; if it is missing, the tree is grafted"
 
 
 def _nothing(_: Any) -> Any:

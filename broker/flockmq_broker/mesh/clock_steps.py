@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.events import OwnBundle
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
+from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, START
 from flockmq_broker.mesh.wire.tags import with_tag
 
 if TYPE_CHECKING:
@@ -69,6 +69,6 @@ def _store_own_expiries(state: MeshState, now_ns: int) -> None:
 
 
 def _own_bundles(state: MeshState) -> Iterator[EncodedBundle]:
-    for lane in range(KEPT, 2 * PRIORITIES, 2):
-        if (own := state.kept.get((state.device, lane))) is not None:
+    for lane in range(RELIABLE, 2 * PRIORITIES, 2):
+        if (own := state.reliable_streams.get((state.device, lane))) is not None:
             yield from state.log.between((state.device, lane), START, own.position)

@@ -26,7 +26,7 @@ from flockmq_broker.mesh.limits import INCARNATION_JITTER, INCARNATION_KNOWN_MAX
 from flockmq_broker.mesh.repair.forks import leave_branch
 from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START, decode_body
+from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, START, decode_body
 from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import Hello
 
-_CONTINUED_LANES: Final = tuple(range(CONTROL_LANES | KEPT, 2 * PRIORITIES, 2))
+_CONTINUED_LANES: Final = tuple(range(CONTROL_LANES | RELIABLE, 2 * PRIORITIES, 2))
 """The lanes whose streams resume at a neighbour's position after this device's disk was restored or replaced. The
 control lane does not: it has only retained values, which a replaced board has signed with a key that may be revoked."""
 
@@ -55,7 +55,7 @@ def known_start(state: MeshState, peer: Peer) -> int:
 
 def positions_of_origin(state: MeshState, origin: str) -> list[tuple[int, int, int]]:
     """Return lane and position of a neighbour's streams, for the hello to that neighbour."""
-    streams = [(lane, state.kept.get((origin, lane))) for lane in _CONTINUED_LANES]
+    streams = [(lane, state.reliable_streams.get((origin, lane))) for lane in _CONTINUED_LANES]
     return [
         (lane, *reliable.position_to_store) for lane, reliable in streams if reliable is not None
     ]
@@ -92,7 +92,7 @@ def on_lost_start(state: MeshState, lost_incarnation: int, positions: dict[int, 
         if lane in _CONTINUED_LANES and after < last[0] <= lost_incarnation:
             stream = (state.device, lane)
             bundles = provisional.get(stream)
-            if (reliable := state.kept.get(stream)) is not None:
+            if (reliable := state.reliable_streams.get(stream)) is not None:
                 end = bundles[0].header.previous if bundles else reliable.position_to_store
                 leave_branch(state, stream, end, last[0])
             state.start_stream(stream, last)
@@ -122,7 +122,11 @@ def _provisional(state: MeshState, stream: Stream) -> list[EncodedBundle]:
     """Return this device's bundles that may still be renumbered, except lost ones that it has fetched back."""
     after, upto = (state.provisional_after + 1, 0), (state.origin.incarnation + 1, 0)
     bundles = state.log.between(stream, after, upto)
-    return [stored for stored in bundles if state.kept[stream].branch_at(stored.position) is None]
+    return [
+        stored
+        for stored in bundles
+        if state.reliable_streams[stream].branch_at(stored.position) is None
+    ]
 
 
 def _count_messages(bundles: dict[Stream, list[EncodedBundle]]) -> int:
@@ -136,12 +140,12 @@ def _unreplicated(state: MeshState, stream: Stream) -> list[EncodedBundle]:
 
 
 def _own_streams(state: MeshState) -> list[Stream]:
-    return [stream for stream in state.kept if stream[0] == state.device]
+    return [stream for stream in state.reliable_streams if stream[0] == state.device]
 
 
 def _replicated_upto(state: MeshState, stream: Stream) -> Position:
     """Return the furthest position of any neighbour in an own stream, ignoring those beyond this device's position."""
-    mine = state.kept[stream].position
+    mine = state.reliable_streams[stream].position
     positions = (
         peer.progress.entries[stream][0]
         for peer in state.peers.values()
@@ -160,7 +164,7 @@ def _move(state: MeshState, moving: dict[Stream, list[EncodedBundle]], incarnati
         if old:
             new = [stored for stored in moved if stored.stream == stream]
             state.log.replace(stream, old[0].position, end, new)
-            state.kept[stream].position = new[-1].position
+            state.reliable_streams[stream].position = new[-1].position
             state.mark_advanced(stream)
     for stored in moved:
         if stored.header.lane == EVENTS_LANE and stored.body:

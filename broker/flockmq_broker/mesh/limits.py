@@ -39,7 +39,7 @@ trip exceeds PIECES_NEAR_MS. An estimate, not measured."""
 PIECE_AGE_MS: Final = 1_000
 """How far a piece of a large message is backdated, so that it counts as expired and is not delivered on its own. This
 is more than a clock may be set back by. An estimate, not measured."""
-PIECES_FRESH_MS: Final = 10_000
+BEST_EFFORT_PIECES_MS: Final = 10_000
 """Lifetime of the pieces of a QoS 0 message, whose subscribers expect recent data. An estimate, not measured."""
 TOPIC_CHARACTERS_MAX: Final = 1024
 """Maximum topic length. MQTT allows 65,535 bytes, but real topics are far below a thousand, and retained maps store
@@ -147,7 +147,7 @@ WAITING_BYTES_MAX: Final = 8 * 1024 * 1024
 DUPLICATE_WINDOW: Final = 1_024
 """How far a best-effort or unicast bundle may lag behind the newest and still be recognised as a duplicate. Also the
 largest distance between unicast numbers in flight: four times UNICAST_FLIGHTS_MAX."""
-FRESH_TOPICS_MAX: Final = 10_000
+BEST_EFFORT_TOPICS_MAX: Final = 10_000
 """Topics whose newest clock is remembered, so that an older value never follows a newer one: 1,000 devices with ten
 each, at 350 bytes."""
 CACHED_CHARACTERS_MAX: Final = 128
@@ -489,11 +489,11 @@ fleets flood."""
 IHAVE_DELAY_MS: Final = 80
 """Announcements (IHAVE) are collected for this long. That saves frames, and often the neighbour announces the bundle
 first. iroh: 5 ms. An estimate, not measured."""
-IHAVE_FRESH_DELAY_MS: Final = 400
+IHAVE_TELEMETRY_DELAY_MS: Final = 400
 """IHAVE delay for best-effort telemetry. The next heartbeat comes soon, so a lost one seldom matters."""
-IHAVE_FRESH_ALONE_MS: Final = 400
-"""After IHAVE_FRESH_DELAY_MS, announcements of best-effort telemetry wait this long to piggyback on another frame. A
-frame of their own costs both devices as much as two heartbeats."""
+IHAVE_TELEMETRY_ALONE_MS: Final = 400
+"""After IHAVE_TELEMETRY_DELAY_MS, announcements of best-effort telemetry wait this long to piggyback on another frame.
+A frame of their own costs both devices as much as two heartbeats."""
 GRAFT_TIMEOUT_MS: Final = 80
 """If an announced bundle does not arrive within this time, or three round trips, its tree is broken. iroh's first
 Plumtree timer."""

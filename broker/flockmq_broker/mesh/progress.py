@@ -33,7 +33,9 @@ class ReplicationProgress:
 
     def positions(self) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the position in each reliable stream."""
-        return {stream: reliable.position for stream, reliable in self._state.kept.items()}
+        return {
+            stream: reliable.position for stream, reliable in self._state.reliable_streams.items()
+        }
 
     def holes(self) -> dict[Stream, list[Span]]:
         """Return the ranges below `positions` whose bundles are missing, and are delivered if they turn up."""
@@ -46,7 +48,10 @@ class ReplicationProgress:
 
     def history_positions(self) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the position up to which each stream is history, which a device that has just joined skips."""
-        return {stream: reliable.rebuild_upto for stream, reliable in self._state.kept.items()}
+        return {
+            stream: reliable.rebuild_upto
+            for stream, reliable in self._state.reliable_streams.items()
+        }
 
     def may_have_forgotten(self, origin: str) -> bool:
         """Return whether an origin may be absent from `positions` although its messages were delivered."""
@@ -86,7 +91,7 @@ class ReplicationProgress:
         Requests a digest from the neighbours that may have caught up since their last one.
         """
         state = self._state
-        own = [entry for entry in state.kept.items() if entry[0][0] == state.device]
+        own = [entry for entry in state.reliable_streams.items() if entry[0][0] == state.device]
         for peer in state.peers.values():
             if peer.established and not peer.outbox.count:
                 if all(

@@ -247,7 +247,7 @@ class MeshTimers:
         if state.rebuild_until_ns is not None and now_ns >= state.rebuild_until_ns:
             state.rebuilding, state.rebuild_until_ns = False, None
             state.rebuild.clear()
-            for stream in state.kept.values():
+            for stream in state.reliable_streams.values():
                 stream.end_rebuild()
         if now_ns >= self._next_forgetting_ns and not state.rebuilding:
             self._next_forgetting_ns = now_ns + FORGET_INTERVAL_MS * MS

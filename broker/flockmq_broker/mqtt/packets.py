@@ -60,7 +60,7 @@ DISCONNECT_PACKET: Final = b"\xe0\x00"
 SUBACK_REFUSED: Final = 0x80
 UNKNOWN_ALIAS: Final = -1
 """Stands for a topic alias that a PUBLISH may have in the part of its properties that was not read."""
-PROPERTIES_BYTES_KEPT: Final = PROPERTIES_BYTES_MAX + 4
+PROPERTIES_PREFIX_BYTES: Final = PROPERTIES_BYTES_MAX + 4
 """The longest properties that are parsed, with their length."""
 
 _REASON_CHARACTERS_MAX: Final = 200
@@ -330,7 +330,7 @@ def read_publish(
         flags: The flags of the fixed header.
         body: The rest of the packet.
         resolve: Returns the topic for topic and alias (`topic_aliases.py`); None for MQTT 3.1.1.
-        skipped: Whether the packet was too long, so that `body` ends PROPERTIES_BYTES_KEPT after its packet id.
+        skipped: Whether the packet was too long, so that `body` ends PROPERTIES_PREFIX_BYTES after its packet id.
 
     Raises:
         OversizedPublishError: The topic, the properties or the payload are too long.

@@ -307,7 +307,7 @@ class NodeCore:
     @property
     def delays_clients(self) -> bool:
         """Whether acknowledgements are late, because the mesh is full or the disk is slow."""
-        return self._commits.is_slow or not self._mesh.has_room_for_clients(kept=True)
+        return self._commits.is_slow or not self._mesh.has_room_for_clients(reliable=True)
 
     @property
     def has_restored(self) -> bool:

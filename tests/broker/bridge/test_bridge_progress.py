@@ -28,7 +28,7 @@ class Gateway:
     def get(self, *numbers, qos=1, incarnation=1, ahead_ms=0, retained=False, in_bundle=1):
         for number in numbers:
             clock = NOW_MS + ahead_ms + number << LOGICAL_BITS
-            lane = lane_of(2, kept=qos > 0)
+            lane = lane_of(2, reliable=qos > 0)
             header = Header("x", lane, incarnation, number, in_bundle, clock, 0, 0)
             self.runs.on_event(
                 DeliveryEvent("x", incarnation, [None], rebuild=False, header=header)
@@ -62,11 +62,11 @@ def pair():
     return Gateway("a"), Gateway("b")
 
 
-def test_short_gap_in_a_kept_stream_is_left_to_the_other_gateway(pair):
+def test_short_gap_in_a_reliable_stream_is_left_to_the_other_gateway(pair):
     active, standby = pair
     standby.get(*range(1, 10))
     active.get(1, 2, 3)
-    active.runs.on_event(Gap("x", lane_of(2, kept=True), (1, 3), (1, 5)))
+    active.runs.on_event(Gap("x", lane_of(2, reliable=True), (1, 3), (1, 5)))
     active.get(6, 7, 8)
     active.send()
     (ranges,) = standby.hear(active).values()
@@ -79,7 +79,7 @@ def test_own_large_message_that_is_not_joined_is_left_to_the_other_gateway():
     active, standby = Gateway("x"), Gateway("b")
     standby.get(1, 2, 3)
     active.get(1)
-    active.runs.on_event(Gap("x", lane_of(2, kept=True), (1, 1), (1, 2)))
+    active.runs.on_event(Gap("x", lane_of(2, reliable=True), (1, 1), (1, 2)))
     active.get(3)
     active.send()
     standby.hear(active)
@@ -143,7 +143,7 @@ def test_value_that_comes_as_history_begins_no_range(pair):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_exactly_the_lost_ones_of_a_fresh_stream_are_left_to_the_other_gateway(pair, seed):
+def test_exactly_the_lost_ones_of_a_best_effort_stream_are_left_to_the_other_gateway(pair, seed):
     (active, standby), chance = pair, Random(seed)
     all_numbers = range(1, UNREPORTED_MAX)
     arrived = [number for number in all_numbers if chance.random() < 0.8]
@@ -154,7 +154,7 @@ def test_exactly_the_lost_ones_of_a_fresh_stream_are_left_to_the_other_gateway(p
     assert standby.unsent() == sorted({*all_numbers} - {*arrived})
 
 
-def test_fresh_bundle_that_came_in_part_ends_a_range(pair):
+def test_best_effort_bundle_that_came_in_part_ends_a_range(pair):
     active, standby = pair
     active.get(1, qos=0)
     active.get(2, qos=0, in_bundle=2)

@@ -7,7 +7,7 @@ def numbered(count, prefix=b""):
 
 
 def publish_all(network, name, payloads, pause_ms=5):
-    """Publish kept messages with a pause after each."""
+    """Publish reliable messages with a pause after each."""
     for payload in payloads:
         network.publish(name, "t", payload, qos=1)
         network.run(pause_ms)

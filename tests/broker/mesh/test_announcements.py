@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from flockmq_broker.mesh.limits import IHAVE_FRESH_ALONE_MS, IHAVE_FRESH_DELAY_MS, MS
+from flockmq_broker.mesh.limits import IHAVE_TELEMETRY_ALONE_MS, IHAVE_TELEMETRY_DELAY_MS, MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import GraftPrune, encode_control
@@ -37,22 +37,22 @@ def kinds_sent(mesh, after_ms):
 
 def test_announcement_shares_a_frame():
     mesh = linked_mesh()
-    assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS) == []
+    assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS) == []
     mesh.publish("obstacle", b"x", START_NS, qos=1, priority=1)
     mesh.finish_bundles(START_NS)
-    assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS) == [frame.IHAVE, frame.BUNDLE]
+    assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS) == [frame.IHAVE, frame.BUNDLE]
 
 
 def test_announcement_is_sent_alone_at_last():
     mesh = linked_mesh()
-    assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS + IHAVE_FRESH_ALONE_MS) == [frame.IHAVE]
+    assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS + IHAVE_TELEMETRY_ALONE_MS) == [frame.IHAVE]
 
 
 def test_young_announcement_is_not_sent_yet():
     mesh = linked_mesh()
     mesh.publish("obstacle", b"x", START_NS, qos=1, priority=1)
     mesh.finish_bundles(START_NS)
-    assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS - 1) == [frame.BUNDLE]
+    assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS - 1) == [frame.BUNDLE]
 
 
 def test_nothing_is_announced_of_an_incarnation_that_has_no_bundle_yet():
@@ -61,4 +61,4 @@ def test_nothing_is_announced_of_an_incarnation_that_has_no_bundle_yet():
     before = mesh.incarnation
     mesh.set_wall_clock(1_600_000_000_000, START_NS, synchronised=True)
     assert mesh.incarnation > before
-    assert frame.IHAVE not in kinds_sent(mesh, IHAVE_FRESH_DELAY_MS + IHAVE_FRESH_ALONE_MS)
+    assert frame.IHAVE not in kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS + IHAVE_TELEMETRY_ALONE_MS)

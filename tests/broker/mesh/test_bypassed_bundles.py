@@ -37,7 +37,7 @@ def test_only_evicted_bundles_are_reported_and_the_rest_keep_their_order(stored,
     *_, first = (each for each in log.all() if each.stream == STREAM)
     assert first.header.previous[1] == stored
     state = network.devices["c"].running._state
-    state.kept[STREAM].accept(first)
+    state.reliable_streams[STREAM].accept(first)
     state.waiting_bytes += first.weight_bytes
     network.heal()
     network.run(2 * GAP_TIMEOUT_AWAY_MS)

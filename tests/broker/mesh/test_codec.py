@@ -83,7 +83,7 @@ def test_arbitrary_bytes_are_a_frame_or_rejected(data, checked):
     assert frame.encode_frame([frame.encode_record(*record) for record in records]) == data
 
 
-def bundle_of(messages, *, lane=lane_of(2, kept=True), clock=1000, lifetime_ms=0, count=None):
+def bundle_of(messages, *, lane=lane_of(2, reliable=True), clock=1000, lifetime_ms=0, count=None):
     body, compressed = encode_body(messages)
     number = len(messages) if count is None else count
     return Header(

@@ -21,14 +21,14 @@ from sim.network import Network
 from sim.path import PathConditions
 from tests.broker.mesh.graph import Graph
 
-KEPT = {"qos": 1, "priority": 2}
+RELIABLE = {"qos": 1, "priority": 2}
 
 
 def fill(network, name, upto_bytes, size=20_000):
     """Publish messages of `size` bytes, `upto_bytes` in total, without letting time pass. Returns their number."""
     accepted = 0
     while accepted * size < upto_bytes:
-        network.publish(name, "t", bytes(size - 8) + b"%08d" % accepted, **KEPT)
+        network.publish(name, "t", bytes(size - 8) + b"%08d" % accepted, **RELIABLE)
         accepted += 1
     return accepted
 
@@ -54,7 +54,7 @@ def test_publisher_is_refused_while_its_neighbour_is_behind_and_can_continue_lat
     assert peer_of(network, "a", "b").outbox.dropped == 0
     network.run(1_800)
     assert not network.devices["a"].running.is_congested
-    network.publish("a", "t", b"later", **KEPT)
+    network.publish("a", "t", b"later", **RELIABLE)
     network.run(2_000)
     received = network.payloads("b")
     assert received[-1] == b"later"
@@ -82,7 +82,7 @@ def test_relay_slows_down_the_publisher_while_its_neighbour_still_reads():
     accepted = refused = 0
     for _ in range(600):
         try:
-            network.publish("a", "t", bytes(50_000) + b"%08d" % accepted, **KEPT)
+            network.publish("a", "t", bytes(50_000) + b"%08d" % accepted, **RELIABLE)
             accepted += 1
         except MeshFullError:
             refused += 1
@@ -106,7 +106,7 @@ def test_neighbour_that_accepts_nothing_is_suspended_and_catches_up(monkeypatch)
     monkeypatch.setattr(state, "measure_backlog", lambda: None)
     count = 0
     for _ in range(500):
-        network.publish("a", "t", bytes(5_000) + b"%08d" % count, **KEPT)
+        network.publish("a", "t", bytes(5_000) + b"%08d" % count, **RELIABLE)
         count += 1
         network.run(20)
     stalled = peer_of(network, "a", "b")
@@ -129,7 +129,7 @@ def test_queue_to_a_blocked_neighbour_is_limited_in_bytes():
     queued_max = 0
     for _ in range(400):
         try:
-            network.publish("a", "t", bytes(20_000), **KEPT)
+            network.publish("a", "t", bytes(20_000), **RELIABLE)
         except MeshFullError:
             pass
         queued_max = max(queued_max, peer_of(network, "a", "b").outbox.size_bytes)
@@ -161,7 +161,7 @@ def test_lost_records_do_not_use_up_credit():
     network = Network("ab", [("a", "b")], loss=0.2, seed=3)
     network.run(1_000)
     for number in range(600):
-        network.publish("a", "t", bytes(20_000) + b"%08d" % number, **KEPT)
+        network.publish("a", "t", bytes(20_000) + b"%08d" % number, **RELIABLE)
         network.run(40)
     network.loss = 0.0
     network.run(10_000)
@@ -207,7 +207,7 @@ def test_neighbour_is_suspended_after_the_stall_limit():
     network.run(1_000)
     peer = peer_of(network, "a", "b")
     network.conditions.capacity_bytes = 0
-    network.publish("a", "t", b"x", **KEPT)
+    network.publish("a", "t", b"x", **RELIABLE)
     network.run(STALL_MS - 100)
     assert not peer.suspended
     network.run(200)

@@ -40,7 +40,7 @@ SMALL = {
     "STREAMS_MAX": 40,
     "LOG_BUNDLES_MAX": 40,
     "WAITING_BUNDLES_MAX": 8,
-    "FRESH_TOPICS_MAX": 40,
+    "BEST_EFFORT_TOPICS_MAX": 40,
     "RETAINED_TOPICS_MAX": 20,
     "RETAINED_MERGED_TOPICS_MAX": 40,
     "RETAINED_ENTRIES_MAX": 40,
@@ -165,7 +165,9 @@ def test_memory_stays_bounded_under_bundles_with_valid_tags(
     if only is Header:
         assert state.counters["tags_refused"] > 100
         if strength is TagStrength.SIGNED:
-            assert {origin for origin, _ in (*state.fresh, *state.kept)} <= {"h"}
+            assert {
+                origin for origin, _ in (*state.best_effort_streams, *state.reliable_streams)
+            } <= {"h"}
     assert {path: size for path, size in containers(state.certificate_requests) if size > 20} == {}
     assert {path: size for path, size in containers(driver.mesh) if size > 120} == {}
 
@@ -400,7 +402,7 @@ def test_unrequested_history_is_accepted_up_to_the_size_of_a_log(small_limits):
     introduce(driver, "h")
     for number in range(1, 200):
         driver.receive_records("h", bundle("o", number))
-    assert len(driver.mesh._state.kept["o", 5]._rebuilt) == SMALL["LOG_BUNDLES_MAX"]
+    assert len(driver.mesh._state.reliable_streams["o", 5]._rebuilt) == SMALL["LOG_BUNDLES_MAX"]
     driver.receive_records("h", bundle("o", 10_001))
     driver.settle()
     assert driver.delivered()[-1] == b"10001"

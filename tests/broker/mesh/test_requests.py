@@ -117,9 +117,11 @@ def test_search_for_one_hole_backs_off_to_half_a_minute_and_begins_anew_with_pro
 
 @pytest.mark.parametrize(("asks", "pauses"), [(True, [2, 4, 8, 16, 32]), (False, [])])
 def test_requests_for_a_total_back_off(asks, pauses):
-    kept, log, restored = {STREAM: ReliableStream((1, 9))}, BundleLog(), RestoredState()
+    streams, log, restored = {STREAM: ReliableStream((1, 9))}, BundleLog(), RestoredState()
     peers = {"b": neighbour("b"), "before its hello": Peer("c", 0)}
-    exchange = TallyExchange(Tallies(kept, log, Holes(restored, 0), restored), kept, log, peers)
+    exchange = TallyExchange(
+        Tallies(streams, log, Holes(restored, 0), restored), streams, log, peers
+    )
     exchange.asks = asks
     assert pauses_s(peers["b"], exchange.on_timer, 100) == pauses
     assert not sent_to(peers["before its hello"])

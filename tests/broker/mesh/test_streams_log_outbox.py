@@ -26,10 +26,12 @@ from flockmq_broker.mesh.spread.streams import AcceptResult, BestEffortStream, R
 from flockmq_broker.mesh.wire.bundle import Header, encode_header, lane_of
 from flockmq_broker.mesh.wire.skip import Skip
 
-KEPT, FRESH = lane_of(2, kept=True), lane_of(3, kept=False)
+RELIABLE, BEST_EFFORT = lane_of(2, reliable=True), lane_of(3, reliable=False)
 
 
-def stored(incarnation, sequence, *, lane=KEPT, closes=None, size=10, expires_ns=None, topics=()):
+def stored(
+    incarnation, sequence, *, lane=RELIABLE, closes=None, size=10, expires_ns=None, topics=()
+):
     lifetime_ms = 0 if expires_ns is None else 1_000
     header = Header(
         "o", lane, incarnation, sequence, 1, 5, lifetime_ms, size, closes, topics=topics
@@ -138,13 +140,15 @@ def test_log_evicts_the_oldest_and_reports_its_low_water_mark(sequences, after, 
     finally:
         log_module.LOG_BUNDLES_MAX = limit
     held = sequences[max(0, len(sequences) - bound) :]
-    found = [bundle.header.sequence for bundle in log.between(("o", KEPT), (1, after), (1, upto))]
+    found = [
+        bundle.header.sequence for bundle in log.between(("o", RELIABLE), (1, after), (1, upto))
+    ]
     assert found == sorted(s for s in held if after < s <= upto)
-    assert [s for s in range(32) if log.get(("o", KEPT), (1, s)) is not None] == sorted(held)
+    assert [s for s in range(32) if log.get(("o", RELIABLE), (1, s)) is not None] == sorted(held)
     assert len(log) == len(held)
     assert log.size_bytes == sum(stored(1, sequence).weight_bytes for sequence in held)
     evicted = sequences[: len(sequences) - len(held)]
-    assert log.low_water_marks.get(("o", KEPT), (0, 0)) == max(
+    assert log.low_water_marks.get(("o", RELIABLE), (0, 0)) == max(
         ((1, s) for s in evicted), default=(0, 0)
     )
 
@@ -155,11 +159,11 @@ def test_expired_bundle_keeps_only_its_header():
     log.add(short)
     log.add(long)
     log.expire(HOUSEKEEPING_MS * MS)
-    held = log.between(("o", KEPT), (0, 0), (9, 9))
+    held = log.between(("o", RELIABLE), (0, 0), (9, 9))
     assert [bundle.header for bundle in held] == [short.header, long.header]
     assert [len(bundle.body) for bundle in held] == [0, 10]
     assert log.size_bytes == len(short.head) + len(long.head) + 10
-    assert log.tail_start(("o", KEPT), 2 * long.weight_bytes - 1, 9) == (1, 1), (
+    assert log.tail_start(("o", RELIABLE), 2 * long.weight_bytes - 1, 9) == (1, 1), (
         "the limit applies to the size on disk"
     )
 
@@ -167,7 +171,7 @@ def test_expired_bundle_keeps_only_its_header():
 def add_expired(log, begin, end):
     """Add bundles with the sequences from `begin` to `end` - 1, and let each expire at once."""
     for sequence in range(begin, end):
-        header = Header("o", KEPT, 300, sequence, 1, 1 << 50, 1_000, 300, tag=bytes(52))
+        header = Header("o", RELIABLE, 300, sequence, 1, 1 << 50, 1_000, 300, tag=bytes(52))
         log.add(EncodedBundle(header, encode_header(header), bytes(300), MS, 0))
         log.expire(HOUSEKEEPING_MS * MS)
 
@@ -203,15 +207,15 @@ def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
 
 def test_older_bundles_lower_the_low_water_mark_as_far_as_they_are_contiguous():
     log = BundleLog()
-    log.low_water_marks["o", KEPT] = (1, 5)
+    log.low_water_marks["o", RELIABLE] = (1, 5)
     for sequence in (2, 4, 5):
         log.add(stored(1, sequence))
-    assert log.lower_low_water_mark(("o", KEPT))
-    assert log.low_water_marks["o", KEPT] == (1, 3)
+    assert log.lower_low_water_mark(("o", RELIABLE))
+    assert log.low_water_marks["o", RELIABLE] == (1, 3)
     log.add(stored(1, 3))
-    assert log.lower_low_water_mark(("o", KEPT))
-    assert log.low_water_marks["o", KEPT] == (1, 1)
-    assert not log.lower_low_water_mark(("o", KEPT))
+    assert log.lower_low_water_mark(("o", RELIABLE))
+    assert log.low_water_marks["o", RELIABLE] == (1, 1)
+    assert not log.lower_low_water_mark(("o", RELIABLE))
 
 
 def pop_all(outbox, now_ns=0):
@@ -225,7 +229,7 @@ def pop_all(outbox, now_ns=0):
 def test_outbox_returns_bundles_by_priority_and_then_in_order():
     outbox = Outbox()
     rows = [
-        stored(1, n, lane=lane_of(priority, kept=True))
+        stored(1, n, lane=lane_of(priority, reliable=True))
         for n, priority in enumerate([3, 1, 3, 0, 1], 1)
     ]
     for bundle in rows:
@@ -252,7 +256,7 @@ def outbox_behind():
 
 def test_best_effort_bundles_that_arrive_in_one_turn_are_all_sent():
     outbox = Outbox()
-    both = [stored(1, number, lane=FRESH, topics=(7,)) for number in (1, 2)]
+    both = [stored(1, number, lane=BEST_EFFORT, topics=(7,)) for number in (1, 2)]
     for bundle in both:
         outbox.add(bundle)
     assert pop_all(outbox) == both
@@ -261,7 +265,7 @@ def test_best_effort_bundles_that_arrive_in_one_turn_are_all_sent():
 def test_best_effort_bundles_are_all_sent_again_once_the_neighbour_has_caught_up():
     outbox = outbox_behind()
     outbox.set_behind(is_behind=False)
-    both = [stored(1, number, lane=FRESH, topics=(7,)) for number in (1, 2)]
+    both = [stored(1, number, lane=BEST_EFFORT, topics=(7,)) for number in (1, 2)]
     for bundle in both:
         outbox.add(bundle)
     assert pop_all(outbox) == both
@@ -269,9 +273,9 @@ def test_best_effort_bundles_are_all_sent_again_once_the_neighbour_has_caught_up
 
 def test_newer_best_effort_bundle_replaces_one_whose_topics_it_covers_while_the_neighbour_is_behind():
     outbox = outbox_behind()
-    older = stored(1, 1, lane=FRESH, topics=(7,))
-    other = stored(1, 2, lane=FRESH, topics=(8,))
-    newer = stored(1, 3, lane=FRESH, topics=(7, 8))
+    older = stored(1, 1, lane=BEST_EFFORT, topics=(7,))
+    other = stored(1, 2, lane=BEST_EFFORT, topics=(8,))
+    newer = stored(1, 3, lane=BEST_EFFORT, topics=(7, 8))
     outbox.add(older)
     outbox.add(other)
     outbox.add(newer)
@@ -284,10 +288,10 @@ def test_newer_best_effort_bundle_replaces_one_whose_topics_it_covers_while_the_
 
 def test_outbox_skips_expired_best_effort_bundles_but_sends_reliable_ones():
     outbox = Outbox()
-    outbox.add(stored(1, 1, lane=FRESH, topics=(7,), expires_ns=5 * MS))
-    kept = stored(1, 1, expires_ns=5 * MS)
-    outbox.add(kept)
-    assert pop_all(outbox, 10 * MS) == [kept]
+    outbox.add(stored(1, 1, lane=BEST_EFFORT, topics=(7,), expires_ns=5 * MS))
+    reliable = stored(1, 1, expires_ns=5 * MS)
+    outbox.add(reliable)
+    assert pop_all(outbox, 10 * MS) == [reliable]
 
 
 @pytest.mark.interpreted
@@ -295,8 +299,8 @@ def test_full_outbox_drops_the_oldest_of_the_least_urgent():
     outbox = Outbox()
     limit, outbox_module.OUTBOX_BUNDLES_MAX = outbox_module.OUTBOX_BUNDLES_MAX, 3
     try:
-        urgent = stored(1, 1, lane=lane_of(1, kept=True))
-        bulk = [stored(1, n, lane=lane_of(4, kept=True)) for n in (1, 2, 3)]
+        urgent = stored(1, 1, lane=lane_of(1, reliable=True))
+        bulk = [stored(1, n, lane=lane_of(4, reliable=True)) for n in (1, 2, 3)]
         for bundle in (urgent, *bulk):
             outbox.add(bundle)
     finally:
@@ -310,7 +314,7 @@ def test_publishers_wait_for_reliable_bundles_but_not_for_droppable_or_lagging_o
     reliable = [stored(1, sequence, size=10_000) for sequence in (1, 2, 3)]
     outbox.add(reliable[0])
     assert outbox.backlog_bytes == 0
-    for each in *reliable[1:], stored(1, 1, lane=FRESH, size=5_000):
+    for each in *reliable[1:], stored(1, 1, lane=BEST_EFFORT, size=5_000):
         outbox.add(each)
     outbox.set_behind(is_behind=True)
     assert outbox.backlog_bytes == sum(each.weight_bytes for each in reliable)
@@ -326,7 +330,7 @@ def test_publishers_wait_for_reliable_bundles_but_not_for_droppable_or_lagging_o
 
 @pytest.mark.parametrize(("count", "size"), [(2, CONGESTED_BYTES // 2), (CONGESTED_BUNDLES, 1)])
 def test_outbox_is_flooded_by_the_size_or_number_of_droppable_bundles(count, size):
-    outbox, bundle = Outbox(), stored(1, 1, lane=FRESH, size=size)
+    outbox, bundle = Outbox(), stored(1, 1, lane=BEST_EFFORT, size=size)
     outbox.set_behind(is_behind=True)
     for _ in range(count - 1):
         outbox.add(bundle)
@@ -361,7 +365,7 @@ def test_log_evicts_at_either_of_its_limits(monkeypatch, keeps_obsolete, limit, 
 def test_stream_is_trimmed_to_its_quota_but_not_beyond_a_position(monkeypatch):
     monkeypatch.setattr(log_module, "LOG_STREAM_BYTES_MAX", 2_500)
     log, stream, rows = log_of(5, size=1_000)
-    log.add(stored(1, 1, lane=lane_of(1, kept=True), size=2_000))
+    log.add(stored(1, 1, lane=lane_of(1, reliable=True), size=2_000))
     for upto, first in (1, 2), (5, 4):
         log.trim(stream, (1, upto))
         assert log.positions(stream, (0, 0), (2, 0))[0] == (1, first)
@@ -397,10 +401,10 @@ def test_skips_are_stored_once_they_have_replaced_enough_bytes_and_count_their_m
 def test_forgotten_origin_leaves_nothing_in_the_log():
     log, stream, rows = log_of(3)
     log.add_skip(stream, (1, 2), Skip(rows[1].head, 1, 1))
-    log.low_water_marks |= {stream: (1, 0), ("other", KEPT): (1, 7)}
+    log.low_water_marks |= {stream: (1, 0), ("other", RELIABLE): (1, 7)}
     log.forget({"o"})
     assert (len(log), log.size_bytes, log.take_skips(), log.last_skipped) == (0, 0, [], {})
-    assert log.low_water_marks == {("other", KEPT): (1, 7)}
+    assert log.low_water_marks == {("other", RELIABLE): (1, 7)}
 
 
 def test_position_before_a_skip_that_the_log_lacks_is_not_taken_for_skipped():
@@ -414,7 +418,7 @@ def test_position_before_a_skip_that_the_log_lacks_is_not_taken_for_skipped():
 def test_header_of_the_same_size_takes_nothing_from_the_quota(monkeypatch):
     log, stream, (bundle,) = log_of(1)
     monkeypatch.setattr(log_module, "LOG_STREAM_BYTES_MAX", log.size_bytes + 1)
-    log.add(stored(1, 1, lane=lane_of(1, kept=True)))
+    log.add(stored(1, 1, lane=lane_of(1, reliable=True)))
     log.replace_header(bundle)
     assert not log.is_over_quota(stream)
 

@@ -115,7 +115,7 @@ def test_forged_bundle_without_fleet_key_is_rejected(tmp_path, strength, priorit
     fleet.network.run(5_000)
     assert fleet.network.payloads("b") == [b"true"]
     assert "no tag" in fleet.violations()[0]
-    assert not [s for s in fleet.mesh()._state.kept if s[0] not in "arb"]
+    assert not [s for s in fleet.mesh()._state.reliable_streams if s[0] not in "arb"]
 
 
 @BOTH
@@ -271,7 +271,7 @@ def test_repeated_bundle_is_a_duplicate_even_after_a_restart(tmp_path, strength)
 
 
 def heartbeat(fleet, payload, sequence):
-    """Return header and body of a fresh bundle that a creates now."""
+    """Return header and body of a best-effort bundle that a creates now."""
     mesh = fleet.mesh("a")
     clock = mesh.clock(fleet.network.now_ns)
     body, _ = encode_body([Message(clock, 0, 3_000, 0, "beat", payload)])

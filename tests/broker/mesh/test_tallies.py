@@ -223,9 +223,9 @@ class Skipped:
     def __init__(self, stored_position=(1, 2)):
         tally = StoredTally((1, 0), stored_position, 7, None)
         restored = RestoredState(passed={STREAM: (1, 2)}, tallies={STREAM: tally})
-        self.holes, kept = Holes(restored, 0), {STREAM: ReliableStream((1, 9))}
-        self.tallies = Tallies(kept, BundleLog(), self.holes, restored)
-        self.exchange = TallyExchange(self.tallies, kept, BundleLog(), {})
+        self.holes, streams = Holes(restored, 0), {STREAM: ReliableStream((1, 9))}
+        self.tallies = Tallies(streams, BundleLog(), self.holes, restored)
+        self.exchange = TallyExchange(self.tallies, streams, BundleLog(), {})
         self.tallies.on_skipped(STREAM, (1, 2), (1, 9))
         self.holes.open(STREAM, (1, 2), (1, 9), 0)
 
@@ -239,7 +239,7 @@ class Skipped:
         self.exchange.on_totals(SimpleNamespace(work_budget=Mock()), totals, 0)
 
     def skip(self, after, upto):
-        self.exchange._kept[STREAM].position = upto
+        self.exchange._streams[STREAM].position = upto
         self.tallies.on_skipped(STREAM, after, upto)
         self.holes.open(STREAM, after, upto, 0)
 

@@ -9,8 +9,8 @@ from flockmq_broker.mesh.wire.control import GraftPrune, IHave, encode_control
 from flockmq_broker.mesh.wire.frame import encode_frame
 from sim.network import Network
 
-KEPT = {"qos": 1, "priority": 2}
-FRESH = {"qos": 0, "priority": 3}
+RELIABLE = {"qos": 1, "priority": 2}
+BEST_EFFORT = {"qos": 0, "priority": 3}
 URGENT = {"qos": 1, "priority": 1}
 
 
@@ -53,7 +53,9 @@ def publish_rounds(network, rounds, options, prefix="m"):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "options", [pytest.param(KEPT, marks=pytest.mark.slow), FRESH], ids=["kept", "fresh"]
+    "options",
+    [pytest.param(RELIABLE, marks=pytest.mark.slow), BEST_EFFORT],
+    ids=["reliable", "best-effort"],
 )
 def test_each_device_soon_receives_a_single_copy(options):
     network = random_graph(16, 5, seed=3)
@@ -71,7 +73,7 @@ def test_each_device_soon_receives_a_single_copy(options):
 def test_urgent_bundles_use_every_link_once_and_change_no_tree():
     network = random_graph(12, 4, seed=5)
     network.run(3_000)
-    publish_rounds(network, 5, KEPT)
+    publish_rounds(network, 5, RELIABLE)
     before, prunes = bundles_out(network), counted(network, "prunes")
     for number in range(10):
         network.publish("d03", "o", b"%d" % number, **URGENT)
@@ -86,7 +88,7 @@ def test_urgent_bundles_use_every_link_once_and_change_no_tree():
 def test_urgent_messages_lose_no_time_if_a_link_of_the_tree_fails(seed, fault):
     network = random_graph(12, 4, seed)
     network.run(3_000)
-    publish_rounds(network, 5, KEPT)
+    publish_rounds(network, 5, RELIABLE)
     for name in ("d03", "d06", "d09"):
         parent, _ = network.devices[name].mesh._tree._paths["d00"]
         if fault == "dead":
@@ -108,10 +110,10 @@ def test_silent_failure_of_a_relay_is_repaired_within_600_ms():
         seed=2,
     )
     network.run(3_000)
-    publish_rounds(network, 5, KEPT)
+    publish_rounds(network, 5, RELIABLE)
     tree, _ = network.devices["c"].mesh._tree._paths["a"]
     network.block("a", tree, blocked=True)  # the links stay up
-    network.publish("a", "t/a", b"after", **KEPT)
+    network.publish("a", "t/a", b"after", **RELIABLE)
     network.run(600)
     assert b"after" in network.payloads("c")
     assert counted(network, "grafts")
@@ -120,11 +122,11 @@ def test_silent_failure_of_a_relay_is_repaired_within_600_ms():
 def test_broken_tree_of_best_effort_bundles_is_repaired():
     network = Network("abcd", [("a", "b"), ("b", "d"), ("a", "c"), ("c", "d")], seed=4)
     network.run(3_000)
-    publish_rounds(network, 5, FRESH)
+    publish_rounds(network, 5, BEST_EFFORT)
     tree, _ = network.devices["d"].mesh._tree._paths["a"]
     network.block(tree, "d", blocked=True)
     for number in range(5):
-        network.publish("a", "t/a", b"alive%d" % number, **FRESH)
+        network.publish("a", "t/a", b"alive%d" % number, **BEST_EFFORT)
         network.run(300)
     assert b"alive4" in network.payloads("d")
 
@@ -132,11 +134,11 @@ def test_broken_tree_of_best_effort_bundles_is_repaired():
 def test_lost_link_is_replaced_before_a_bundle_is_missed():
     network = Network("abc", [("a", "b"), ("b", "c"), ("a", "c")], seed=9)
     network.run(3_000)
-    publish_rounds(network, 5, KEPT)
+    publish_rounds(network, 5, RELIABLE)
     network.partition([("a", "c")])
     network.run(20)
     wants = counted(network, "wants")
-    network.publish("a", "t", b"next", **KEPT)
+    network.publish("a", "t", b"next", **RELIABLE)
     network.run(50)
     assert b"next" in network.payloads("c")
     assert counted(network, "wants") == wants
@@ -150,11 +152,11 @@ def test_missed_messages_cross_a_healed_partition_once_per_device():
     cross = list(zip(left[:3], right[:3], strict=True))
     network = Network(devices, sorted({tuple(sorted(e)) for e in inner + cross}), seed=6)
     network.run(3_000)
-    publish_rounds(network, 3, KEPT)
+    publish_rounds(network, 3, RELIABLE)
     network.partition(cross)
     for number in range(100):
         for name in (left[3], right[4]):
-            network.publish(name, "t", bytes(2_000) + b"%d" % number, **KEPT)
+            network.publish(name, "t", bytes(2_000) + b"%d" % number, **RELIABLE)
         network.run(20)
     network.run(1_000)
     before = network.frame_bytes
@@ -170,13 +172,13 @@ def test_shorter_path_replaces_a_long_one():
     chain = names(8)
     network = Network(chain, [(chain[i], chain[i + 1]) for i in range(7)], seed=1)
     network.run(3_000)
-    publish_rounds(network, 3, KEPT)
+    publish_rounds(network, 3, RELIABLE)
     assert network.devices["d07"].mesh._tree._paths["d00"][1] == 7
     network.edges.append(("d00", "d07"))
     network.conditions.latency_min_ms = 1
     network.connect(("d00", "d07"))
     network.run(1_000)
-    publish_rounds(network, 5, KEPT, "again")
+    publish_rounds(network, 5, RELIABLE, "again")
     assert network.devices["d07"].mesh._tree._paths["d00"] == ("d00", 1)
 
 
@@ -235,10 +237,10 @@ def test_invalid_announcement_is_reported(row):
 def test_announcement_is_omitted_if_the_neighbour_announces_first():
     network = Network("abc", [("a", "b"), ("b", "c"), ("a", "c")], seed=8, latency_ms=(1, 1))
     network.run(3_000)
-    publish_rounds(network, 5, KEPT)
+    publish_rounds(network, 5, RELIABLE)
     announced = counted(network, "announced")
     for number in range(10):
-        network.publish("a", "t", b"%d" % number, **KEPT)
+        network.publish("a", "t", b"%d" % number, **RELIABLE)
         network.run(500)
     assert counted(network, "announced") - announced <= 15
 
@@ -251,7 +253,7 @@ def test_heartbeats_that_wait_for_shared_frames_cause_no_grafts():
 
     def grafts_after(seconds):
         for name in devices * seconds:
-            network.publish(name, f"flock/v1/town/heartbeat/{name}", b"{}", **FRESH)
+            network.publish(name, f"flock/v1/town/heartbeat/{name}", b"{}", **BEST_EFFORT)
             network.run(1_000 / len(devices))
         return counted(network, "grafts")
 
@@ -268,7 +270,7 @@ def test_repair_for_poses_does_not_allow_for_shared_frames():
         if number == 30:
             parent, _ = network.devices["d04"].mesh._tree._paths["d00"]
             network.block(parent, "d04", blocked=True)
-        network.publish("d00", "flock/v1/town/sensor/d00/pose", b"%d" % number, **FRESH)
+        network.publish("d00", "flock/v1/town/sensor/d00/pose", b"%d" % number, **BEST_EFFORT)
         network.run(100)
     assert len(set(network.payloads("d04"))) >= 68
 
@@ -278,6 +280,6 @@ def test_message_that_its_origin_has_only_announced_is_fetched():
     network.run(4_000)
     prune = encode_frame([encode_control(GraftPrune([], ["a"]))])
     network.devices["a"].mesh.receive("b", prune, network.now_ns)
-    network.publish("a", "t", b"1", **KEPT)
+    network.publish("a", "t", b"1", **RELIABLE)
     network.run(600)
     assert (network.payloads("b"), network.devices["b"].violations) == ([b"1"], [])

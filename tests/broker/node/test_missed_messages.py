@@ -171,7 +171,7 @@ def test_description_of_subscribers(missed, text):
 )
 def test_topic_filter_determines_the_lanes_that_its_messages_can_use(topic_filter, priorities):
     found = [
-        each.name for each in Priority if may_travel_on(topic_filter, lane_of(each, kept=True))
+        each.name for each in Priority if may_travel_on(topic_filter, lane_of(each, reliable=True))
     ]
     assert found == priorities.split()
 

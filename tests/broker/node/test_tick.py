@@ -16,20 +16,20 @@ from flockmq_broker.node.subscribers import Subscribers
 from flockmq_broker.node.tick import BUSY_TURNS, FLOOD_TURNS, Tick, seconds_to_tick
 
 
-def event(*topics, origin="a", priority=2, kept=True):
-    header = Header(origin, lane_of(priority, kept=kept), 1, 1, len(topics), 1, 0, 1)
-    messages = [Message(1, 2 * kept, 0, 0, each, b"") for each in topics]
+def event(*topics, origin="a", priority=2, reliable=True):
+    header = Header(origin, lane_of(priority, reliable=reliable), 1, 1, len(topics), 1, 0, 1)
+    messages = [Message(1, 2 * reliable, 0, 0, each, b"") for each in topics]
     return DeliveryEvent(origin, 1, messages, rebuild=False, header=header)
 
 
 def test_delivery_releases_only_deferred_events_of_its_stream_or_its_origins_latest_values():
     tick = Tick()
     held = [event("1"), event("2", priority=1), event("3", origin="b")]
-    held += [event("4", kept=False), event("5", priority=3, kept=False)]
+    held += [event("4", reliable=False), event("5", priority=3, reliable=False)]
     for each in held:
         tick.hold(each)
     assert [tick.take_before(event("new")) for _ in range(2)] == [held[:1], []]
-    assert tick.take_before(event("new", kept=False)) == held[3:]
+    assert tick.take_before(event("new", reliable=False)) == held[3:]
     assert tick.held == held[1:3]
 
 
@@ -60,7 +60,7 @@ def test_messages_that_waited_for_a_stalled_write_keep_their_batches():
 
 
 def latest_value(topic, origin="a"):
-    made = event(topic, origin=origin, kept=False)
+    made = event(topic, origin=origin, reliable=False)
     return made._replace(header=made.header._replace(lifetime_ms=timely_lifetime_ms(1_000)))
 
 

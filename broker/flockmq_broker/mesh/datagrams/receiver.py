@@ -13,7 +13,7 @@ from flockmq_broker.mesh.interest.arrivals import OVERDUE_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.bundle import RELIABLE
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.parts import PartAssembler
 
@@ -109,7 +109,11 @@ class DatagramReceiver:
         if kind == frame.PACKED:
             _, data = unpack(data)
         header, head, body, remaining_ms, _ = frame.decode_bundle(data)
-        if header.origin != origin.channel.device or header.lane & KEPT or not header.lifetime_ms:
+        if (
+            header.origin != origin.channel.device
+            or header.lane & RELIABLE
+            or not header.lifetime_ms
+        ):
             raise frame.InvalidFrameError("a datagram carries only latest values of its sender")
         if sent_ns > now_ns:
             origin.must_reset = True

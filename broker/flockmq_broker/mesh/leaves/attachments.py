@@ -215,7 +215,7 @@ class Attachments:
         if peer.role.use == SPARE:
             state.routes.forget_peer(peer.name)
         elif former == SPARE:
-            # The digest repairs the kept bundles that the former uplink has not passed on.
+            # The digest repairs the reliable bundles that the former uplink has not passed on.
             state.counters["spares_used"] += 1
             peer.digest_due = state.timers_changed = True
             if peer in self.uplinks:

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.leaves.link_role import UPLINK
 from flockmq_broker.mesh.ticks import TICK_NS, next_tick_ns
 from flockmq_broker.mesh.wire.bundle import (
-    KEPT,
     NORMAL_PRIORITY,
+    RELIABLE,
     TELEMETRY_PRIORITY,
     URGENT_PRIORITY,
 )
@@ -58,7 +58,7 @@ def is_bookkeeping(stored: EncodedBundle) -> bool:
         return mark_of(header) == NARROW
     if priority == TELEMETRY_PRIORITY:
         return not is_narrow(header)
-    if priority != NORMAL_PRIORITY or not header.lane & KEPT or not stored.messages:
+    if priority != NORMAL_PRIORITY or not header.lane & RELIABLE or not stored.messages:
         return False
     return all(
         message.retained and message.topic.startswith("flock/v1/") for message in stored.messages

@@ -35,7 +35,7 @@ from flockmq_broker.mesh.repair import forks, own_branches, previews
 from flockmq_broker.mesh.retained.restamp import restamp
 from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
+from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, PRIORITIES, RELIABLE, START, is_device_id
 from flockmq_broker.mesh.wire.control import (
     FORMER_CLOCKS_MAX,
     Attachment,
@@ -141,7 +141,7 @@ class ControlHandler:
             peer.on_pong(int.from_bytes(body[:8], "big"), now_ns)
             self._attachments.on_pong(peer)
         elif kind == frame.DIGEST_REQUEST:
-            steps = WORK_REQUEST + len(self._state.kept)
+            steps = WORK_REQUEST + len(self._state.reliable_streams)
             peer.work_budget.charge(steps, "digest requests", now_ns)
             peer.progress.resend_digests()
             peer.digest_due = True
@@ -338,16 +338,21 @@ class ControlHandler:
         state = self._state
         for origin, lane, passed, sequence, held_incarnation, held_sequence in digest.entries:
             if not (
-                ((origin, lane) in state.kept or _is_valid_kept_stream(origin, lane))
+                (
+                    (origin, lane) in state.reliable_streams
+                    or _is_valid_reliable_stream(origin, lane)
+                )
                 and 0 <= passed < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= held_incarnation < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= sequence < INTEGER_MAX
                 and 0 <= held_sequence < INTEGER_MAX
             ):
                 raise InvalidFrameError("digest with an invalid stream or position")
-        to_check = 0 if digest.more else len(peer.progress.entries) + len(state.kept)
+        to_check = 0 if digest.more else len(peer.progress.entries) + len(state.reliable_streams)
         peer.work_budget.charge(1 + len(digest.entries) + to_check, "digests", now_ns)
-        is_consistent = peer.progress.apply_digest(digest, state.kept, state.stream_names)
+        is_consistent = peer.progress.apply_digest(
+            digest, state.reliable_streams, state.stream_names
+        )
         if len(peer.progress.entries) > STREAMS_MAX:
             peer.progress.clear()
             raise InvalidFrameError("digest of too many streams")
@@ -394,7 +399,7 @@ class ControlHandler:
     def _adopt_history(self, stream: Stream, position: Position, now_ns: int) -> None:
         """Treat a stream up to a neighbour's position as history. Newer bundles may already be waiting."""
         state = self._state
-        mine = state.kept.get(stream)
+        mine = state.reliable_streams.get(stream)
         if not state.has_room(stream) or (mine is not None and mine.position > START):
             return
         first = mine.first_waiting() if mine is not None else None
@@ -402,7 +407,7 @@ class ControlHandler:
             stream, position if first is None else min(position, first.header.previous)
         )
         if mine is not None:
-            started = state.kept[stream]
+            started = state.reliable_streams[stream]
             started.waiting, started.waiting_bytes = mine.waiting, mine.waiting_bytes
             self._intake.deliver_in_order(stream, now_ns)
             state.waiting_bytes += started.waiting_bytes - mine.waiting_bytes
@@ -415,7 +420,7 @@ class ControlHandler:
         """
         state = self._state
         position = peer.progress.entries[stream][0]
-        mine = state.kept.get(stream)
+        mine = state.reliable_streams.get(stream)
         if position[0] >= state.origin.incarnation and (mine is None or position > mine.position):
             if not peer.raised_incarnation and position[0] <= INCARNATION_KNOWN_MAX:
                 peer.raised_incarnation = True
@@ -428,6 +433,6 @@ class ControlHandler:
                     state.newest_events.store_own(upto, state.clock, state.changes)
 
 
-def _is_valid_kept_stream(origin: str, lane: int) -> bool:
+def _is_valid_reliable_stream(origin: str, lane: int) -> bool:
     """Return whether origin and lane are valid for a reliable stream."""
-    return is_device_id(origin) and 0 <= lane < PRIORITIES * 2 and lane & KEPT != 0
+    return is_device_id(origin) and 0 <= lane < PRIORITIES * 2 and lane & RELIABLE != 0

@@ -147,7 +147,7 @@ class NameSearch:
         state = self._state
         header = Header(
             state.device,
-            lane_of(URGENT_PRIORITY, kept=True),
+            lane_of(URGENT_PRIORITY, reliable=True),
             state.origin.incarnation,
             boot,
             1,

@@ -29,7 +29,7 @@ from flockmq_broker.mesh.peer.traffic_classes import (
     class_of,
     is_timely,
 )
-from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.bundle import RELIABLE
 from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
@@ -85,9 +85,9 @@ class Outbox:
     """
 
     __slots__ = (
+        "_best_effort",
         "_droppable_bytes",
         "_droppable_count",
-        "_fresh",
         "_is_behind",
         "_lagging",
         "_lagging_bytes",
@@ -105,7 +105,7 @@ class Outbox:
 
     def __init__(self) -> None:
         self._queues: list[deque[Slot]] = [deque() for _ in range(CLASSES)]
-        self._fresh: dict[tuple[Stream, bool], Slot] = {}
+        self._best_effort: dict[tuple[Stream, bool], Slot] = {}
         """The queue slot of each stream's newest best-effort bundle, separately for short-lived bundles and the
         others."""
         self.lone: EncodedBundle | None = None
@@ -173,7 +173,7 @@ class Outbox:
     def _queue(self, stored: EncodedBundle) -> None:
         header, slot = stored.header, [stored]
         traffic_class = class_of(header)
-        if header.lane & KEPT:
+        if header.lane & RELIABLE:
             bundle = id_of(stored)
             if bundle in self._reliable:
                 return
@@ -184,14 +184,14 @@ class Outbox:
             if (self._is_behind or self._queues[SURPLUS]) and traffic_class not in OVERTAKING:
                 traffic_class = SURPLUS
             key = (stored.stream, is_timely(header))
-            older = self._fresh.get(key) if self._is_behind else None
+            older = self._best_effort.get(key) if self._is_behind else None
             if older is not None and self._supersedes(stored, older[0]):
                 self._account(traffic_class, 0, stored.weight_bytes - older[0].weight_bytes)
                 older[0] = stored
                 self.conflated += 1
                 self._drop_excess()
                 return
-            self._fresh[key] = slot
+            self._best_effort[key] = slot
         self._queues[traffic_class].append(slot)
         self._last_class = traffic_class
         self._account(traffic_class, 1, stored.weight_bytes)
@@ -206,7 +206,7 @@ class Outbox:
         queue = self._queues[traffic_class]
         while queue and (pieces or not queue[0][0].is_hidden):
             stored = self._remove_first(traffic_class)
-            if stored.header.lane & KEPT or stored.remaining_ms(now_ns):
+            if stored.header.lane & RELIABLE or stored.remaining_ms(now_ns):
                 return stored
         return None
 
@@ -215,7 +215,7 @@ class Outbox:
         if is_behind and not self._is_behind:
             self._queue_lone()
             for traffic_class in (NORMAL, TELEMETRY, BULK):
-                self._move(traffic_class, SURPLUS, lambda stored: not stored.header.lane & KEPT)
+                self._move(traffic_class, SURPLUS, lambda stored: not stored.header.lane & RELIABLE)
         self._is_behind = is_behind
 
     def let_streams_lag(self) -> None:
@@ -224,7 +224,7 @@ class Outbox:
         sizes: dict[Stream, int] = {}
         for traffic_class in (NORMAL, TELEMETRY, BULK):
             for (stored,) in self._queues[traffic_class]:
-                if stored.header.lane & KEPT and not stored.header.to:
+                if stored.header.lane & RELIABLE and not stored.header.to:
                     sizes[stored.stream] = sizes.get(stored.stream, 0) + stored.weight_bytes
         least_bytes = sum(sizes.values()) // max(len(sizes), 1)
         self._lagging.update([stream for stream, size in sizes.items() if size >= least_bytes])
@@ -236,7 +236,7 @@ class Outbox:
         for queue in self._queues:
             queue.clear()
         self.lone = None
-        self._fresh.clear()
+        self._best_effort.clear()
         self._reliable.clear()
         self._lagging.clear()
         self._lagging_bytes = self.lag_bytes = self.lag_count = 0
@@ -273,12 +273,12 @@ class Outbox:
         slot = self._queues[traffic_class].popleft()
         stored = slot[0]
         self._account(traffic_class, -1, -stored.weight_bytes)
-        if stored.header.lane & KEPT:
+        if stored.header.lane & RELIABLE:
             self._reliable.discard(id_of(stored))
         else:
             key = (stored.stream, is_timely(stored.header))
-            if self._fresh.get(key) is slot:
-                del self._fresh[key]
+            if self._best_effort.get(key) is slot:
+                del self._best_effort[key]
         return stored
 
     def _drop_excess(self) -> None:

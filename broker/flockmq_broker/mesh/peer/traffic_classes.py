@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import TIMELY_LIFETIME_MS_MAX, TIMELY_MESSAGE_BYTES_MAX
-from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.bundle import RELIABLE
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
@@ -67,7 +67,7 @@ def is_timely(header: Header) -> bool:
     """Return whether a bundle has flockmq's own small, short-lived messages, which are useful only while new."""
     return (
         is_timely_lifetime(header.lane, header.lifetime_ms)
-        and not header.lane & KEPT
+        and not header.lane & RELIABLE
         and header.body_bytes <= header.messages * TIMELY_MESSAGE_BYTES_MAX
     )
 

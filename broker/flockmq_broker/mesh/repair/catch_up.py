@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.wire.bundle import KEPT, START, URGENT_PRIORITY
+from flockmq_broker.mesh.wire.bundle import RELIABLE, START, URGENT_PRIORITY
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.state import MeshState
 
-_URGENT_LANE: Final = URGENT_PRIORITY << 1 | KEPT
+_URGENT_LANE: Final = URGENT_PRIORITY << 1 | RELIABLE
 
 
 def caught_up_with(state: MeshState, names: list[str], now_ns: int) -> list[str]:
@@ -36,7 +36,7 @@ def _lacks_events(state: MeshState, peer: Peer, now_ns: int) -> bool:
     for stream, (position, low_water) in peer.progress.entries.items():
         if stream[1] != _URGENT_LANE or low_water >= position or not position[1]:
             continue
-        mine = state.kept.get(stream)
+        mine = state.reliable_streams.get(stream)
         if (START if mine is None else mine.position) < position:
             if state.has_room(stream) and not state.may_have_forgotten(stream):
                 return True

@@ -22,7 +22,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import FORK_ENTRIES_MAX
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START, is_device_id
+from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, START, is_device_id
 from flockmq_broker.mesh.wire.control import Forks
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
@@ -49,7 +49,7 @@ def on_new_incarnation(
     _enter(state, first, before, now_ns)
     if is_repeat:
         return
-    before_large, last_piece = state.kept[stream].large
+    before_large, last_piece = state.reliable_streams[stream].large
     end = before_large if before_large < before < last_piece else before
     if end > first.previous:
         leave_branch(state, stream, end, first.incarnation)
@@ -88,7 +88,10 @@ def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
     new: dict[Stream, None] = {}
     for origin, lane, incarnation, last, sequence in record.entries:
         if not (
-            is_device_id(origin) and lane & KEPT and lane < 2 * PRIORITIES and last < incarnation
+            is_device_id(origin)
+            and lane & RELIABLE
+            and lane < 2 * PRIORITIES
+            and last < incarnation
         ):
             raise InvalidFrameError("fork with an invalid stream or position")
         stream = (origin, lane)

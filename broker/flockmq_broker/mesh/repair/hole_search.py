@@ -60,11 +60,11 @@ class HoleSearch:
     __slots__ = (
         "_due_ns",
         "_holes",
-        "_kept",
         "_log",
         "_pause_ms",
         "_peers",
         "_repair",
+        "_streams",
         "forwarded",
     )
 
@@ -76,7 +76,7 @@ class HoleSearch:
         peers: dict[str, Peer],
         repair: GapRepair,
     ) -> None:
-        self._holes, self._kept, self._log = holes, streams, log
+        self._holes, self._streams, self._log = holes, streams, log
         self._peers, self._repair = peers, repair
         self._pause_ms = SEARCH_PAUSE_MS
         self._due_ns = 0
@@ -127,7 +127,7 @@ class HoleSearch:
         rows: list[BundleRange] = []
         for origin, lane, *numbers in request.ranges:
             stream = (origin, lane)
-            if (reliable := self._kept.get(stream)) is None:
+            if (reliable := self._streams.get(stream)) is None:
                 continue
             requested = (numbers[0], numbers[1]), min((numbers[2], numbers[3]), reliable.position)
             for gap in self._log.gaps(stream, *requested):

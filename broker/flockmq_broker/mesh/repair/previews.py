@@ -210,7 +210,7 @@ def show_restored(state: MeshState, now_ns: int) -> None:
 def _show(
     state: MeshState, header: Header, events: list[Message], published_ns: int, now_ns: int
 ) -> None:
-    stream = state.kept.get(header.stream)
+    stream = state.reliable_streams.get(header.stream)
     is_passed = stream is not None and header.position <= stream.position
     is_history = is_passed or header.origin == state.device
     if alive := [event for event in events if published_ns + event.lifetime_ms * MS > now_ns]:

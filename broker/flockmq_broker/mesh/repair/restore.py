@@ -129,7 +129,7 @@ def _restore_skip(state: MeshState, skip: Skip, own_names: set[str]) -> Stream |
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return None
-    stream, authenticator = state.kept.get(header.stream), state.authenticator
+    stream, authenticator = state.reliable_streams.get(header.stream), state.authenticator
     if stream is None or header.position > stream.position:
         return None
     if header.origin != state.device:
@@ -187,7 +187,7 @@ def _restore_relayed(
         left_ms = state.clock.ahead_ms(relayed.expires, now_ns) + step_ms
         expires_ns = now_ns + min(left_ms, header.lifetime_ms) * MS
     stored = EncodedBundle(header, relayed.head, relayed.body, expires_ns, RESENT)
-    stream = state.kept.get(header.stream)
+    stream = state.reliable_streams.get(header.stream)
     if stream is None or stream.knows(header.position) or header.position > stream.position:
         return None  # the bundle was waiting behind a gap, and is fetched again when the gap is repaired
     stream.accept(stored)
@@ -207,10 +207,10 @@ def _restore_own(
     if (decoded := _decode_own(state, guard, own.head, own.body, expires, step_ms, now_ns)) is None:
         return None
     stored, messages = decoded
-    if stored.stream not in state.kept:
+    if stored.stream not in state.reliable_streams:
         state.start_stream(stored.stream, stored.position)
     _add_to_log(state, guard, stored, messages, now_ns)
-    state.kept[stored.stream].accept(stored)
+    state.reliable_streams[stored.stream].accept(stored)
     return stored.stream
 
 

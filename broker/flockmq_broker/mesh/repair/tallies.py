@@ -74,9 +74,9 @@ class Tallies:
 
     __slots__ = (
         "_holes",
-        "_kept",
         "_log",
         "_shortfalls",
+        "_streams",
         "_tallies",
         "_unstored_shortfalls",
         "needs_totals",
@@ -90,7 +90,7 @@ class Tallies:
         holes: Holes,
         restored: RestoredState,
     ) -> None:
-        self._kept, self._log, self._holes = streams, log, holes
+        self._streams, self._log, self._holes = streams, log, holes
         self._tallies = {
             stream: _Tally(*stored)
             for stream, stored in restored.tallies.items()
@@ -173,11 +173,11 @@ class Tallies:
 
     def incomplete(self) -> list[Stream]:
         """Return the streams for which this device needs a neighbour's message count."""
-        return [stream for stream in self._kept if self.is_incomplete(stream)]
+        return [stream for stream in self._streams if self.is_incomplete(stream)]
 
     def is_incomplete(self, stream: Stream) -> bool:
         """Return whether a stream has begun here, and its total number of messages is unknown."""
-        reliable = self._kept.get(stream)
+        reliable = self._streams.get(stream)
         return reliable is not None and reliable.position > START and self.total(stream) is None
 
     def is_comparable(self, stream: Stream, total: Total) -> bool:
@@ -192,7 +192,7 @@ class Tallies:
 
         Nothing changes unless the log has all bundles from the total's position to the stream's.
         """
-        position, tally = self._kept[stream].position, self._tallies.get(stream)
+        position, tally = self._streams[stream].position, self._tallies.get(stream)
         later = self._log.count_messages(stream, total.upto, position)
         if later is None:
             return
@@ -305,7 +305,7 @@ class Tallies:
         for stream in streams:
             if (tally := self._tallies.get(stream)) is None:
                 continue
-            position, messages = self._kept[stream].position_to_store, tally.messages
+            position, messages = self._streams[stream].position_to_store, tally.messages
             if position != tally.position:  # a large message is in progress
                 messages = self._total_at(stream, position, tally)
             if messages >= 0:

@@ -32,7 +32,16 @@ if TYPE_CHECKING:
 class TallyExchange:
     """Sends and answers requests for the message counts of streams."""
 
-    __slots__ = ("_due_ns", "_kept", "_log", "_pause_ms", "_peers", "_tallies", "asks", "deferred")
+    __slots__ = (
+        "_due_ns",
+        "_log",
+        "_pause_ms",
+        "_peers",
+        "_streams",
+        "_tallies",
+        "asks",
+        "deferred",
+    )
 
     def __init__(
         self,
@@ -41,7 +50,7 @@ class TallyExchange:
         log: BundleLog,
         peers: dict[str, Peer],
     ) -> None:
-        self._tallies, self._kept, self._log, self._peers = tallies, streams, log, peers
+        self._tallies, self._streams, self._log, self._peers = tallies, streams, log, peers
         self.asks = True
         """Whether this device asks neighbours for message counts. A node that joins the mesh only briefly does not."""
         self.deferred: dict[Stream, Total] = {}
@@ -55,7 +64,7 @@ class TallyExchange:
         for stream, total in list(self.deferred.items()):
             if not tallies.is_incomplete(stream):
                 del self.deferred[stream]
-            elif total.upto <= self._kept[stream].position:
+            elif total.upto <= self._streams[stream].position:
                 tallies.adopt(stream, self.deferred.pop(stream))
         if tallies.needs_totals:
             tallies.needs_totals, self._pause_ms, self._due_ns = False, SEARCH_PAUSE_MS, 0
@@ -92,9 +101,9 @@ class TallyExchange:
                 continue
             if not tallies.is_comparable(stream, total):
                 self.deferred.setdefault(stream, total)
-            elif total.upto > self._kept[stream].position:
+            elif total.upto > self._streams[stream].position:
                 self.deferred[stream] = total
             else:
-                steps = len(self._log.positions(stream, total.upto, self._kept[stream].position))
+                steps = len(self._log.positions(stream, total.upto, self._streams[stream].position))
                 peer.work_budget.charge(WORK_RESEND * steps, "totals", now_ns)
                 tallies.adopt(stream, total)

@@ -16,8 +16,8 @@ import msgspec
 
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import (
+    BEST_EFFORT_PIECES_MS,
     MS,
-    PIECES_FRESH_MS,
     RANGES_MAX,
     VALUE_ANSWER_MS,
     VALUE_DEADLINE_MS,
@@ -143,9 +143,9 @@ class MissingValues:
         topics = [text_hash(topic) for topic in missing[:RANGES_MAX]]
         state.counters["values_requested"] += 1
         request = _encode(_Request(device, topics))
-        lane = lane_of(NORMAL_PRIORITY, kept=True)
+        lane = lane_of(NORMAL_PRIORITY, reliable=True)
         clock = state.clock.tick(now_ns)
-        state.origin.add_hidden(lane, REQUESTS_TOPIC, request, PIECES_FRESH_MS, clock)
+        state.origin.add_hidden(lane, REQUESTS_TOPIC, request, BEST_EFFORT_PIECES_MS, clock)
 
     def receive(self, sender: str, message: Message, now_ns: int) -> None:
         """Process a piece of a requested large value that was sent to this device by unicast."""

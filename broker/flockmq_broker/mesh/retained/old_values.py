@@ -24,7 +24,13 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
-from flockmq_broker.mesh.limits import MS, PIECES_FRESH_MS, RANGES_MAX, TICK_MS, TOMBSTONES_PAUSE_MS
+from flockmq_broker.mesh.limits import (
+    BEST_EFFORT_PIECES_MS,
+    MS,
+    RANGES_MAX,
+    TICK_MS,
+    TOMBSTONES_PAUSE_MS,
+)
 from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
 from flockmq_broker.mesh.retained.map_exchange import enqueue, take
 from flockmq_broker.mesh.retained.quotas import CONTROL, quota_group_of
@@ -169,8 +175,8 @@ class OldValues:
         payload = _encode(
             _Inquiry("", list(map(text_hash, topics)), take(self._answers), wanted_hashes)
         )
-        lane, clock = lane_of(NORMAL_PRIORITY, kept=True), self._state.clock.tick(now_ns)
-        self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
+        lane, clock = lane_of(NORMAL_PRIORITY, reliable=True), self._state.clock.tick(now_ns)
+        self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, BEST_EFFORT_PIECES_MS, clock)
 
     def _earlier_origin(self, topic: str, entry: RetainedEntry) -> Peer | None:
         """Return a value's origin if it is a neighbour of release 0.7.0 or earlier, which republishes on request."""
@@ -200,4 +206,4 @@ class OldValues:
         if self._merger.retain_own(message, now_ns):
             priority = CONTROL_PRIORITY if quota_group_of(topic) == CONTROL else NORMAL_PRIORITY
             size = estimate_body_bytes(topic, entry.payload, properties)
-            state.origin.add(lane_of(priority, kept=entry.qos > 0), message, size)
+            state.origin.add(lane_of(priority, reliable=entry.qos > 0), message, size)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import is_will
 from flockmq_broker.mesh.limits import (
-    FRESH_TOPICS_MAX,
+    BEST_EFFORT_TOPICS_MAX,
     MS,
     PIECE_AGE_MS,
 )
@@ -23,7 +23,7 @@ from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.spread.will_deduplication import as_published
 from flockmq_broker.mesh.wire.bundle import (
     FLAG_RETAINED,
-    KEPT,
+    RELIABLE,
     Header,
     InvalidBundleError,
     Message,
@@ -67,7 +67,7 @@ class BundleDelivery:
         if not stored.body or not remaining_ms:
             state.counters["expired"] += header.messages
             return
-        if header.lane & KEPT and state.departures.may_be_repeat(header):
+        if header.lane & RELIABLE and state.departures.may_be_repeat(header):
             state.counters["forgotten_bundles"] += 1
             return
         if messages is None:
@@ -79,7 +79,7 @@ class BundleDelivery:
             return
         if header.lane == EVENTS_LANE:
             state.newest_events.add(stored, messages)
-        if guard.checks and header.lane & KEPT:
+        if guard.checks and header.lane & RELIABLE:
             rebuild = rebuild or guard.predates_join(header, now_ns)
         flags, by_will = 0, False
         for message in messages:
@@ -87,7 +87,7 @@ class BundleDelivery:
         if (
             header.lifetime_ms
             or flags & FLAG_RETAINED
-            or not header.lane & KEPT
+            or not header.lane & RELIABLE
             or stored.hops == RESENT
             or (messages and messages[-1].clock != header.clock)  # a will, or notices
         ):
@@ -125,7 +125,7 @@ class BundleDelivery:
             InvalidFrameError: The tag or the body is invalid.
         """
         guard, header, remaining_ms = self._guard, stored.header, stored.remaining_ms(now_ns)
-        stream = self._state.fresh.get(stored.stream)
+        stream = self._state.best_effort_streams.get(stored.stream)
         if not remaining_ms or (stream is not None and stream.incarnation > header.incarnation):
             return
         if not guard.has_valid_tag(header, stored.head, stored.body):
@@ -166,7 +166,7 @@ class BundleDelivery:
             age_ms = header.lifetime_ms - stored.remaining_ms(now_ns)
             current = [m for m in messages if not 0 < m.lifetime_ms <= age_ms]
             state.counters["expired"] += len(messages) - len(current)
-        fresh, is_late = not header.lane & KEPT, rebuild or stored.hops == RESENT
+        is_best_effort, is_late = not header.lane & RELIABLE, rebuild or stored.hops == RESENT
         current = [
             m
             for m in current
@@ -179,7 +179,7 @@ class BundleDelivery:
                 )
                 and m.topic not in state.retained.missing
                 if m.flags & FLAG_RETAINED
-                else not fresh or self._is_newest(header, m)
+                else not is_best_effort or self._is_newest(header, m)
             )
         ]
         state.store_proofs(stored, messages)
@@ -253,7 +253,7 @@ class BundleDelivery:
             return False
         newest[source] = version
         newest.move_to_end(source)
-        if len(newest) > FRESH_TOPICS_MAX:
+        if len(newest) > BEST_EFFORT_TOPICS_MAX:
             newest.popitem(last=False)
         return True
 

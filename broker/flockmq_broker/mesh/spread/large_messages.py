@@ -40,7 +40,7 @@ def check_size(topic: str, payload: bytes, *, may_be_large: bool) -> None:
 
 def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int) -> Message | None:
     """Handle a piece of a large message that arrives in order. Return the whole message if it is complete, or None."""
-    stream, span = state.kept[header.stream], _span_of(state, header, payload)
+    stream, span = state.reliable_streams[header.stream], _span_of(state, header, payload)
     if span is None:
         return None
     before, last = span
@@ -71,7 +71,7 @@ def join_late(state: MeshState, header: Header, payload: bytes, now_ns: int) -> 
     Until then the hole covers all pieces, since a restart empties the log.
     """
     span = _span_of(state, header, payload)
-    if span is None or span[1] > state.kept[header.stream].position:
+    if span is None or span[1] > state.reliable_streams[header.stream].position:
         return None  # `join_in_order` joins the message when the stream reaches its last piece
     large = _join(state, header.stream, span)
     if large is not None:
@@ -123,7 +123,7 @@ def _close_hole(state: MeshState, stream: Stream, span: Span, now_ns: int) -> No
 
 def drop_unfinished(state: MeshState, first: Header) -> None:
     """Drop the pieces of a large message that its origin left unfinished; `first` begins its next incarnation."""
-    stream = state.kept[first.stream]
+    stream = state.reliable_streams[first.stream]
     before, last = stream.large
     if first.previous < last < first.position and not first.closes_lost:
         state.log.drop_bodies(first.stream, before, last)

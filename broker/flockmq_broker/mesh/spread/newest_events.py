@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import StoredEvents
 from flockmq_broker.mesh.limits import MS, NEWEST_BYTES_MAX, NEWEST_ORIGIN_BYTES_MAX
-from flockmq_broker.mesh.wire.bundle import KEPT, START, URGENT_PRIORITY
+from flockmq_broker.mesh.wire.bundle import RELIABLE, START, URGENT_PRIORITY
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import HybridClock
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Message, Position
 
-EVENTS_LANE: Final = URGENT_PRIORITY << 1 | KEPT
+EVENTS_LANE: Final = URGENT_PRIORITY << 1 | RELIABLE
 _BUNDLE_OVERHEAD_BYTES: Final = 800
 _EVENT_OVERHEAD_BYTES: Final = 300
 """The estimated memory of the objects around a bundle's bytes, and around an event's."""

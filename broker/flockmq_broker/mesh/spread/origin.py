@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from flockmq_broker.mesh.clock import LOGICAL_BITS, is_will
 from flockmq_broker.mesh.interest.sampler import Sampler
 from flockmq_broker.mesh.limits import (
+    BEST_EFFORT_PIECES_MS,
     BUNDLE_BYTES_MAX,
     BUNDLE_MESSAGES_MAX,
     BUNDLE_OPEN_MS,
     LIFETIME_MS_MAX,
     MS,
     PIECE_AGE_MS,
-    PIECES_FRESH_MS,
     PIECES_PAUSE_MS,
     PIECES_TURN_MAX,
     TIMELY_MESSAGE_BYTES_MAX,
@@ -33,8 +33,8 @@ from flockmq_broker.mesh.peer.traffic_classes import is_timely_lifetime
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.bundle import (
     FLAG_RETAINED,
-    KEPT,
     QOS_SHIFT,
+    RELIABLE,
     START,
     Header,
     Message,
@@ -215,17 +215,17 @@ class BundleBuilder:
         An update joins a flooded bundle, since the flood would take it along anyway.
         """
         if size > BUNDLE_BYTES_MAX and is_large(message.payload):
-            self._add_large(lane_of(lane >> 1, kept=True), message)
+            self._add_large(lane_of(lane >> 1, reliable=True), message)
             return
         bundle = self.open.get(lane)
         lifetime_ms = message.lifetime_ms
         # After the clock was set back, a notice's stamp may look like a will's. Under a marked header it would be one.
-        is_counted = message.topic != CLIENTS_TOPIC or not lane & KEPT or is_will(message.clock)
+        is_counted = message.topic != CLIENTS_TOPIC or not lane & RELIABLE or is_will(message.clock)
         alone = message.flags & FLAG_RETAINED != 0 and (
             message.clock > self._clock.last
             or (self._authenticator is not None and self._authenticator.requires_signature(lane))
         )
-        if size > TIMELY_MESSAGE_BYTES_MAX and lifetime_ms and not lane & KEPT:
+        if size > TIMELY_MESSAGE_BYTES_MAX and lifetime_ms and not lane & RELIABLE:
             alone = True  # a picture must not share the class of a reading
         if (
             bundle is None
@@ -289,8 +289,8 @@ class BundleBuilder:
         """Queue a large message to be sent in pieces. If it is retained, a placeholder without payload follows them."""
         lifetime_ms = message.lifetime_ms
         if not lifetime_ms:
-            is_fresh = not message.qos and not message.retained
-            lifetime_ms = PIECES_FRESH_MS if is_fresh else LIFETIME_MS_MAX
+            is_best_effort = not message.qos and not message.retained
+            lifetime_ms = BEST_EFFORT_PIECES_MS if is_best_effort else LIFETIME_MS_MAX
         if (before := self.open.pop(lane, None)) is not None:
             self.full.append((lane, before))
         self.full.append((lane, _LargeMessage(message, lifetime_ms, self._clock.last)))
@@ -390,7 +390,7 @@ class BundleBuilder:
         messages = bundle.messages
         sequence = self._next.get(lane, 1)
         self._next[lane] = sequence + 1
-        first, before = sequence == 1 and lane & KEPT != 0, START
+        first, before = sequence == 1 and lane & RELIABLE != 0, START
         if first and (stream := streams.get((self.device, lane))) is not None:
             before = stream.position
         body, compressed = encode_body(messages)
@@ -409,7 +409,7 @@ class BundleBuilder:
             len(body),
             before if first and before > START else None,
             first and self.lost and before == START,
-            () if lane & KEPT else tuple({text_hash(m.topic): None for m in messages}),
+            () if lane & RELIABLE else tuple({text_hash(m.topic): None for m in messages}),
             compressed=compressed,
         )
         published_ns = bundle.opened_ns or now_ns

@@ -110,7 +110,7 @@ class Flight:
             body, compressed = encode_body(self.messages)
             header = Header(
                 origin,
-                lane_of(self.priority, kept=True),
+                lane_of(self.priority, reliable=True),
                 incarnation,
                 self.number,
                 len(self.messages),

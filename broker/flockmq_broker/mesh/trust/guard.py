@@ -38,7 +38,7 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.quotas import CONTROL, quota_group_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
+from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
 
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.control import Hello
     from flockmq_broker.mesh.wire.tags import TagFault
 
-_KEPT_LANES: Final = tuple(lane for lane in range(2 * PRIORITIES) if lane & KEPT)
+_RELIABLE_LANES: Final = tuple(lane for lane in range(2 * PRIORITIES) if lane & RELIABLE)
 _ANYBODY: Final = ""
 """A dummy origin that owns no topic, used to test whether every device may publish a value."""
 
@@ -290,7 +290,7 @@ class BundleGuard:
         if self._authenticator is None:
             return False
         origin, incarnation = header.origin, header.incarnation
-        streams = (self._state.kept.get((origin, lane)) for lane in _KEPT_LANES)
+        streams = (self._state.reliable_streams.get((origin, lane)) for lane in _RELIABLE_LANES)
         if any(stream and stream.position[0] > incarnation for stream in streams):
             return True
         if self._clocks.incarnation(origin) > incarnation:

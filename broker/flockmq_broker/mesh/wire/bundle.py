@@ -10,7 +10,7 @@ Layout of the header, big-endian:
 
     u8  flags       bit 0: closes an earlier incarnation; bit 1: the earlier one is lost; bit 2: unicast;
                     bit 3: the body is compressed; others must be 0
-    u8  lane        priority * 2 + kept
+    u8  lane        priority * 2 + reliable
     u16 messages    number of messages in the body
     u32 incarnation
     u64 sequence    from 1; in unicast bundles a number per destination
@@ -60,10 +60,10 @@ __all__ = [
     "CONTROL_PRIORITY",
     "FLAG_RETAINED",
     "INTEGER_MAX",
-    "KEPT",
     "NORMAL_PRIORITY",
     "PRIORITIES",
     "QOS_SHIFT",
+    "RELIABLE",
     "START",
     "TELEMETRY_PRIORITY",
     "URGENT_PRIORITY",
@@ -114,9 +114,9 @@ TELEMETRY_PRIORITY: Final = 3
 BULK_PRIORITY: Final = 4
 PRIORITIES: Final = 5
 """The number of priorities. Lower ones go first, and the topic contract gives one to each class of topics."""
-KEPT: Final = 1
-"""The bit that marks a reliable ("kept") lane, whose bundles are logged, repaired and delivered exactly once. Lanes
-without it are best-effort ("fresh")."""
+RELIABLE: Final = 1
+"""The bit that marks a reliable lane, whose bundles are logged, repaired and delivered exactly once. Lanes
+without it are best-effort."""
 
 _FIXED: Final = struct.Struct(">BBHIQQII")
 _CLOSES: Final = struct.Struct(">IQ")
@@ -185,9 +185,9 @@ class Header(NamedTuple):
         return (self.origin, self.incarnation, self.to, self.sequence)
 
 
-def lane_of(priority: int, *, kept: bool) -> int:
+def lane_of(priority: int, *, reliable: bool) -> int:
     """Return the lane of a priority (0 control to 4 bulk), reliable (QoS 1 and 2) or best-effort (QoS 0)."""
-    return priority * 2 + kept
+    return priority * 2 + reliable
 
 
 def bundles_between(after: Position, upto: Position) -> int:
@@ -264,7 +264,7 @@ def decode_body(header: Header, body: bytes) -> list[Message]:
         )
     clock, lifetime_ms = header.clock, header.lifetime_ms
     qos_bits = 3 << QOS_SHIFT
-    qos = (1 << QOS_SHIFT, 2 << QOS_SHIFT) if header.lane & KEPT else (0,)
+    qos = (1 << QOS_SHIFT, 2 << QOS_SHIFT) if header.lane & RELIABLE else (0,)
     names = [""]
     for message in messages:  # in one pass: every delivered message comes through here
         names.append(message.topic)
@@ -410,7 +410,7 @@ def is_unicast(head: bytes) -> bool:
 
 
 def _check_unicast(flags: int, lane: int, to: str) -> None:
-    if flags & ~_COMPRESSED_BIT != _UNICAST_BIT or not lane & KEPT:
+    if flags & ~_COMPRESSED_BIT != _UNICAST_BIT or not lane & RELIABLE:
         raise InvalidBundleError("unicast that closes an incarnation or is not on a kept lane")
     if not is_device_id(to):
         raise InvalidBundleError("destination outside its limits")

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX
 from flockmq_broker.mesh.wire.bundle import (
-    KEPT,
+    RELIABLE,
     Header,
     InvalidBundleError,
     Position,
@@ -70,7 +70,7 @@ def check_skip(skip: Skip) -> Header:
         InvalidBundleError: The header is invalid, or the numbers contradict it.
     """
     header = decode_header(skip.head)
-    if header.to or not header.lane & KEPT or not 0 < skip.bundles < header.sequence:
+    if header.to or not header.lane & RELIABLE or not 0 < skip.bundles < header.sequence:
         raise InvalidBundleError("a skip record has an invalid stream or number of bundles")
     if not UNCOUNTED <= skip.messages <= min(skip.bundles * BUNDLE_MESSAGES_MAX, _MESSAGES_MAX):
         raise InvalidBundleError("a skip with an impossible number of messages")

@@ -12,7 +12,7 @@ import msgspec
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.events import MeshFullError
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
+from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, START
 from flockmq_broker.server.links.manager import LINKS_MAX
 from flockmq_broker.server.migration.limits import POLL_S
 from flockmq_broker.server.migration.reconciled_values import ReconciledValues
@@ -108,7 +108,7 @@ class MigrationHost:
         """
         vector, boot_position = self.mesh.progress.positions(), (self.mesh.incarnation, 0)
         for priority in range(PRIORITIES):
-            stream = self.device, priority << 1 | KEPT
+            stream = self.device, priority << 1 | RELIABLE
             vector[stream] = max(vector.get(stream, boot_position), boot_position)
         return vector
 

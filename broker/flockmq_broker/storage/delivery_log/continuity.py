@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS, STREAMS_MAX
-from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.bundle import RELIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,11 +71,11 @@ class RunTracker:
                 entry.run = ALONE
 
     def _run_of(self, header: Header, delivered: int) -> int:
-        stream, is_kept = (header.origin, header.lane), header.lane & KEPT
+        stream, is_reliable = (header.origin, header.lane), header.lane & RELIABLE
         incarnation, first, last = self._runs.pop(stream, (0, 0, 0))
-        if not is_kept and delivered < header.messages:
+        if not is_reliable and delivered < header.messages:
             return ALONE
-        if incarnation != header.incarnation or not (is_kept or header.sequence == last + 1):
+        if incarnation != header.incarnation or not (is_reliable or header.sequence == last + 1):
             first = header.sequence
         self._runs[stream] = header.incarnation, first, header.sequence
         if len(self._runs) > STREAMS_MAX:

@@ -9,7 +9,7 @@ from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.topics.contract import Priority
 
 SERVICE: Final = "kept-readings"
-LANE: Final = lane_of(Priority.TELEMETRY, kept=True)
+LANE: Final = lane_of(Priority.TELEMETRY, reliable=True)
 """The lane of reliable readings."""
 
 

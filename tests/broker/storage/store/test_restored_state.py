@@ -61,7 +61,7 @@ def test_clocks_of_devices_that_are_gone_are_dropped(tmp_path):
 
 def test_fetched_event_of_a_disk_whose_clock_was_ahead_ends_no_live_one(tmp_path):
     def event(position, at_ms):
-        lane = lane_of(URGENT_PRIORITY, kept=True)
+        lane = lane_of(URGENT_PRIORITY, reliable=True)
         header = Header("a", lane, *position, 1, at_ms << 16 | NARROW, 10_000, 4)
         return OwnBundle(lane, position, encode_header(header), b"body")
 

@@ -62,7 +62,7 @@ TIMED_INCARNATION_MAX: Final = 1 << 30
 
 _TOPICS_AT_ONCE: Final = 256
 """Retained values that share their statements. Their pages fit into SQLite's cache of 2 MB."""
-_URGENT_LANE: Final = lane_of(URGENT_PRIORITY, kept=True)
+_URGENT_LANE: Final = lane_of(URGENT_PRIORITY, reliable=True)
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_events: Final = msgspec.msgpack.Decoder(StoredEvents).decode
