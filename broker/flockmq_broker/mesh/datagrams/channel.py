@@ -101,10 +101,10 @@ def channel_of(data: bytes) -> int:
 class Wish(NamedTuple):
     """A receiver's subscription ("wish"): all topics that it wants from one origin as datagrams."""
 
-    stamp: int
+    sent_ns: int
     """The receiver's monotonic time."""
     resets: bool
-    """Whether the origin must discard its estimate of the receiver's clock, and start again from this stamp."""
+    """Whether the origin must discard its estimate of the receiver's clock, and start again from `sent_ns`."""
     topics: list[int]
     takes_parts: bool = False
     """Whether the receiver can reassemble PART records. The flag is not sent if all TOPICS_MAX topics are used."""
@@ -113,7 +113,7 @@ class Wish(NamedTuple):
 def encode_wish(wish: Wish) -> bytes:
     """Encode a datagram subscription ("wish")."""
     topics = [*wish.topics, _TAKES_PARTS][:TOPICS_MAX] if wish.takes_parts else wish.topics
-    return _WISH.pack(wish.stamp, wish.resets) + struct.pack(f">{len(topics)}Q", *topics)
+    return _WISH.pack(wish.sent_ns, wish.resets) + struct.pack(f">{len(topics)}Q", *topics)
 
 
 def decode_wish(plain: bytes) -> Wish:
@@ -121,7 +121,7 @@ def decode_wish(plain: bytes) -> Wish:
     count, rest = divmod(len(plain) - _WISH.size, 8)
     if rest or not 0 <= count <= TOPICS_MAX or plain[0] >> 7:
         raise InvalidFrameError("datagram request with an invalid size or stamp")
-    stamp, resets = _WISH.unpack_from(plain)
+    sent_ns, resets = _WISH.unpack_from(plain)
     hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _WISH.size))
     topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_PARTS]
-    return Wish(stamp, resets, topics, len(topics) < count)
+    return Wish(sent_ns, resets, topics, len(topics) < count)

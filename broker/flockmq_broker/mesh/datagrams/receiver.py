@@ -1,7 +1,7 @@
 """The receiving end of datagram channels: renews this device's subscriptions ("wishes"), and delivers what arrives.
 
-A wish also keeps firewalls open, tells the origin this device's address, and carries the stamp by which the origin
-dates its bundles. Channels do not depend on links, so the first report after an outage needs no handshake.
+A wish also keeps firewalls open, tells the origin this device's address, and carries the time of sending, by which the
+origin dates its bundles. Channels do not depend on links, so the first report after an outage needs no handshake.
 """
 
 from __future__ import annotations

@@ -103,8 +103,8 @@ class DatagramSender:
                 if other.channel.device == channel.device and other is not receiver:
                     self.remove(other.channel)
         if receiver.clock is None or wish.resets:
-            receiver.clock = PeerClock(wish.stamp, now_ns)
-        receiver.clock.hear(wish.stamp, now_ns)
+            receiver.clock = PeerClock(wish.sent_ns, now_ns)
+        receiver.clock.hear(wish.sent_ns, now_ns)
         receiver.topics, receiver.wished_ns = set(wish.topics), now_ns
         receiver.takes_parts = wish.takes_parts
         return None if now_ns - receiver.value_ns < OVERDUE_MS * MS else channel.seal(b"")

@@ -1,8 +1,8 @@
 """A lower bound of another device's monotonic clock, with which a sender dates what it sends.
 
-A stamp was made before it arrived. So the other clock shows at least that stamp plus the time since its arrival. The
+A hello or ping says when it was sent, so the other clock shows at least that time plus the time since the arrival. The
 sender writes this bound into each bundle that expires, and the receiver subtracts it from its present. The difference
-includes every buffer and queue in between. It is too large by the delay of the quickest recent stamp, never too small.
+includes every buffer and queue in between. It is too large by the delay of the quickest recent ping, never too small.
 
 Assumes: the rates of two clocks differ by less than 1 / DRIFT_DIVISOR. On failure: a receiver whose clock was slower,
 or stood still, sees a time in its future, and has the sender `reset` the bound.
@@ -19,21 +19,21 @@ DRIFT_DIVISOR: Final = 1_000
 class PeerClock:
     """Computes a lower bound of another device's monotonic clock from a received timestamp and its time of arrival."""
 
-    __slots__ = ("_heard_ns", "_stamp_ns")
+    __slots__ = ("_heard_ns", "_sent_ns")
 
-    def __init__(self, stamp_ns: int, now_ns: int) -> None:
-        self._stamp_ns, self._heard_ns = stamp_ns, now_ns
+    def __init__(self, sent_ns: int, now_ns: int) -> None:
+        self._sent_ns, self._heard_ns = sent_ns, now_ns
 
-    def reset(self, stamp_ns: int, now_ns: int) -> None:
+    def reset(self, sent_ns: int, now_ns: int) -> None:
         """Base the lower bound of the other device's clock on this timestamp alone."""
-        self._stamp_ns, self._heard_ns = stamp_ns, now_ns
+        self._sent_ns, self._heard_ns = sent_ns, now_ns
 
-    def hear(self, stamp_ns: int, now_ns: int) -> None:
+    def hear(self, sent_ns: int, now_ns: int) -> None:
         """Use a timestamp from the other device if it raises the lower bound of that device's clock."""
-        if stamp_ns > self.at_least_ns(now_ns):
-            self.reset(stamp_ns, now_ns)
+        if sent_ns > self.at_least_ns(now_ns):
+            self.reset(sent_ns, now_ns)
 
     def at_least_ns(self, at_ns: int) -> int:
         """Return a lower bound of the other device's clock at the local time `at_ns`."""
         passed_ns = at_ns - self._heard_ns
-        return max(0, self._stamp_ns + passed_ns - abs(passed_ns) // DRIFT_DIVISOR)
+        return max(0, self._sent_ns + passed_ns - abs(passed_ns) // DRIFT_DIVISOR)

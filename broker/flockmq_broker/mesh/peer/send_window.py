@@ -56,7 +56,7 @@ _QUEUE_NS: Final = QUEUE_MS * MS
 class _SentPing(NamedTuple):
     """An unanswered ping, and the state of the link when it was sent."""
 
-    stamp: int
+    sent_ns: int
     sent_bytes: int
     delivered_bytes: int
     delivered_ns: int
@@ -119,7 +119,7 @@ class SendWindow:
 
     def ping_overdue_ns(self, at_ns: int) -> int:
         """Return how long before `at_ns` an empty link would have answered the oldest unanswered ping, or 0."""
-        return max(at_ns - self._pings[0].stamp - self.least_rtt_ns, 0) if self._pings else 0
+        return max(at_ns - self._pings[0].sent_ns - self.least_rtt_ns, 0) if self._pings else 0
 
     def needs_ping(self) -> bool:
         """Return whether a ping must be sent before the next record."""
@@ -147,7 +147,7 @@ class SendWindow:
             self._resize()
 
     def on_ping(self, now_ns: int) -> None:
-        """Record that a ping stamped `now_ns` is sent. Its answer will acknowledge all data that was sent before it."""
+        """Record that a ping is sent at `now_ns`. Its answer will acknowledge all data that was sent before it."""
         self.advance(now_ns)
         if len(self._pings) >= PINGS_MAX:
             self._pings.pop()  # the answer to the new ping covers this one
@@ -156,23 +156,23 @@ class SendWindow:
         )
         self._pinged_bytes, self._is_ping_due = self.sent_bytes, False
 
-    def on_pong(self, stamp: int, now_ns: int) -> None:
+    def on_pong(self, sent_ns: int, now_ns: int) -> None:
         """Count all that was sent before a ping as delivered, and adapt the window."""
         self.advance(now_ns)
-        while self._pings and self._pings[0].stamp <= stamp:
+        while self._pings and self._pings[0].sent_ns <= sent_ns:
             ping = self._pings.popleft()
             if self.delivered_bytes < self._drain_bytes <= ping.sent_bytes:
                 self._is_ping_due = True  # this ping measures the empty link
             has_data = ping.sent_bytes > self.delivered_bytes
             self.delivered_bytes, self._delivered_ns = ping.sent_bytes, now_ns
-            if ping.stamp == stamp:
+            if ping.sent_ns == sent_ns:
                 self._measure(ping, now_ns)
                 return
             if has_data:  # a ping without data may have preceded the hello, and was ignored
                 self._lossy_until_ns, self.is_limiting = now_ns + LOSSY_MS * MS, False
 
     def _measure(self, ping: _SentPing, now_ns: int) -> None:
-        rtt_ns = max(now_ns - ping.stamp, 0)
+        rtt_ns = max(now_ns - ping.sent_ns, 0)
         carried_bytes = ping.sent_bytes - ping.delivered_bytes
         self._update_least_rtt(rtt_ns, now_ns, is_busy=carried_bytes >= self.step_bytes)
         taken_ns = max(now_ns - ping.delivered_ns, 1)

@@ -29,39 +29,40 @@ if TYPE_CHECKING:
 class VersionVector:
     """The position and low-water mark of each stream, ordered by their last change."""
 
-    __slots__ = ("_hashes", "_log", "_stamps", "_streams", "changed", "hash", "stamp")
+    __slots__ = ("_hashes", "_log", "_revisions", "_streams", "changed", "hash", "revision")
 
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
         self.changed = log.changed
         """The streams whose position or low-water mark has changed since the last digest."""
-        self._stamps: dict[Stream, int] = {}
-        """By stream: the vector's change counter at the stream's last change, the most recent last."""
+        self._revisions: dict[Stream, int] = {}
+        """By stream: the vector's revision at the stream's last change, the most recent last."""
         self._hashes: dict[Stream, int] = {}
         self.hash = 0
-        self.stamp = 1
+        self.revision = 1
+        """Rises with each change of an entry, so that a digest lists only what is new to a neighbour."""
 
     def entry(self, stream: Stream) -> tuple[Position, Position]:
         """Return the position and the low-water mark of a stream."""
         return self._streams[stream].position, self._log.low_water_marks.get(stream, START)
 
-    def since(self, stamp: int) -> list[DigestEntry]:
-        """Return the entries that changed after `stamp`."""
+    def since(self, revision: int) -> list[DigestEntry]:
+        """Return the entries that changed after `revision`."""
         rows: list[DigestEntry] = []
-        for stream in reversed(self._stamps):
-            if self._stamps[stream] <= stamp:
+        for stream in reversed(self._revisions):
+            if self._revisions[stream] <= revision:
                 break
             position, low_water = self.entry(stream)
             rows.append((*stream, *position, *low_water))
         return rows
 
     def update(self) -> int:
-        """Stamp the changed streams, and return the hash of all entries."""
+        """Give each changed stream a new revision, and return the hash of all entries."""
         for stream in self.changed:
-            self.stamp += 1
-            self._stamps.pop(stream, None)
-            self._stamps[stream] = self.stamp
+            self.revision += 1
+            self._revisions.pop(stream, None)
+            self._revisions[stream] = self.revision
             new = entry_hash(stream, *self.entry(stream))
             self.hash = (self.hash - self._hashes.get(stream, 0) + new) & HASH_MASK
             self._hashes[stream] = new
@@ -86,7 +87,7 @@ class VersionVector:
     def forget(self, stream: Stream) -> None:
         """Remove a stream, if it is in the vector."""
         self.changed.pop(stream, None)
-        self._stamps.pop(stream, None)
+        self._revisions.pop(stream, None)
         self.hash = (self.hash - self._hashes.pop(stream, 0)) & HASH_MASK
 
     def digests(self, peer: Peer, retained: RetainedMap, *, settled: bool) -> list[Digest]:
@@ -95,7 +96,7 @@ class VersionVector:
         rows = self.since(peer.progress.sent_revision)
         if not peer.frame_builder.skips:
             vector_hash, rows = self._without_skips(rows)
-        peer.progress.mark_digest_sent(self.stamp)
+        peer.progress.mark_digest_sent(self.revision)
         pages = [
             rows[at : at + DIGEST_ENTRIES_MAX]
             for at in range(0, max(len(rows), 1), DIGEST_ENTRIES_MAX)
