@@ -80,7 +80,7 @@ class BodyAssembler:
         self._bodies: OrderedDict[tuple[str, str], _Body] = OrderedDict()
         """Incomplete bodies, the least recently extended first."""
         self._size_bytes = 0
-        self._held_bytes: Counter[str] = Counter()
+        self._bytes_by_sender: Counter[str] = Counter()
         """The size of the incomplete bodies, by sender."""
 
     def add(self, sender: str, topic: str, payload: bytes, now_s: float) -> bytes | None:
@@ -111,10 +111,10 @@ class BodyAssembler:
         body.changed_s = now_s
         self._bodies[key] = body
         self._size_bytes += body.size_bytes
-        self._held_bytes[sender] += body.size_bytes
+        self._bytes_by_sender[sender] += body.size_bytes
         self.drop_old(now_s)
         while self._size_bytes > JOINING_BYTES_MAX:
-            most = max(self._held_bytes, key=self._held_bytes.__getitem__)
+            most = max(self._bytes_by_sender, key=self._bytes_by_sender.__getitem__)
             self._drop(next(key for key in self._bodies if key[0] == most))
         return None
 
@@ -130,6 +130,6 @@ class BodyAssembler:
     def _drop(self, key: tuple[str, str]) -> None:
         size_bytes = self._bodies.pop(key).size_bytes
         self._size_bytes -= size_bytes
-        self._held_bytes[key[0]] -= size_bytes
-        if not self._held_bytes[key[0]]:
-            del self._held_bytes[key[0]]
+        self._bytes_by_sender[key[0]] -= size_bytes
+        if not self._bytes_by_sender[key[0]]:
+            del self._bytes_by_sender[key[0]]

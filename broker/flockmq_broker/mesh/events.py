@@ -363,10 +363,12 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.own_replaced, self.own = True, []
         self.own += newer.own
         if newer.own_held:
-            held_upto = self.own_held
+            replicated_upto = self.own_held
             for lane, upto in newer.own_held.items():
-                held_upto[lane] = max(upto, held_upto.get(lane, upto))
-            self.own = [own for own in self.own if own.position > held_upto.get(own.lane, START)]
+                replicated_upto[lane] = max(upto, replicated_upto.get(lane, upto))
+            self.own = [
+                own for own in self.own if own.position > replicated_upto.get(own.lane, START)
+            ]
         self.passed.update(newer.passed)
         self.tallies.update(newer.tallies)
         if newer.holes or newer.shortfalls or newer.forks:

@@ -104,7 +104,7 @@ table is full, the origins that have been silent longest are forgotten (`departu
 FORGOTTEN_BYTES: Final = 32 * 1024
 """Size of the Bloom filter of forgotten origins. With 20,000 names, its false-positive rate is 1 %."""
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Reliable bundles held for repair: 30 s of 5,000 messages a second at 200 bytes. A Pi Zero 2 has 512 MB."""
+"""Reliable bundles logged for repair: 30 s of 5,000 messages a second at 200 bytes. A Pi Zero 2 has 512 MB."""
 LOG_STREAM_BYTES_MAX: Final = 8 * 1024 * 1024
 """Log quota for one stream of another device while no device is absent or behind: half of the 16 MB that one device may
 cost another. At 1.6 MB a second it covers the five seconds that a power cut may lose."""

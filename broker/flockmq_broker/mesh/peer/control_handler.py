@@ -336,16 +336,16 @@ class ControlHandler:
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         state = self._state
-        for origin, lane, passed, sequence, held_incarnation, held_sequence in digest.entries:
+        for origin, lane, passed, sequence, low_incarnation, low_sequence in digest.entries:
             if not (
                 (
                     (origin, lane) in state.reliable_streams
                     or _is_valid_reliable_stream(origin, lane)
                 )
                 and 0 <= passed < 2 * INCARNATION_KNOWN_MAX
-                and 0 <= held_incarnation < 2 * INCARNATION_KNOWN_MAX
+                and 0 <= low_incarnation < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= sequence < INTEGER_MAX
-                and 0 <= held_sequence < INTEGER_MAX
+                and 0 <= low_sequence < INTEGER_MAX
             ):
                 raise InvalidFrameError("digest with an invalid stream or position")
         to_check = 0 if digest.more else len(peer.progress.entries) + len(state.reliable_streams)

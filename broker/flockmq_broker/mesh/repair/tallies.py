@@ -236,7 +236,7 @@ class Tallies:
             self.unstored[stream] = None
 
     def on_filled_uncounted(self, stream: Stream, after: Position, upto: Position) -> None:
-        """Discard the message counts for a missing range that held an unknown number of obsolete messages."""
+        """Discard the message counts for a missing range that contained an unknown number of obsolete messages."""
         shortfalls = self._shortfalls.get(stream, [])
         others = [
             shortfall

@@ -128,7 +128,7 @@ class MissingValues:
     def _next_device(self) -> str:
         state = self._state
         placeholder = state.retained.get(next(iter(state.retained.missing)))
-        assert placeholder is not None, "its place is held"
+        assert placeholder is not None, "a missing value has a placeholder"
         first = list(dict.fromkeys((*sorted(state.peers), placeholder.origin)))
         if self._tries <= len(first):
             return first[self._tries - 1]

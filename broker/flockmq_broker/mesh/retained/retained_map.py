@@ -463,8 +463,8 @@ class RetainedMap:
         if (current := self._entries.get(topic)) is None:
             tombstone = self.compacted.get(text_hash(topic))
             return tombstone is None or is_transient(tombstone[0])
-        held_ends_ns = self._expiring.get(topic, now_ns)
-        return is_transient(current.clock) and held_ends_ns <= now_ns + lifetime_ms * MS
+        current_ends_ns = self._expiring.get(topic, now_ns)
+        return is_transient(current.clock) and current_ends_ns <= now_ns + lifetime_ms * MS
 
     def _compact(self, topic: str, entry: RetainedEntry) -> None:
         if self._keeps_compacted:

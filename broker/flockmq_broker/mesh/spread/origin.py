@@ -432,12 +432,14 @@ class BundleBuilder:
             if isinstance(bundle, _LargeMessage):
                 bundle.place = 0
 
-    def restart_above(self, incarnation: int, not_held: list[EncodedBundle]) -> list[EncodedBundle]:
-        """Raise the incarnation, and return `not_held` renumbered in the new one, in the same order per lane."""
+    def restart_above(
+        self, incarnation: int, unreplicated: list[EncodedBundle]
+    ) -> list[EncodedBundle]:
+        """Raise the incarnation, and return `unreplicated` renumbered in the new one, in the same order per lane."""
         self.start_incarnation(incarnation)
         self.lost = True
         renumbered = []
-        for stored in not_held:
+        for stored in unreplicated:
             lane = stored.header.lane
             sequence = self._next.get(lane, 1)
             self._next[lane] = sequence + 1

@@ -4,7 +4,7 @@ Each part carries the record's number, its index and the number of parts. Parts 
 a broker between two devices can do that to frames. If a part is missing, the record is dropped when the next one
 starts, and repair fetches it again.
 
-A neighbour sends the parts of one record after the other, so the parts of at most one record are held.
+A neighbour sends the parts of one record after the other, so the parts of at most one record are buffered.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ class Skip(NamedTuple):
     """The encoded header of the last bundle."""
     bundles: int
     messages: int
-    """How many published messages the skipped bundles held (`counting.py`), or UNCOUNTED."""
+    """How many published messages the skipped bundles contained (`counting.py`), or UNCOUNTED."""
 
 
 def encode_skip(skip: Skip) -> bytes:
