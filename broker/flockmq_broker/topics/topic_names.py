@@ -187,7 +187,7 @@ def superseded_topic(*, site: str, kind: str, name: str) -> str:
 
 
 def superseded_count_topic(*, site: str, device: str, name: str, share: str) -> str:
-    """Topic of a superseded share of a counter, which has counts that its device's newest message lacks."""
+    """Topic of a superseded contribution to a counter, which has counts that its device's newest message lacks."""
     return _join(f"flock/v1/{_id(site)}/outdone-count", device, name, share)
 
 

@@ -84,7 +84,7 @@ def test_value_may_be_replaced_in_a_full_map(small_limits):
     assert not has_room(held, PROGRAMS)
 
 
-@pytest.mark.parametrize("share", TOPICS)
+@pytest.mark.parametrize("group", TOPICS)
 def test_growing_values_may_slightly_exceed_the_byte_limit(group):
     held = RetainedMap()
     counts = []
@@ -153,7 +153,7 @@ def test_programs_of_one_device_may_retain_as_much_as_in_release_0_3(size, expec
     assert held.has_room(TOPICS[CONTROL].format("a"), payload, writer="a")
 
 
-@pytest.mark.parametrize("share", [OWN, CONTROL])
+@pytest.mark.parametrize("group", [OWN, CONTROL])
 @pytest.mark.parametrize("size", [1, 60_000])
 def test_one_device_leaves_room_in_the_shares_of_flockmq(group, size):
     """Otherwise one program could keep out a setting, or a revocation."""

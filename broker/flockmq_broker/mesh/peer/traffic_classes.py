@@ -1,7 +1,7 @@
 """The classes of traffic to a neighbour, and the scheduler that divides a link among them.
 
-The scheduler is deficit round robin (Shreedhar and Varghese, 1996), except that the first class with a share left is
-always served. So a short burst goes strictly by priority, and under lasting load no class starves.
+The scheduler is deficit round robin (Shreedhar and Varghese, 1996), except that the first class with some of its
+quantum left is always served. So a short burst goes strictly by priority, and under lasting load no class starves.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ WITHOUT_CREDIT: Final = frozenset((TIMELY, TIMELY_TELEMETRY))
 """The classes that are also sent to a neighbour which grants no credit, because one of its own neighbours is slow."""
 
 _BY_PRIORITY: Final = [CONTROL, URGENT, NORMAL, TELEMETRY, BULK]
-_SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 16, 4, 2, 2, 4, 2, 1)]
+_QUANTUM_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 16, 4, 2, 2, 4, 2, 1)]
 """What each class may send in one round. The values are estimates, not measured."""
 
 
@@ -86,7 +86,7 @@ class Scheduler:
     __slots__ = ("_left_bytes",)
 
     def __init__(self) -> None:
-        self._left_bytes = _SHARES_BYTES.copy()
+        self._left_bytes = _QUANTUM_BYTES.copy()
 
     def choose(self, ready: list[int]) -> int:
         """Return one of the classes that have something to send, which are given in rising order."""
@@ -96,20 +96,20 @@ class Scheduler:
                 return traffic_class
         rounds = min(
             [
-                -left_bytes[traffic_class] // _SHARES_BYTES[traffic_class] + 1
+                -left_bytes[traffic_class] // _QUANTUM_BYTES[traffic_class] + 1
                 for traffic_class in ready
             ]
         )
-        for traffic_class, share_bytes in enumerate(_SHARES_BYTES):
+        for traffic_class, quantum_bytes in enumerate(_QUANTUM_BYTES):
             left_bytes[traffic_class] = min(
-                left_bytes[traffic_class] + rounds * share_bytes, share_bytes
+                left_bytes[traffic_class] + rounds * quantum_bytes, quantum_bytes
             )
         return self.choose(ready)
 
     def charge(self, traffic_class: int, size_bytes: int) -> None:
-        """Charge a record's size to the share of its traffic class."""
+        """Charge a record's size to the quantum of its traffic class."""
         self._left_bytes[traffic_class] -= size_bytes
 
     def reset(self) -> None:
         """Restore the full byte allowance of each traffic class, because nothing is queued."""
-        self._left_bytes = _SHARES_BYTES.copy()
+        self._left_bytes = _QUANTUM_BYTES.copy()

@@ -1,9 +1,10 @@
 """Reads back this device's own retained values from each new neighbour, before its newer ones overwrite them there.
 
 After a disk was replaced or restored, a device may publish a value that lacks what an earlier one had, such as part of
-its share of a counter. Last-writer-wins would then destroy the only complete copy. So the first record on each link
-requests the neighbour's version of these topics, which neighbours of every release answer. An older answer loses in the
-retained map as usual, but is kept here until the agent takes it and merges it. This read-back is called *recall*.
+its contribution to a counter. Last-writer-wins would then destroy the only complete copy. So the first record on each
+link requests the neighbour's version of these topics, which neighbours of every release answer. An older answer loses
+in the retained map as usual, but is kept here until the agent takes it and merges it. This read-back is called
+*recall*.
 
 A neighbour encodes its answer only when its link has room, from what it retains by then. So a neighbour that knows an
 earlier start of this device gets nothing that could replace these values until it has answered (`RecallWait`).
