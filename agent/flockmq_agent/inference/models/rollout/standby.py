@@ -45,25 +45,25 @@ class StandbyVersion:
 
     def __init__(self, retire: Callable[[LoadedVersion], None]) -> None:
         self._retire = retire
-        self._kept: tuple[Manifest, LoadedVersion] | None = None
+        self._standby: tuple[Manifest, LoadedVersion] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def keep(self, manifest: Manifest, version: LoadedVersion) -> None:
         """Keep a version until STANDBY_S have passed or memory is short."""
         self.end()
-        self._kept = manifest, version
+        self._standby = manifest, version
         self._check(STANDBY_S)
 
     def find(self, target: Manifest) -> LoadedVersion | None:
         """Return the standby version if its files and settings match a manifest; otherwise None."""
-        if self._kept is None:
+        if self._standby is None:
             return None
-        manifest, version = self._kept
+        manifest, version = self._standby
         return version if loads_alike(manifest, target) else None
 
     def end(self, unless: LoadedVersion | None = None) -> None:
         """Drop the standby version and stop its worker. If that version is `unless`, its worker keeps running."""
-        standby, self._kept = self._kept, None
+        standby, self._standby = self._standby, None
         if self._timer is not None:
             self._timer.cancel()
         if standby is not None and standby[1] is not unless:

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 logger = get_logger(__name__)
 
-KEPT: Final = "kept"
+PROTECTED_FILE: Final = "kept"
 _NAME: Final = re.compile(r"([0-9a-f]{64})(\.part)?")
 
 
@@ -78,7 +78,7 @@ class ContentStore:
         self._open: set[str] = set()
         consequence = "the files of the previous model version may be evicted"
         self._protected = StoredValue(
-            directory / KEPT, tuple[tuple[str, ...], ...], (), consequence
+            directory / PROTECTED_FILE, tuple[tuple[str, ...], ...], (), consequence
         )
         try:
             self._create_directory()

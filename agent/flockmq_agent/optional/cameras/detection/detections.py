@@ -19,7 +19,7 @@ from flockmq_agent.inference.models.label_files.label_notations import (
     clean_name,
 )
 from flockmq_agent.inference.models.label_files.reader import read_label_file
-from flockmq_agent.optional.cameras.geometry.overlaps import KEPT_MAX, overlaps
+from flockmq_agent.optional.cameras.geometry.overlaps import SURVIVORS_MAX, overlaps
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -37,7 +37,7 @@ __all__ = [
     "read_labels",
 ]
 
-DETECTIONS_MAX: Final = KEPT_MAX
+DETECTIONS_MAX: Final = SURVIVORS_MAX
 """Maximum detections per frame: as many as detection models return. Overlaps are computed for each pair."""
 SAME_MIN: Final = 0.8
 """Boxes with at least this overlap (IoU) are the same object. Two objects beside or behind each other overlap less. An

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 SUPPRESSED_MIN: Final = 0.45
 """Boxes of one class with at least this IoU are one object, as in YOLOv5 and YOLOX. Later YOLOs use 0.7, which leaves
 duplicate boxes on some people."""
-KEPT_MAX: Final = 300
+SURVIVORS_MAX: Final = 300
 """Maximum objects in an image, as in Ultralytics' models, RT-DETR and RF-DETR."""
 
 
@@ -44,7 +44,7 @@ def suppress(boxes: FloatArray, kinds: FloatArray, scores: FloatArray) -> npt.ND
     left = np.argsort(-scores, kind="stable")
     areas = (boxes[:, 2] - boxes[:, 0]) * (boxes[:, 3] - boxes[:, 1])
     survivors: list[int] = []
-    while left.size and len(survivors) < KEPT_MAX:
+    while left.size and len(survivors) < SURVIVORS_MAX:
         best, left = int(left[0]), left[1:]
         survivors.append(best)
         # Inlined, because `overlaps` takes four times as long for one box.

@@ -159,9 +159,9 @@ class ImagesPart(Part):
         is_new = frame is not None and frame.view.frame != asked.after
         return msgspec.msgpack.encode(frame) if is_new else b""
 
-    async def kept(self) -> list[StoredImage]:
+    async def stored_images(self) -> list[StoredImage]:
         """List the newest stored images of objects."""
-        result = await self._in_thread(self._album.kept)
+        result = await self._in_thread(self._album.stored_images)
         return (result or [])[:LISTED_MAX]
 
     async def read(self, name: str) -> bytes | None:

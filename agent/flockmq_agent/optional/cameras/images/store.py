@@ -70,7 +70,7 @@ class ImageStore:
         except FileNotFoundError:
             return None
 
-    def kept(self) -> list[StoredImage]:
+    def stored_images(self) -> list[StoredImage]:
         """List all stored images, the newest first."""
         images = []
         for path in self._files():

@@ -166,7 +166,9 @@ class ImageRoutes(Part):
             cameras += [
                 {"device": self._device, "sensor": name, "age": 0, "own": True} for name in shown
             ]
-            stored_images = [image._asdict() for image in await own.kept() if image.sensor in shown]
+            stored_images = [
+                image._asdict() for image in await own.stored_images() if image.sensor in shown
+            ]
         cameras.sort(key=lambda camera: (camera["device"], camera["sensor"]))
         return web.json_response({"cameras": cameras, "kept": stored_images})
 

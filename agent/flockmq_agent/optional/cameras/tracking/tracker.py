@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq_agent.optional.cameras.geometry.overlaps import KEPT_MAX, overlaps
+from flockmq_agent.optional.cameras.geometry.overlaps import SURVIVORS_MAX, overlaps
 from flockmq_agent.optional.cameras.tracking.motion import BoxMotion
 from flockmq_agent.sensors.tracking.assignment import assign
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.optional.cameras.detection.detections import Box, Detection
 
-TRACKS_MAX: Final = 2 * KEPT_MAX
+TRACKS_MAX: Final = 2 * SURVIVORS_MAX
 """Enough for all detections of two frames that have nothing in common."""
 REACH: Final = 0.4
 """Margin added to each side of a box, as a fraction of its size. Boxes up to their own width apart then match, but the

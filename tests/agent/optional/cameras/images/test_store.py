@@ -15,10 +15,10 @@ def keep(album, at_ms, size=50_000, number="seen-1"):
 
 def test_a_better_picture_replaces_the_first(tmp_path):
     album = ImageStore(tmp_path / "pictures", MB, 7)
-    assert album.kept() == []
+    assert album.stored_images() == []
     keep(album, 5)
     keep(album, 5, size=10)
-    [kept] = album.kept()
+    [kept] = album.stored_images()
     assert (kept.at_ms, kept.sensor, kept.kind) == (5, "door", "traffic-light")
     assert len(album.read(kept.name)) == 10
     assert album.read("../mesh.sqlite") is None
@@ -30,7 +30,7 @@ def test_the_oldest_go_if_there_is_no_room(tmp_path):
     for at_ms in range(60):
         keep(album, at_ms)
         assert sum(path.stat().st_size for path in (tmp_path / "pictures").iterdir()) <= MB
-    assert [kept.at_ms for kept in album.kept()] == list(range(59, 41, -1))
+    assert [kept.at_ms for kept in album.stored_images()] == list(range(59, 41, -1))
 
 
 def test_expired_images_are_deleted_in_batches(tmp_path):
@@ -40,8 +40,8 @@ def test_expired_images_are_deleted_in_batches(tmp_path):
         keep(album, at_ms, size=10)
     keep(album, 7 * DAY_MS, size=10)
     album.forget_aged(6 * DAY_MS)
-    assert len(album.kept()) == 16
+    assert len(album.stored_images()) == 16
     album.forget_aged(8 * DAY_MS)
-    assert len(album.kept()) == 16 - AGED_MAX
+    assert len(album.stored_images()) == 16 - AGED_MAX
     album.forget_aged(8 * DAY_MS)
-    assert [kept.at_ms for kept in album.kept()] == [7 * DAY_MS]
+    assert [kept.at_ms for kept in album.stored_images()] == [7 * DAY_MS]
