@@ -44,7 +44,7 @@ class EditWatcher:
 
     def __init__(self, folder: Path, settings: object) -> None:
         self._folder = folder
-        self._stamps: dict[Path, tuple[int, int]] = {}
+        self._revisions: dict[Path, tuple[int, int]] = {}
         self._device_files: set[Path] = set()
         self._devices_import_code = False
         self.follow(settings)
@@ -60,29 +60,29 @@ class EditWatcher:
             file.relative_to(self._folder).parts[0].removesuffix(".py") in modules
             for file in self._python_files()
         )
-        self._stamps = self._read_stamps()
+        self._revisions = self._read_revisions()
 
     async def next_edit(self) -> Edit:
         """Wait until files have changed, and have then stayed the same for one poll."""
-        previous = self._stamps
-        while (stamps := self._read_stamps()) == self._stamps or stamps != previous:
-            previous = stamps
+        previous = self._revisions
+        while (revisions := self._read_revisions()) == self._revisions or revisions != previous:
+            previous = revisions
             await asyncio.sleep(POLL_S)
-        files = sorted({file for file, _ in stamps.items() ^ self._stamps.items()})
-        self._stamps = stamps
+        files = sorted({file for file, _ in revisions.items() ^ self._revisions.items()})
+        self._revisions = revisions
         has_code = any(file.suffix == ".py" or file.name == REQUIREMENTS for file in files)
         has_settings = not self._device_files.isdisjoint(files)
         return Edit(files, has_settings or (has_code and self._devices_import_code), has_code)
 
-    def _read_stamps(self) -> dict[Path, tuple[int, int]]:
+    def _read_revisions(self) -> dict[Path, tuple[int, int]]:
         patterns = (REQUIREMENTS, "cases*.toml", *(f"*{suffix}" for suffix in MODEL_SUFFIXES))
         others = (file for pattern in patterns for file in self._folder.glob(pattern))
-        stamps = {}
+        revisions = {}
         for file in (*self._device_files, *self._python_files(), *others):
             with contextlib.suppress(OSError):
                 status = file.stat()
-                stamps[file] = status.st_mtime_ns, status.st_size
-        return stamps
+                revisions[file] = status.st_mtime_ns, status.st_size
+        return revisions
 
     def _python_files(self) -> Iterator[Path]:
         """Yield the files that the agent could import, without tests and virtual environments."""

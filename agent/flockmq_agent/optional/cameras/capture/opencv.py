@@ -132,8 +132,8 @@ class OpenCvSource:
         self.period_s = 1 / fps if source.kind is SourceKind.FILE else 0.0
         threads = _threads(pixels * fps, cameras)
         is_video = self._number(cv2.CAP_PROP_FOURCC) != SINGLE_THREADED
-        # MJPEG over HTTP has no time stamps, and FFmpeg makes some up.
-        self._has_stamps = source.kind is SourceKind.ADDRESS and (
+        # MJPEG over HTTP has no timestamps, and FFmpeg makes some up.
+        self._has_timestamps = source.kind is SourceKind.ADDRESS and (
             is_video or source.shown.startswith("rtsp")
         )
         if threads > 1 and is_video and source.kind is not SourceKind.DEVICE:
@@ -148,7 +148,7 @@ class OpenCvSource:
         until_s = time.monotonic() + READ_MS / 1000
         for _ in range(self._attempts):
             if self._capture.grab():
-                if self._has_stamps:  # OpenCV gives 0 for a frame without a stamp
+                if self._has_timestamps:  # OpenCV gives 0 for a frame without a timestamp
                     self.stamp_ns = round(self._number(cv2.CAP_PROP_POS_MSEC) * 1e6) or None
                 return True
             if time.monotonic() >= until_s:

@@ -98,7 +98,7 @@ class Frame(NamedTuple):
     is_live: bool = True
     """False for a frame of a recording."""
     is_stamped: bool = False
-    """Whether it has a time stamp, as the frames of a video stream do."""
+    """Whether it has a timestamp, as the frames of a video stream do."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,7 @@
-"""Measures how far a stream has fallen behind its own time stamps. This module does no I/O.
+"""Measures how far a stream has fallen behind its own timestamps. This module does no I/O.
 
-The frame that came soonest after its stamp is taken to have no lag. Its own delay cannot be seen, and is `delay_ms`.
+The frame that came soonest after its timestamp is taken to have no lag. Its own delay cannot be seen, and is
+`delay_ms`.
 """
 
 from __future__ import annotations
@@ -24,15 +25,17 @@ class StreamLag:
         self._last: tuple[int, int] | None = None
         self._in_time_ns = 0
 
-    def note(self, stamp_ns: int | None, now_ns: int) -> None:
-        """Note a frame's arrival. A stamp that is missing, stands still or jumps back leaves the lag as it is."""
-        if stamp_ns is not None:
-            last_stamp_ns, last_ns = self._last or (stamp_ns, now_ns)
-            if stamp_ns > last_stamp_ns:
-                growth_ns = round((now_ns - last_ns) * (1 - DRIFT)) - (stamp_ns - last_stamp_ns)
+    def note(self, timestamp_ns: int | None, now_ns: int) -> None:
+        """Note a frame's arrival. A timestamp that is missing, stands still or jumps back leaves the lag as it is."""
+        if timestamp_ns is not None:
+            last_timestamp_ns, last_ns = self._last or (timestamp_ns, now_ns)
+            if timestamp_ns > last_timestamp_ns:
+                growth_ns = round((now_ns - last_ns) * (1 - DRIFT)) - (
+                    timestamp_ns - last_timestamp_ns
+                )
                 self.lag_ns = max(self.lag_ns + growth_ns, 0)
-            if stamp_ns != last_stamp_ns or self._last is None:
-                self._last = stamp_ns, now_ns
+            if timestamp_ns != last_timestamp_ns or self._last is None:
+                self._last = timestamp_ns, now_ns
         if self.lag_ns < BEHIND_NS:
             self._in_time_ns = now_ns
         self.is_stuck = now_ns - self._in_time_ns >= STUCK_NS
