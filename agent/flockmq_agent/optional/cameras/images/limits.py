@@ -15,7 +15,7 @@ SEND_S: Final = 10.0
 """Interval between a camera's published images; also chosen for weak radio links."""
 HOLD_S: Final = 10.0
 """How long an improved image waits for an even better one before it is written. A killed device loses such images."""
-HELD_MAX: Final = 64
+PENDING_IMAGES_MAX: Final = 64
 """Maximum pending images, at up to 200 KB each. More objects are seldom in sight; the oldest image is then written."""
 AGED_MAX: Final = 10
 """Maximum images deleted at once because of their age, so that a brief clock jump deletes few."""

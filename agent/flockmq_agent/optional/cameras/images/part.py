@@ -28,11 +28,11 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.optional.cameras.images.limits import (
     BYTES_MAX,
-    HELD_MAX,
     HOLD_S,
     LISTED_MAX,
     LIVE_SENT_BYTES_MAX,
     LIVE_SENT_SIDE_MAX,
+    PENDING_IMAGES_MAX,
     SEND_S,
     SENT_BYTES_MAX,
     SENT_SIDE_MAX,
@@ -187,7 +187,7 @@ class ImagesPart(Part):
             for at, (key, pending) in enumerate(self._pending.items())
             if key in gone
             or now_s - pending.since_s >= HOLD_S
-            or at < len(self._pending) - HELD_MAX
+            or at < len(self._pending) - PENDING_IMAGES_MAX
         ]
         if ready:
             await self._in_thread(self._write, ready)

@@ -81,7 +81,7 @@ class StopLog:
         self._newest: dict[str, CommandPublishedEvent] = {}
         self._waiting: deque[_Change] = deque()
         self._changed = asyncio.Event()
-        self._held: dict[str, StopRecord] = {}
+        self._deferred: dict[str, StopRecord] = {}
         """By topic: the last change for which there was no room."""
         self._used_bytes = 0
         self._renewal_s = 0.0
@@ -113,7 +113,7 @@ class StopLog:
             released_by=released_by,
         )
         if len(self._waiting) >= WAITING_MAX:
-            self._hold(self._waiting.popleft().record)
+            self._defer(self._waiting.popleft().record)
         self._waiting.append(_Change(record, event, self._moment_of(event)))
         self._changed.set()
 
@@ -145,11 +145,12 @@ class StopLog:
     async def answer(self, request: Request) -> bytes:
         """Answer a `StopsQuery` with a list of records."""
         query = msgspec.json.decode(request.payload, type=StopsQuery)
-        held_stops = [
-            StoredStop(record.at_ms, msgspec.json.encode(record)) for record in self._held.values()
+        deferred_stops = [
+            StoredStop(record.at_ms, msgspec.json.encode(record))
+            for record in self._deferred.values()
         ]
         stops = await self._recorder.read_stops(query.before_ms, query.count)
-        stops += [stop for stop in held_stops if stop.at_ms < query.before_ms]
+        stops += [stop for stop in deferred_stops if stop.at_ms < query.before_ms]
         contents = deque((stop.content for stop in stops), query.count)
         size = sum(map(len, contents))
         while size > STOPS_BYTES_MAX:
@@ -169,20 +170,24 @@ class StopLog:
         return record.state != "go" and self._used_bytes < DETAILED_BYTES_MAX
 
     def _record(self, change: _Change) -> None:
-        record = self._counted(change.record)
+        record = self._replacing_deferred(change.record)
         if self._has_details(record) and self._store(_detailed(record, change), DETAILED_BYTES_MAX):
             return
         bytes_max = MINUTE_BYTES_MAX + (RELEASES_BYTES_MAX if record.released_by else 0)
         if not self._store(_brief(record), bytes_max):
-            self._hold(record)
+            self._defer(record)
 
-    def _counted(self, record: StopRecord) -> StopRecord:
-        """Return a record that takes the place of the one that is held."""
-        held_record = self._held.pop(record.topic, None)
-        return record if held_record is None else replace(record, skipped=held_record.skipped + 1)
+    def _replacing_deferred(self, record: StopRecord) -> StopRecord:
+        """Return a record that replaces the deferred one of its topic, and counts that one as skipped."""
+        deferred_record = self._deferred.pop(record.topic, None)
+        return (
+            record
+            if deferred_record is None
+            else replace(record, skipped=deferred_record.skipped + 1)
+        )
 
-    def _hold(self, record: StopRecord) -> None:
-        self._held[record.topic] = _brief(self._counted(record))
+    def _defer(self, record: StopRecord) -> None:
+        self._deferred[record.topic] = _brief(self._replacing_deferred(record))
 
     def _store(self, record: StopRecord, bytes_max: int) -> bool:
         content = msgspec.json.encode(record)
@@ -194,9 +199,9 @@ class StopLog:
 
     def _renew(self) -> None:
         self._used_bytes, self._renewal_s = 0, time.monotonic() + 60
-        for record in self._held.values():
+        for record in self._deferred.values():
             self._store(record, MINUTE_BYTES_MAX)
-        self._held.clear()
+        self._deferred.clear()
 
 
 def _brief(record: StopRecord) -> StopRecord:
