@@ -310,7 +310,7 @@ class Device(Startable):
     async def _stop(self) -> None:
         for close in self._close_on_stop:
             close()
-        await self._parts.require(OperationsPart).finish_held()
+        await self._parts.require(OperationsPart).apply_waiting()
         await self._parts.stop()
         await self._context.calls.close()
         try:
@@ -356,7 +356,7 @@ class Device(Startable):
             warn_not_started(self._name, f"the message on {topic}")
         await self.node.publish(topic, payload, qos=qos, retained=retain)
         if qos:
-            await self._parts.require(OperationsPart).wait_if_held(topic, payload)
+            await self._parts.require(OperationsPart).wait_for_effect(topic, payload)
 
     async def report_obstacle(
         self,

@@ -16,11 +16,11 @@ from flockmq_agent.fleet.readings.part import ReadingsPart
 from flockmq_agent.operations.acceptance import Acceptance
 from flockmq_agent.operations.applied_ids import AppliedIds
 from flockmq_agent.operations.counters import FleetCounters
-from flockmq_agent.operations.held import HeldOperations
 from flockmq_agent.operations.obstacles import ReportedObstacles
 from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.operations.sets import SharedSets
 from flockmq_agent.operations.tables import SharedTables
+from flockmq_agent.operations.waiting import WaitingOperations
 from flockmq_agent.world import shared_obstacles
 from flockmq_agent.world.kinds import counters
 from flockmq_broker.mesh.clock import HybridClock
@@ -227,7 +227,7 @@ PLANTS: Final = {
     ),
     "reset-before-catching-up": PlantedBug(
         "a set, a clear or a removal acts before its device has caught up",
-        "shift", HeldOperations, "must_hold", returns(value=False),
+        "shift", WaitingOperations, "must_enqueue", returns(value=False),
     ),
     "waiting-undoes-later": PlantedBug(
         "an operation that has waited also undoes what others have written since its acknowledgement",

@@ -3,7 +3,7 @@
 The node calls it while it publishes the agent's message, so the effect is part of the same turn and the same commit.
 The acknowledgement follows that commit, and at QoS 2 the session's record of the message is in it, too. While the mesh
 is full, the node holds the client back as for any other message. While the device catches up, some operations are
-stored and applied later (`held.py`). A Python program waits for their effect, so that it reads its own writes.
+stored and applied later (`waiting.py`). A Python program waits for their effect, so that it reads its own writes.
 
 An invalid operation changes nothing, and raises `OperationRefused`. The node passes that on to the client, and
 publishes it on `REFUSED_TOPIC`. Since a client may ignore both, the latest of these messages are problems, too.
@@ -30,9 +30,9 @@ from flockmq_agent.core.parts.protocols import CatchesUp
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.operations.earlier_devices import older_device_problems
-from flockmq_agent.operations.held import HeldOperations
 from flockmq_agent.operations.input_warnings import InputWarnings
 from flockmq_agent.operations.partition_notes import PartitionNotes
+from flockmq_agent.operations.waiting import WaitingOperations
 from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.api.errors import Refused, StoreFailed
 from flockmq_broker.api.node import seconds_to_tick
@@ -124,7 +124,7 @@ class OperationsPart(Part):
         """The end of the last operation that took further turns. Such operations end in their order."""
         self._warnings = context.parts.require(InputWarnings)
         self._catch_up = context.parts.require(CatchesUp)
-        self._held = HeldOperations(context, self._apply, self._catch_up.is_worth_waiting)
+        self._waiting = WaitingOperations(context, self._apply, self._catch_up.is_worth_waiting)
         self._partitions = PartitionNotes(self._node.operation_values)
         self._node.serve_operations(self._on_message)
         context.calls.serve(OPERATION_SERVICE, self._on_call)
@@ -156,27 +156,27 @@ class OperationsPart(Part):
                 if time.monotonic() > deadline_s:
                     raise
             await asyncio.sleep(RETRY_S)
-        await self._effect_stored(unfinished or self._held.outcome_of(operation))
+        await self._effect_stored(unfinished or self._waiting.outcome_of(operation))
 
-    async def wait_if_held(self, topic: str, payload: Payload) -> None:
-        """Wait for the effect of a message that a Python program has published, if it is a held operation."""
-        if self._held and is_operation(topic):
+    async def wait_for_effect(self, topic: str, payload: Payload) -> None:
+        """Wait for the effect of a message that a Python program has published, if it is a waiting operation."""
+        if self._waiting and is_operation(topic):
             operation = read_operation(topic, payload_bytes(payload), self._node.device)
-            await self._effect_stored(self._held.outcome_of(operation))
+            await self._effect_stored(self._waiting.outcome_of(operation))
 
     def is_outdated(self, topic: str) -> bool:
         """Return whether a waiting operation may yet change the value on a topic."""
-        return self._held.is_outdated(topic)
+        return self._waiting.is_outdated(topic)
 
     def delays_agents(self) -> bool:
         """Return whether an agent may be waiting for this device to apply or acknowledge an operation."""
         is_busy = self._unfinished is not None and not self._unfinished.done()
-        return is_busy or bool(self._held) or self._node.delays_clients
+        return is_busy or bool(self._waiting) or self._node.delays_clients
 
-    async def finish_held(self) -> None:
-        """Apply the held operations. Call this before the parts stop, since clearing a table needs their tasks."""
+    async def apply_waiting(self) -> None:
+        """Apply the waiting operations. Call this before the parts stop, since clearing a table needs their tasks."""
         before = self._partitions.problem
-        await self._held.finish()
+        await self._waiting.finish()
         if self._partitions.problem is not before:
             self._partitions.keep_for_next_start()
 
@@ -185,7 +185,7 @@ class OperationsPart(Part):
 
     async def start(self) -> None:
         self._partitions.restore()
-        self._held.start()
+        self._waiting.start()
 
     def runs(self) -> PartTasks:
         return {"operations": self._keep_checking}
@@ -209,8 +209,10 @@ class OperationsPart(Part):
             raise Refused("the device is loading its state; publish when it has started")
         if operation.warning is not None:
             self._warnings.warn(operation.topic, operation.warning)
-        if self._held.must_hold(operation):
-            self._held.hold(operation, payload, self.writers[operation.kind].seen_by(operation))
+        if self._waiting.must_enqueue(operation):
+            self._waiting.enqueue(
+                operation, payload, self.writers[operation.kind].seen_by(operation)
+            )
             return None
         return self._apply(operation)
 

@@ -5,7 +5,7 @@ built only while a client subscribes to it. The part also copies each retained v
 world.
 
 A value that becomes empty is published, but does not stay retained, so finished names do not accumulate. A subscriber
-that names it gets the empty value from `current`. A value is not published while operations on its name are held.
+that names it gets the empty value from `current`. A value is not published while operations on its name are waiting.
 
 Some values change without a message: a device falls silent, or a lifetime ends. So all are compared once a second, too.
 """
@@ -26,9 +26,9 @@ from flockmq_agent.contract.local_topics import AGENTS_TOPIC, OBSTACLES_TOPIC
 from flockmq_agent.contract.typed_names import id_for, read_name
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
-    HeldOperationsAppliedEvent,
     RecordsChangedEvent,
     ValuesChangedEvent,
+    WaitingOperationsAppliedEvent,
 )
 from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.world.kinds.obstacles import obstacle_list
@@ -80,7 +80,7 @@ class MergedValuesPart(Part):
             "resources": self._on_resources,
             "obstacle": self._on_obstacle,
             RecordsChangedEvent: self._on_records,
-            HeldOperationsAppliedEvent: self._on_held_applied,
+            WaitingOperationsAppliedEvent: self._on_waiting_applied,
         }
 
     async def start(self) -> None:
@@ -112,7 +112,7 @@ class MergedValuesPart(Part):
         if self._world.tables.is_watched:
             self._compare_soon()
 
-    def _on_held_applied(self, _: HeldOperationsAppliedEvent) -> None:
+    def _on_waiting_applied(self, _: WaitingOperationsAppliedEvent) -> None:
         self._values = ()  # an earlier comparison may have seen the value without publishing it
         self._compare()
 

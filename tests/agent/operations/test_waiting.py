@@ -12,7 +12,7 @@ import pytest
 from flockmq.testing import network, until
 from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.device import Device
-from flockmq_agent.operations import held
+from flockmq_agent.operations import waiting
 from flockmq_agent.operations.counters import FleetCounters
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.mqtt import packets
@@ -146,7 +146,7 @@ async def test_without_a_link_operations_act_as_in_a_partition_and_the_status_sa
 async def test_device_without_neighbours_waits_for_nothing():
     async with swarm("robot") as fleet:
         await fleet.restart("robot")
-        async with asyncio.timeout(held.POLL_S / 2):
+        async with asyncio.timeout(waiting.POLL_S / 2):
             await fleet.device("robot").set_count("deliveries", 3)
         assert not notes(fleet)
 
@@ -246,8 +246,8 @@ async def test_operation_before_the_start_does_not_wait_for_ever(tmp_path):
     await device.stop()
 
 
-@pytest.mark.parametrize("is_still_held", [False, True])
-async def test_held_addition_at_qos_2_counts_once_if_it_is_resent(is_still_held):
+@pytest.mark.parametrize("is_still_waiting", [False, True])
+async def test_waiting_addition_at_qos_2_counts_once_if_it_is_resent(is_still_waiting):
     session = {"clean": False, "values": [(SESSION_EXPIRY, 600)]}
     addition = [("count/deliveries/add", b"2")]
     async with robot_that_has_just_started() as fleet:
@@ -255,7 +255,7 @@ async def test_held_addition_at_qos_2_counts_once_if_it_is_resent(is_still_held)
         async with agent_of(fleet, **session) as client:
             publish_all(client, addition, 2)
             await client.expect(packets.PUBREC)
-        if not is_still_held:
+        if not is_still_waiting:
             await fleet.heal()
             await asyncio.sleep(0.1)
         await fleet.restart("robot")
@@ -288,7 +288,7 @@ async def test_program_reads_what_it_has_published():
 
 
 async def test_full_queue_refuses_qos_0_and_makes_other_senders_wait(monkeypatch):
-    monkeypatch.setattr(held, "HELD_BYTES_MAX", held.ENTRY_BYTES + 10)
+    monkeypatch.setattr(waiting, "WAITING_BYTES_MAX", waiting.ENTRY_BYTES + 10)
     async with robot_that_has_just_started() as fleet:
         await send(fleet, "robot", "count/deliveries/set", "0", qos=0)
         with pytest.raises(ValueError, match="waiting for the device to catch up"):

@@ -27,7 +27,7 @@ import msgspec
 from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
-from flockmq_agent.core.parts.events import HeldOperationsAppliedEvent
+from flockmq_agent.core.parts.events import WaitingOperationsAppliedEvent
 from flockmq_agent.operations.acceptance import (
     BRIEF_WAIT_MS,
     Acceptance,
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 logger = get_logger(__name__)
 
-HELD_BYTES_MAX: Final = 32 * 2**20
+WAITING_BYTES_MAX: Final = 32 * 2**20
 """Memory for waiting operations. An agent that clears and refills all tables needs 24 MiB."""
 ENTRY_BYTES: Final = 1_024
 """The memory of a waiting operation without its payload. An estimate."""
@@ -56,7 +56,7 @@ SLICE_OPERATIONS: Final = 64
 SLICE_PAUSE_S: Final = 0.001
 """Obstacles pass between two slices. Each slice costs a sync, so slices are larger than those of a clearing."""
 _STORED: Final = "held "
-"""The prefix of the names of stored values. The name ends with the operation's serial number."""
+"""The prefix of the names of stored values, as released. The name ends with the operation's serial number."""
 
 
 class _StoredOperation(msgspec.Struct, array_like=True):
@@ -70,7 +70,7 @@ class _StoredOperation(msgspec.Struct, array_like=True):
 
 
 @dataclass(slots=True)
-class _Held:
+class _WaitingOperation:
     number: int
     operation: Operation
     payload: bytes
@@ -83,7 +83,7 @@ class _Held:
     """Set if a Python program waits for the effect."""
 
 
-class HeldOperations:
+class WaitingOperations:
     """The waiting operations of one device. They are passed to `apply` once `must_wait` is false."""
 
     def __init__(
@@ -101,7 +101,7 @@ class HeldOperations:
         """The subjects of the operations whose effects are not in the world yet."""
         self._damaged: list[int] = []
         """The numbers of the stored operations that cannot be read. `start` deletes them."""
-        self._queues: dict[str, deque[_Held]] = {}
+        self._queues: dict[str, deque[_WaitingOperation]] = {}
         """By the subject of their operations."""
         self._number = self._size_bytes = 0
         self._is_stopping = False
@@ -113,7 +113,7 @@ class HeldOperations:
         """Return whether any operation is waiting."""
         return bool(self._queues)
 
-    def must_hold(self, operation: Operation) -> bool:
+    def must_enqueue(self, operation: Operation) -> bool:
         """Return whether an operation must wait, for the device or for an earlier operation on its name."""
         if self._queues and operation.subject in self._queues:
             return True
@@ -125,14 +125,14 @@ class HeldOperations:
             return topic.removeprefix(self._site_prefix).rpartition("/")[0] in self._outdated
         return topic.startswith(PREFIX) and topic.removeprefix(PREFIX) in self._outdated
 
-    def hold(self, operation: Operation, payload: bytes, seen: SeenWrites) -> None:
+    def enqueue(self, operation: Operation, payload: bytes, seen: SeenWrites) -> None:
         """Queue an operation, and store it with this turn.
 
         Raises:
             Refused: The queues are full, and the sender can wait.
             OperationRefused: The queues are full, and the operation has QoS 0.
         """
-        if self._size_bytes + ENTRY_BYTES + len(payload) > HELD_BYTES_MAX:
+        if self._size_bytes + ENTRY_BYTES + len(payload) > WAITING_BYTES_MAX:
             reason = "too many operations are waiting for the device to catch up"
             if operation.is_awaited:
                 raise Refused(reason)
@@ -141,7 +141,7 @@ class HeldOperations:
         clocks, until_s = self._read_clocks(), time.monotonic() + CATCH_UP_S
         stored = _StoredOperation(operation.topic, payload, operation.by, time.time(), clocks, seen)
         self._node.operation_values.set(f"{_STORED}{self._number}", msgspec.msgpack.encode(stored))
-        self._append(_Held(self._number, operation, payload, clocks, seen, until_s))
+        self._append(_WaitingOperation(self._number, operation, payload, clocks, seen, until_s))
         self.start()
 
     def outcome_of(self, operation: Operation) -> asyncio.Future[None] | None:
@@ -159,7 +159,7 @@ class HeldOperations:
         while self._damaged:
             self._node.operation_values.set(f"{_STORED}{self._damaged.pop()}", None)
         if self._queues and not self._is_stopping and (self._task is None or self._task.done()):
-            self._task = start_task(self._apply_all(), "held operations")
+            self._task = start_task(self._apply_all(), "waiting operations")
 
     async def finish(self) -> None:
         """Apply the operations now. Those that are left after OPERATION_S stay stored for the next start."""
@@ -186,12 +186,14 @@ class HeldOperations:
                 continue
             clocks = stored.clocks or ClockReading(max(1, int(stored.accepted_s * 1_000)))
             until_s = time.monotonic() + CATCH_UP_S
-            self._append(_Held(number, operation, stored.payload, clocks, stored.seen, until_s))
+            self._append(
+                _WaitingOperation(number, operation, stored.payload, clocks, stored.seen, until_s)
+            )
 
     def _read_clocks(self) -> ClockReading:
         return ClockReading(self._local_device.now_ms(), self._boot, uptime_ms())
 
-    def _append(self, pending: _Held) -> None:
+    def _append(self, pending: _WaitingOperation) -> None:
         self._queues.setdefault(pending.operation.subject, deque()).append(pending)
         self._outdated.add(pending.operation.subject)
         self._node.withhold_values(self.is_outdated)
@@ -216,12 +218,12 @@ class HeldOperations:
         await self._node.delivered()
         if subject not in self._queues:
             self._outdated.discard(subject)
-            self._emit(HeldOperationsAppliedEvent())
+            self._emit(WaitingOperationsAppliedEvent())
 
-    def _is_due(self, pending: _Held) -> bool:
+    def _is_due(self, pending: _WaitingOperation) -> bool:
         return self._is_stopping or time.monotonic() >= pending.until_s or not self._must_wait()
 
-    async def _apply_slice(self, queue: deque[_Held]) -> None:
+    async def _apply_slice(self, queue: deque[_WaitingOperation]) -> None:
         lags_ms = self._node.neighbour_lags_ms(within_ms=BRIEF_WAIT_MS)
         for _ in range(min(SLICE_OPERATIONS, len(queue))):
             pending, may_lag = queue[0], self._node.clock_may_lag
@@ -241,7 +243,9 @@ class HeldOperations:
             else:
                 self._end_first(queue)
 
-    def _end_first(self, queue: deque[_Held], refusal: OperationRefused | None = None) -> None:
+    def _end_first(
+        self, queue: deque[_WaitingOperation], refusal: OperationRefused | None = None
+    ) -> None:
         pending = queue.popleft()
         if not queue:
             del self._queues[pending.operation.subject]
