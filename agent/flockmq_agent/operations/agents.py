@@ -1,10 +1,15 @@
-"""The failure detector for the agents of this device.
+"""Watches the heartbeats of a device's agents, so that the fleet notices when a user's program has crashed or hangs.
 
-Their heartbeats stay on the device, and only their states travel, in `Resources`. Names and states are stored, so an
-agent that does not return after a restart of its device is lost, too.
+The device's own heartbeat (`fleet/telemetry/heartbeat.py`) cannot show that, since flockmq runs on without the program.
 
-An agent with a single loop sends no heartbeat while it waits for its device. The device cannot tell which agent has
-sent an operation, so the timeouts of all agents begin anew after it has delayed one, or has stood still itself.
+1. The agent publishes on `local/flockmq/agent/{name}/heartbeat`, and `part.py` calls `LocalAgents.heartbeat`. The agent
+   is now `up`. This message stays on the device, so an agent may send it often at no cost to the radio.
+2. Once a second, `check` marks the agents as `lost` that have been silent for their timeout, five seconds by default.
+   An agent that ends on purpose says `goodbye` instead, and is forgotten.
+3. Only these states travel. They are part of `Resources`, the report that the device publishes regularly on
+   `flock/v1/{site}/resources/{device}`, and at once when a state changes. From there they reach every device's world.
+
+The states are also stored, so an agent that does not return after a restart of its device is lost, too.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -26,12 +31,9 @@ from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import LastHeartbeat
-from flockmq_agent.operations.part import (
-    CHECK_S,
-    HarmlessRefusal,
-    OperationsPart,
-    StateWriter,
-)
+from flockmq_agent.operations.part import CHECK_S, OperationsPart
+from flockmq_agent.operations.refusals import HarmlessRefusal
+from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.kinds.agents import KIND
 
 if TYPE_CHECKING:
@@ -41,11 +43,11 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
 
-_STORED: Final = "agent "
-"""The prefix of the names of stored values."""
+_STORED_PREFIX: Final = "agent "
+"""An agent is stored in the node's database under this prefix and its id."""
 DEPARTED_MAX: Final = 256
-"""The latest goodbyes that a device recognises if they are repeated, as by a will. An estimate."""
-EXCUSED_S: Final = 30.0
+"""How many goodbyes a device remembers, so that it accepts their repetition by an MQTT will. An estimate."""
+GRACE_S_MAX: Final = 30.0
 """The most by which delays extend a timeout, so that an overloaded device still notices a dead agent. It exceeds the
 waits for catching up, for a full mesh and for clearing all tables together."""
 CONSEQUENCES_S: Final = 60.0
@@ -58,63 +60,75 @@ class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
     timeout_s: float
     state: Literal["up", "lost"]
     name: str = ""
-    """Its name, if that is no id."""
+    """The name as the user typed it, such as `Rover_1`; empty if that is a valid id already."""
 
 
 class LocalAgents(StateWriter):
-    """The agents that have sent heartbeats to one device, and no goodbye."""
+    """The failure detector for the agents that have sent heartbeats to this device, and no goodbye.
+
+    It is the writer for operations of the kind `agent`, whose verbs are the methods `heartbeat` and `goodbye`.
+    """
 
     def __init__(self, context: PartContext) -> None:
         super().__init__(context, KIND)
-        self._stored = context.node.operation_values
+        self._store = context.node.operation_values
         self._must_announce = False
         """Whether other devices may lack the states of the agents."""
         self._agents: dict[str, _Agent] = {}
-        """By id, which is all that releases up to 0.9.0 can read."""
-        self._heard_s: dict[str, float] = {}
-        """When each agent was last heard, if that was since the start."""
+        """The agents by id: the form of a name that is valid in the fleet's topics, and that all releases can read."""
+        self._last_seen_s: dict[str, float] = {}
+        """The monotonic time of each agent's last heartbeat. One that was restored from disk has none at first."""
         self._first_check_s = math.inf
-        """When the timeouts of the other agents have begun."""
+        """When `check` first ran. The timeouts of restored agents count from then."""
         self._operations = context.parts.require(OperationsPart)
         self._checked_s = time.monotonic()
         self._delayed_until_s = 0.0
         """The latest time at which an agent may have been waiting for this device."""
         self._departed: deque[str] = deque(maxlen=DEPARTED_MAX)
-        for name, value in self._stored.restored(_STORED).items():
+        for agent_id, value in self._store.restored(_STORED_PREFIX).items():
             with suppress(msgspec.DecodeError):
-                self._agents[name] = msgspec.json.decode(value, type=_Agent)
-
-    def listens(self) -> Listeners:
-        return {LinkChangedEvent: self._on_link}
-
-    def resources(self, resources: Resources) -> Resources:
-        self._must_announce = False
-        states = {key: agent.state for key, agent in self._agents.items()}
-        names = {key: agent.name for key, agent in self._agents.items() if agent.name}
-        return msgspec.structs.replace(resources, agents=states, agent_names=names)
+                self._agents[agent_id] = msgspec.json.decode(value, type=_Agent)
 
     def heartbeat(self, name: str, timeout_s: float) -> None:
-        """Note that an agent is alive. On a full device, it takes the place of the agent that was lost first."""
-        key = id_for(name)
-        if key not in self._agents and len(self._agents) >= AGENTS_MAX:
-            lost = [agent_id for agent_id, agent in self._agents.items() if agent.state == "lost"]
-            if not lost:
-                raise OperationRefused(
-                    f"this device already has {AGENTS_MAX} agents, so {name} is not watched",
-                    "keep an agent's name across restarts, and publish a goodbye for agents that have ended",
-                )
-            self.goodbye(min(lost, key=lambda agent_id: self._heard_s.get(agent_id, 0.0)))
-        self._heard_s[key] = time.monotonic()
-        self._set(key, _Agent(timeout_s, "up", unless_id(name)))
+        """Note that an agent is alive. Its first heartbeat registers it, and each one sets its timeout anew."""
+        agent_id = id_for(name)
+        if agent_id not in self._agents and len(self._agents) >= AGENTS_MAX:
+            self._make_room_for(name)
+        self._last_seen_s[agent_id] = time.monotonic()
+        self._update(agent_id, _Agent(timeout_s, "up", unless_id(name)))
+
+    def check(self) -> None:
+        """Mark the agents as lost that have been silent for too long, unless the device has caused their silence.
+
+        An agent with a single loop sends no heartbeat while it waits for an acknowledgement. If a slow disk makes it
+        wait for eight seconds, it exceeds a timeout of five although it is healthy. The device cannot tell which agent
+        is waiting, so all timeouts begin anew after it has delayed an operation, or has stood still itself.
+        """
+        now_s = time.monotonic()
+        if self._operations.delays_agents() or now_s - self._checked_s > 2 * CHECK_S:
+            self._delayed_until_s = now_s + CHECK_S
+        self._checked_s = now_s
+        self._first_check_s = min(self._first_check_s, now_s)
+        for agent_id, agent in self._agents.items():
+            last_seen_s = self._last_seen_s.get(agent_id, self._first_check_s)
+            grace_until_s = min(self._delayed_until_s, last_seen_s + GRACE_S_MAX)
+            if now_s - max(last_seen_s, grace_until_s) > agent.timeout_s:
+                self._update(agent_id, _Agent(agent.timeout_s, "lost", agent.name))
+        self._announce()
 
     def goodbye(self, name: str) -> None:
-        """Forget an agent. Raises HarmlessRefusal if only other devices have known it."""
-        self._heard_s.pop(key := id_for(name), None)
-        if self._agents.pop(key, None):
-            self._stored.set(_STORED + key, None)
-            self._departed.append(key)
+        """Forget an agent, so that its silence is no problem.
+
+        Raises:
+            HarmlessRefusal: The agent belongs to another device, which would go on watching it.
+        """
+        agent_id = id_for(name)
+        self._last_seen_s.pop(agent_id, None)
+        if self._agents.pop(agent_id, None):
+            self._store.set(_STORED_PREFIX + agent_id, None)
+            self._departed.append(agent_id)
             self._announce_soon()
-        elif key not in self._departed:
+        elif agent_id not in self._departed:
             for device, agent in self._world.snapshot().agents(time.monotonic_ns()):
                 if agent == name and device != self._local_device.device:
                     raise HarmlessRefusal(
@@ -122,66 +136,79 @@ class LocalAgents(StateWriter):
                         "publish the goodbye at the device that has received its heartbeats",
                     )
 
-    def last_heartbeats(self) -> dict[str, LastHeartbeat]:
-        """Return the last heartbeat of each agent that has been heard since the start, by its name."""
-        return {
-            agent.name or key: LastHeartbeat(heard_s, agent.timeout_s, agent.state == "lost")
-            for key, agent in self._agents.items()
-            if (heard_s := self._heard_s.get(key)) is not None
-        }
+    def resources(self, resources: Resources) -> Resources:
+        """Add the agents' states to the report that the device is about to publish."""
+        self._must_announce = False
+        states = {agent_id: agent.state for agent_id, agent in self._agents.items()}
+        names = {agent_id: agent.name for agent_id, agent in self._agents.items() if agent.name}
+        return msgspec.structs.replace(resources, agents=states, agent_names=names)
 
-    def check(self) -> None:
-        """Mark the agents as lost that have been silent for too long."""
-        now_s = time.monotonic()
-        if self._operations.delays_agents() or now_s - self._checked_s > 2 * CHECK_S:
-            self._delayed_until_s = now_s + CHECK_S
-        self._checked_s = now_s
-        self._first_check_s = min(self._first_check_s, now_s)
-        for key, agent in self._agents.items():
-            heard_s = self._heard_s.get(key, self._first_check_s)
-            excused_until_s = min(self._delayed_until_s, heard_s + EXCUSED_S)
-            if now_s - max(heard_s, excused_until_s) > agent.timeout_s:
-                self._set(key, _Agent(agent.timeout_s, "lost", agent.name))
-        self._announce()
+    def listens(self) -> Listeners:
+        return {LinkChangedEvent: self._on_link}
+
+    def last_heartbeats(self) -> dict[str, LastHeartbeat]:
+        """Return the last heartbeat of each agent that has sent one since the start, by its name."""
+        return {
+            agent.name or agent_id: LastHeartbeat(
+                last_seen_s, agent.timeout_s, agent.state == "lost"
+            )
+            for agent_id, agent in self._agents.items()
+            if (last_seen_s := self._last_seen_s.get(agent_id)) is not None
+        }
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem for each lost agent."""
-        for key, agent in self._agents.items():
+        for agent_id, agent in self._agents.items():
             if agent.state == "lost":
-                name = agent.name or key
+                name = agent.name or agent_id
                 yield ProblemFinding(
                     "agent", f"the agent {name} is lost",
                     f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
                     "start it, on a board with `sudo systemctl restart flockmq-agent`; if it will not return, publish "
                     f"an empty message on local/flockmq/agent/{name}/goodbye at its device",
-                    about=key, explains_s=self._span_of_consequences(key),
+                    about=agent_id, explains_s=self._span_of_consequences(agent_id),
                 )  # fmt: skip
 
-    def _span_of_consequences(self, key: str) -> tuple[float, float]:
-        """Return when a lost agent explains a new lack of readings.
+    def _span_of_consequences(self, agent_id: str) -> tuple[float, float]:
+        """Return the span of time in which a new lack of readings is put down to this lost agent.
 
-        Beside a living agent, the span is short, since the lost one may be only a name that is no longer used.
+        A crashed agent also stops publishing readings, and the status should name the cause rather than each symptom.
+        While another agent is alive, the span is short, since the lost one may be only a name that is no longer used.
         """
-        heard_s = self._heard_s.get(key, -math.inf)
+        last_seen_s = self._last_seen_s.get(agent_id, -math.inf)
         is_any_alive = any(agent.state == "up" for agent in self._agents.values())
-        return heard_s, heard_s + CONSEQUENCES_S if is_any_alive else math.inf
+        return last_seen_s, last_seen_s + CONSEQUENCES_S if is_any_alive else math.inf
 
-    def _set(self, key: str, agent: _Agent) -> None:
-        before, self._agents[key] = self._agents.get(key), agent
-        if agent != before:
-            self._stored.set(_STORED + key, msgspec.json.encode(agent))
-        if before is None or agent.state != before.state:
+    def _make_room_for(self, name: str) -> None:
+        """Forget the lost agent that has been silent the longest. Raises OperationRefused if none is lost."""
+        lost_ids = [agent_id for agent_id, agent in self._agents.items() if agent.state == "lost"]
+        if not lost_ids:
+            raise OperationRefused(
+                f"this device already has {AGENTS_MAX} agents, so {name} is not watched",
+                "keep an agent's name across restarts, and publish a goodbye for agents that have ended",
+            )
+        self.goodbye(min(lost_ids, key=lambda agent_id: self._last_seen_s.get(agent_id, 0.0)))
+
+    def _update(self, agent_id: str, agent: _Agent) -> None:
+        """Store and announce what has changed about an agent. The usual heartbeat changes nothing."""
+        previous, self._agents[agent_id] = self._agents.get(agent_id), agent
+        if agent != previous:
+            self._store.set(_STORED_PREFIX + agent_id, msgspec.json.encode(agent))
+        if previous is None or agent.state != previous.state:
             self._announce_soon()
 
     def _on_link(self, link: LinkChangedEvent) -> None:
+        """Have the next `check` repeat the states, which a new neighbour may have missed."""
         if link.up and self._agents:
             self._must_announce = True
 
     def _announce_soon(self) -> None:
+        """Announce the states in the next pass of the event loop, so that several changes share one message."""
         if not self._must_announce:
             self._must_announce = True
             asyncio.get_running_loop().call_soon(self._announce)
 
     def _announce(self) -> None:
+        """Ask `TelemetryPart` to publish `Resources` now, unless it has done so since the change."""
         if self._must_announce and not self._local_device.node.has_stopped:
             self._emit(ResourcesChangedEvent())

@@ -43,9 +43,9 @@ from flockmq_agent.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.operations.applied_ids import AppliedIds
 from flockmq_agent.operations.counter_backlog import CounterBacklog
 from flockmq_agent.operations.earlier_devices import misreading_negative_resets
-from flockmq_agent.operations.part import StateWriter
 from flockmq_agent.operations.replaced_counts import all_writes, earlier_writes
 from flockmq_agent.operations.settled_counters import SettledCounters
+from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.kinds.counters import (

@@ -43,7 +43,7 @@ from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.operations.age_readers import AgeReaders
 from flockmq_agent.operations.overdue_obstacles import OverdueObstacles, lifetime_ms
-from flockmq_agent.operations.part import StateWriter
+from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
 from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS

@@ -28,7 +28,7 @@ from flockmq_agent.contract.limits import TASKS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
 from flockmq_agent.contract.typed_names import id_for, normal_text
 from flockmq_agent.operations.acceptance import Acceptance, SeenWrites
-from flockmq_agent.operations.part import StateWriter
+from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.crdt.orset import Dot, OrSet
 from flockmq_agent.world.kinds.sets import KIND, Sets, prune_context, to_task_set
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS

@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.core.parts.events import RecordsChangedEvent
 from flockmq_agent.operations.acceptance import Acceptance, SeenWrites
-from flockmq_agent.operations.part import StateWriter
 from flockmq_agent.operations.record_feed import RecordFeed
+from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.failed_records import last_measured_property
 from flockmq_agent.world.kinds.tables import KIND, RecordToPut
 from flockmq_broker.api.errors import Refused

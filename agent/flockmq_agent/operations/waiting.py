@@ -231,8 +231,8 @@ class WaitingOperations:
                 pending.clocks, self._read_clocks(), pending.seen, lags_ms, clock_may_lag=may_lag
             )
             try:
-                if (unfinished := self._apply(pending.operation, accepted)) is not None:
-                    await asyncio.shield(unfinished)
+                if (completion := self._apply(pending.operation, accepted)) is not None:
+                    await asyncio.shield(completion)
             except OperationRefused as refusal:
                 self._end_first(queue, refusal)
             except Refused:

@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.core.parts.events import LinkChangedEvent
-from flockmq_agent.operations.agents import EXCUSED_S, LocalAgents
+from flockmq_agent.operations.agents import GRACE_S_MAX, LocalAgents
 from tests.agent.operations.one_device import OneDevice, lone_writer
 from tests.agent.operations.swarm import merged, problems, send, swarm
 from tests.broker.mesh.hostile_neighbour import containers
@@ -162,7 +162,7 @@ async def test_device_that_keeps_delaying_its_clients_still_notices_a_dead_agent
     async with OneDevice() as device:
         device.on_message("local/flockmq/agent/driver/heartbeat", b"")
         device.node.delays_clients = True
-        await asyncio.sleep(EXCUSED_S)
+        await asyncio.sleep(GRACE_S_MAX)
         assert device.announced == [{"driver": "up"}]
         await asyncio.sleep(7)
         assert device.announced[-1] == {"driver": "lost"}

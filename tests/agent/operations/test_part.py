@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.core.parts.events import CountEvent
-from flockmq_agent.operations.part import REFUSALS_MAX
+from flockmq_agent.operations.refusals import REFUSALS_MAX
 from flockmq_agent.world.kinds.registry import KINDS, MERGED_KINDS, message_for
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.topics.device_topics import is_answer_topic, is_operation
