@@ -35,7 +35,7 @@ from flockmq_agent.optional.cameras.detection.detections import Detection
 from flockmq_agent.optional.cameras.options import Options, read_camera_options
 from flockmq_agent.optional.cameras.scene import Scene
 from flockmq_agent.optional.cameras.tracking.lens import Lens
-from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
 from flockmq_agent.sensors.floor import observer
 from flockmq_agent.sensors.floor.tracker import FloorTracker
 from flockmq_broker.node import node
@@ -271,7 +271,7 @@ def _camera(calibration: dict[str, Any]) -> Observe:
             top, left, bottom, right = (
                 float(row[side]) for side in ("top", "left", "bottom", "right")
             )
-            if (score := float(row["score"])) >= WEAK_SHARE * options.score_min:
+            if (score := float(row["score"])) >= WEAK_FRACTION * options.score_min:
                 detections.append(Detection(row["class"], score, (top, left, bottom, right)))
         detections.sort(key=lambda each: -each.score)
         return scene.see(detections, lens, captured_ns, width / height)

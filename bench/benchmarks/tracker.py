@@ -28,7 +28,7 @@ from flockmq_agent.optional.cameras.options import Options
 from flockmq_agent.optional.cameras.scene import Scene
 from flockmq_agent.optional.cameras.tracking.lens import Lens
 from flockmq_agent.optional.cameras.tracking.regions import foot_of
-from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -114,7 +114,7 @@ def _measure(truth: Frames, found: Frames, times: list[float]) -> dict[str, Figu
         detections = [
             Detection("person", float(score), box)
             for score, box in found[time_s]
-            if float(score) >= WEAK_SHARE * OPTIONS.score_min
+            if float(score) >= WEAK_FRACTION * OPTIONS.score_min
         ]
         count = 0
         for observation in scene.see(detections, lens, now_ns, ASPECT):

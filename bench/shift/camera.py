@@ -11,7 +11,7 @@ from flockmq_agent.optional.cameras.detection.detections import Detection as Box
 from flockmq_agent.optional.cameras.options import read_camera_options
 from flockmq_agent.optional.cameras.scene import Scene
 from flockmq_agent.optional.cameras.tracking.lens import Lens
-from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
 from sim.judge.facts import Detection, Scan
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ class Camera:
             boxes = [
                 BoxDetection("person", score, (top, left, bottom, right))
                 for row in sorted(rows, key=lambda row: -float(row["score"]))
-                if (score := float(row["score"])) >= WEAK_SHARE * footage.score_min
+                if (score := float(row["score"])) >= WEAK_FRACTION * footage.score_min
                 for top, left, bottom, right in [(float(row[side]) for side in ("top", "left", "bottom", "right"))]
             ]  # fmt: skip
             self._on_scan(self._scan(at_s, rows))

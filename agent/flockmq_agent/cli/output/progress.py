@@ -91,16 +91,16 @@ class _Line:
         from rich.table import Table  # noqa: PLC0415 - most commands end before they need rich
         from rich.text import Text  # noqa: PLC0415 - most commands end before they need rich
 
-        text, share = self._describe()
+        text, fraction = self._describe()
         passed_s = time.monotonic() - self._began_s
         row: list[RenderableType] = [Text(printable(text))]
-        if share is None:
+        if fraction is None:
             row.append(f"{passed_s:.0f} s")
         else:
-            row.append(ProgressBar(total=1.0, completed=share, width=BAR_COLUMNS))
-            row.append(f"{share:.0%}")
-            if share:
-                row.append(f"{passed_s * (1 - share) / share:.0f} s left")
+            row.append(ProgressBar(total=1.0, completed=fraction, width=BAR_COLUMNS))
+            row.append(f"{fraction:.0%}")
+            if fraction:
+                row.append(f"{passed_s * (1 - fraction) / fraction:.0f} s left")
         line = Table.grid(padding=(0, 1))
         for _ in row:
             line.add_column(no_wrap=True)

@@ -6,7 +6,7 @@ from flockmq_broker.api.mqtt import KIB, MIB
 
 UPDATE_S: Final = 0.2
 """Interval between two updates of a page. Five updates a second look live."""
-CPU_SHARE_MAX: Final = 0.03
+CPU_FRACTION_MAX: Final = 0.03
 """CPU budget for updating all pages, as a fraction of one core. If it is exceeded, updates become less frequent."""
 UPDATE_S_MAX: Final = 2.0
 """Maximum interval between updates. A page that receives nothing for five seconds reconnects."""

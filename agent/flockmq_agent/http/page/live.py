@@ -25,7 +25,7 @@ from aiohttp import WSMsgType, web
 
 from flockmq_agent.http.page.fleet_view import FleetView
 from flockmq_agent.http.page.limits import (
-    CPU_SHARE_MAX,
+    CPU_FRACTION_MAX,
     FRAMES_MAX,
     PAGES_MAX,
     PING_S,
@@ -166,7 +166,7 @@ class LiveFeed:
             for page in self._pages:  # a new page has waited for this update
                 page.ready.set()
             spent_s, self._spent_s = self._spent_s, 0.0
-            await asyncio.sleep(min(max(UPDATE_S, spent_s / CPU_SHARE_MAX), UPDATE_S_MAX))
+            await asyncio.sleep(min(max(UPDATE_S, spent_s / CPU_FRACTION_MAX), UPDATE_S_MAX))
 
     async def _send(self, socket: web.WebSocketResponse, page: _PageQueue) -> None:
         try:

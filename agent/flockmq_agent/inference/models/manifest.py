@@ -73,7 +73,7 @@ EXPIRY_DAYS_MAX: Final = 400
 """Maximum lifetime of a manifest: a year and a month, enough for an operator who publishes once a year. This limits how
 long a stolen key with an expired certificate can still be used."""
 
-Share: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
+Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 Value: TypeAlias = Annotated[float, Meta(ge=-1e30, le=1e30)]
 AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=AT_MS_MAX)]
 TensorName: TypeAlias = Annotated[str, Meta(max_length=TENSOR_NAME_MAX)]
@@ -206,12 +206,12 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
 class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """How a version is rolled out."""
 
-    canary_share: Share = 0.0
-    """Share of the live devices that go first as canaries; 0 means all at once."""
+    canary_share: Fraction = 0.0
+    """Fraction of the live devices that go first as canaries; 0 means all at once."""
     health_window_s: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
     """How long a device watches a new version before it counts as healthy."""
-    error_share_max: Share = 0.0
-    """Share of inferences within the health window that may fail before the version is rolled back."""
+    error_share_max: Fraction = 0.0
+    """Fraction of inferences within the health window that may fail before the version is rolled back."""
     latency_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 3.0
     """Maximum inference latency as a multiple of the previous version's, plus 10 ms; 0 allows any latency. A version of
     twice the size passes. A version that lost its accelerated operators, and is ten times as slow or more, does not.

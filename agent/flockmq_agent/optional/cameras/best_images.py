@@ -39,7 +39,7 @@ GAP_NS: Final = 200_000_000
 EDGE: Final = 0.01
 CUT_OFF: Final = 0.1
 MARGIN: Final = 0.15
-"""The margin of a crop around its box, as a share of the box's longer side. Boxes often cut off a head or a hand."""
+"""The margin of a crop around its box, as a fraction of the box's longer side. Boxes often cut off a head or a hand."""
 WHOLE: Final = (0.0, 0.0, 1.0, 1.0)
 
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 HEIGHTS_M: Final = {"person": 1.7}
 """Heights that need no setting. Only a kind with a height can be placed by its top while its foot is hidden."""
 SIDE_MIN: Final = 1e-4
-"""A box that is thinner than this share of the image has no pixel, as when it was clipped to the border."""
+"""A box that is thinner than this fraction of the image has no pixel, as when it was clipped to the border."""
 REACH: Final = 1.25
 """The camera covers the floor up to this multiple of the distance to its furthest point pair."""
 TOO_SMALL: Final = (

@@ -23,7 +23,7 @@ logger = get_logger(__name__)
 KEYS: Final = ("pixels", "floor", "lens", "masks", "heights_m")
 """The keys of `camera`. All but the first are those of a camera's `[sensor]`."""
 OVERHANG: Final = 0.05
-"""By which share of the image a box may exceed it, as an unclipped one does (an estimate)."""
+"""By which fraction of the image a box may exceed it, as an unclipped one does (an estimate)."""
 _Side = Annotated[int, msgspec.Meta(ge=32, le=65_535)]
 
 
@@ -60,12 +60,12 @@ class BoxPlacer:
             left, top, right, bottom = msgspec.convert(box, tuple[float, float, float, float])
         except msgspec.ValidationError:
             left = top = right = bottom = 0.0
-        shares = top / height, left / width, bottom / height, right / width
+        fractions = top / height, left / width, bottom / height, right / width
         if min(right - left, bottom - top) <= 1:
             raise PlacementError(f"box is {box!r:.40}; give left, top, right and bottom in pixels")
-        if min(shares) < -OVERHANG or max(shares) > 1 + OVERHANG:
+        if min(fractions) < -OVERHANG or max(fractions) > 1 + OVERHANG:
             raise PlacementError(f"box {box!r:.40} exceeds the image; correct `pixels` in `camera`")
-        scan = self._floor.scan([Detection(read_text(entry, "kind"), 1.0, shares)], (), ())
+        scan = self._floor.scan([Detection(read_text(entry, "kind"), 1.0, fractions)], (), ())
         if not scan.detections:
             return None
         place = scan.detections[0]

@@ -18,7 +18,7 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-Part = Annotated[float, Meta(ge=0, le=1)]
+Fraction = Annotated[float, Meta(ge=0, le=1)]
 Side = Annotated[int, Meta(ge=32, le=4096)]
 Points = tuple[tuple[float, float], ...]
 
@@ -84,7 +84,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     with rfdetr up to 1.4.3. Default: the names in `model`, or else `class-0` and so on."""
     kinds: tuple[str, ...] = ()
     """The classes to report, in upper or lower case; default: all."""
-    score_min: Part = 0.5
+    score_min: Fraction = 0.5
     """Minimum score of a detection that counts. Somewhat lower ones only help an object to keep its id."""
     pixels_min: Annotated[int, Meta(ge=1, le=4096)] = 25
     """The least height in the model's input at which it reliably finds an object; coverage ends there. On PETS 2009,

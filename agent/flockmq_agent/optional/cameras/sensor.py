@@ -46,7 +46,7 @@ from flockmq_agent.optional.cameras.sight.check import SightCheck
 from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.optional.cameras.tracking.lens import Lens
-from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
 from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
@@ -341,7 +341,7 @@ class CameraSensor:
             decision.outputs,
             decision.model.input.shape,
             frame,
-            WEAK_SHARE * self._options.score_min,
+            WEAK_FRACTION * self._options.score_min,
         )
         self._observe(frame)
 

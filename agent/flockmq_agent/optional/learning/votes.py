@@ -49,7 +49,7 @@ class LabelVotes:
         """The spellings of the labels, by label key and then by teacher."""
         self._means: dict[str, Vector] = {}
         self._changed: set[str] = set()
-        self._share_max = 1.0
+        self._weight_max = 1.0
         """Maximum weight of another device for one label."""
         self._is_current = True
         """Whether `_names`, `_rows` and `_squares` reflect all changes to `_means`."""
@@ -72,9 +72,9 @@ class LabelVotes:
         # Recompute all of the teacher's labels, since their weights depend on how many labels it teaches.
         self._changed |= before.keys() | now.keys()
         others = self._taught.keys() - {MAKER, OWN}
-        share_max = 1 / median(len(self._taught[other]) for other in others) if others else 1.0
-        if share_max != self._share_max:
-            self._share_max = share_max
+        weight_max = 1 / median(len(self._taught[other]) for other in others) if others else 1.0
+        if weight_max != self._weight_max:
+            self._weight_max = weight_max
             self._changed |= self._means.keys()
 
     @property
@@ -130,7 +130,7 @@ class LabelVotes:
     def _votes(self, teacher: str) -> float:
         """Return a teacher's weight for each of its labels."""
         fixed = {MAKER: MAKER_VOTES, OWN: OWN_VOTES}
-        return fixed.get(teacher, min(self._share_max, 1 / len(self._taught[teacher])))
+        return fixed.get(teacher, min(self._weight_max, 1 / len(self._taught[teacher])))
 
     def _spelling(self, key: str) -> str:
         """Return a label's spelling: this device's, else the maker's, else that of the first device by name."""

@@ -42,8 +42,8 @@ OWN_WAITING_MAX: Final = 1_024
 CACHE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Cache size for one model. Each entry also counts about 200 bytes of object overhead."""
 CACHE_TRIAL: Final = 200
-"""Number of requests after which the cache disables itself if its hit rate is below CACHE_SHARE_MIN."""
-CACHE_SHARE_MIN: Final = 0.05
+"""Number of requests after which the cache disables itself if its hit rate is below CACHE_HIT_RATE_MIN."""
+CACHE_HIT_RATE_MIN: Final = 0.05
 """Minimum hit rate. Hashing 11 KB takes 9 to 19 us, and an inference of the smallest models 200 us, so below one hit in
 twenty, lookups cost more than they save."""
 CACHE_REST: Final = 5_000

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flockmq_agent.inference.models.errors import DeltaRefusedError
-from flockmq_agent.inference.models.limits import DELTA_SHARE_MAX
+from flockmq_agent.inference.models.limits import DELTA_FRACTION_MAX
 from flockmq_agent.inference.models.transfer.delta import apply_delta, make_delta
 
 MODEL_BYTES = 1_000_000
@@ -141,7 +141,7 @@ def test_any_change_is_restored(size, changes):
     if target == base:
         assert delta is None
     else:
-        assert len(delta) <= DELTA_SHARE_MAX * size
+        assert len(delta) <= DELTA_FRACTION_MAX * size
         assert apply_delta(delta, base) == target
 
 

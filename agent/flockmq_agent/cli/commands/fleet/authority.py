@@ -245,12 +245,12 @@ def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, d
         name = own.full_name
     with Authority.at(directory, now_ms) as authority:
         renewed = authority.renew(name, now_ms, site, days)
-        share, authority_pem = authority.key_share(renewed, now_ms), authority.pem
+        fleet_key, authority_pem = authority.key_share(renewed, now_ms), authority.pem
     hide_from_git(out)
     write_file(out / CERTIFICATE_FILE, renewed.pem.encode())
     write_file(out / AUTHORITY_FILE, authority_pem)
-    if share:
-        write_file(out / FLEET_KEY_FILE, share, secret=True)
+    if fleet_key:
+        write_file(out / FLEET_KEY_FILE, fleet_key, secret=True)
     print_line(f"renewed {name} for {renewed.days:g} days: own.pem in {out}")
     warn_if_clock_unsynchronised()
 

@@ -63,7 +63,7 @@ class Recording:
         self._check_header(self._read_line())
 
     @property
-    def share(self) -> float | None:
+    def fraction_read(self) -> float | None:
         """The fraction of the file that has been read, from 0 to 1; None if it is not a regular file."""
         size_bytes = os.fstat(self._source.fileno()).st_size
         return self._source.tell() / size_bytes if size_bytes else None

@@ -137,7 +137,9 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
                 await robots.are_there()  # later, the wait would disturb the timing
             replayed = Replay(client, live_data, robots)
             try:
-                with progress(lambda: (count_of(replayed.published, "message"), recording.share)):
+                with progress(
+                    lambda: (count_of(replayed.published, "message"), recording.fraction_read)
+                ):
                     start_s = loop.time()
                     for due_s, message in due_times(recording, speed):
                         await asyncio.sleep(max(0, start_s + due_s - loop.time()))

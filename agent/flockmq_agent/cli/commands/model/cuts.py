@@ -87,8 +87,8 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
     table = Table("tensor", "bytes to send", "shape", "computation before", "", box=None)
     for cut in cuts:
         shape = f"{' x '.join(map(str, cut.shape))} {cut.dtype}"
-        name, share = escaped(cut.tensor), f"{cut.work_before:.0%}"
-        table.add_row(name, f"{cut.size_bytes:,}", shape, share, "early" * cut.shows_picture)
+        name, fraction = escaped(cut.tensor), f"{cut.work_before:.0%}"
+        table.add_row(name, f"{cut.size_bytes:,}", shape, fraction, "early" * cut.shows_picture)
     console_for_tables().print(table)
     if any(cut.shows_picture for cut in cuts):
         print_line(

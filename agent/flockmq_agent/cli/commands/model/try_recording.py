@@ -90,7 +90,7 @@ def try_recording(
         )
         with (
             _writer(out) as write,
-            progress(lambda: (count_of(report.runs, "run"), recording.share), errors),
+            progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), errors),
         ):
             for moment in device.run(recording):
                 report.add(moment)
@@ -117,7 +117,7 @@ def export_inputs(path: Path, config_path: Path, out: Path) -> TrialReport:
     with (
         open_recording(path) as recording,
         _writer(out) as write,
-        progress(lambda: (count_of(report.runs, "run"), recording.share), sys.stderr),
+        progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), sys.stderr),
     ):
         for moment in device.run(recording):
             report.add(moment)

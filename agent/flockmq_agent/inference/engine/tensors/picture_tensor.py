@@ -17,7 +17,7 @@ PictureAtSize: TypeAlias = Callable[[tuple[int, int]], Array]
 """Returns one picture as RGB, stretched to any height and width. It may take milliseconds, so call it in a thread."""
 
 LUMA: Final = np.array([[0.299], [0.587], [0.114]], np.float32)
-"""The shares of red, green and blue in grey (ITU-R BT.601), as in Pillow and OpenCV."""
+"""The fractions of red, green and blue in grey (ITU-R BT.601), as in Pillow and OpenCV."""
 
 
 class Original(NamedTuple):

@@ -29,8 +29,8 @@ def _probabilities(logits: Array, length: int) -> FloatArray:
         rows = np.hstack([rows, np.zeros_like(rows)])
     with np.errstate(invalid="ignore"):  # the device refuses what is not finite
         powers = np.exp(rows - rows.max(axis=1, keepdims=True))
-    shares: FloatArray = powers / powers.sum(axis=1, keepdims=True)
-    return shares[:, :length].reshape(logits.shape)
+    normalised: FloatArray = powers / powers.sum(axis=1, keepdims=True)
+    return normalised[:, :length].reshape(logits.shape)
 
 
 class SoftmaxBackend(Backend):

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
 """The tensor types that devices can pass between stages, with their sizes."""
-WORK_SHARE_MIN: Final = 0.1
-"""The suggested cut leaves at least this share of the work on each side. The value is an estimate, not measured."""
+WORK_FRACTION_MIN: Final = 0.1
+"""The suggested cut leaves at least this fraction of the work on each side. The value is an estimate, not measured."""
 GRID_MAX: Final = 7 * 7
 """The largest feature map, in cells, from which no recognisable picture can be restored.
 
@@ -52,7 +52,7 @@ class Cut(NamedTuple):
     size_bytes: int
     """Bytes that cross the cut for each inference."""
     work_before: float
-    """Share of the computation before the cut, from 0 to 1."""
+    """Fraction of the computation before the cut, from 0 to 1."""
     shows_picture: bool = False
     """Whether the model takes pictures, and a recognisable one can be restored from the tensor."""
 
@@ -205,5 +205,5 @@ def _shows_picture(
 
 def suggest_cut(cuts: list[Cut]) -> Cut | None:
     """Return the cut with the smallest tensor among those with enough work on both sides, or None."""
-    useful = (cut for cut in cuts if WORK_SHARE_MIN <= cut.work_before <= 1 - WORK_SHARE_MIN)
+    useful = (cut for cut in cuts if WORK_FRACTION_MIN <= cut.work_before <= 1 - WORK_FRACTION_MIN)
     return min(useful, key=lambda cut: cut.size_bytes, default=None)

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.cutting.graph import TensorKey
 
 DIFFERENCE_MAX: Final = 0.1
-"""Largest mean difference between two tensors that count as the same, as a share of their range. The tensors of an int8
-file and its float original differ by a few hundredths. The value is an estimate, not measured."""
+"""Largest mean difference between two tensors that count as the same, as a fraction of their range. The tensors of an
+int8 file and its float original differ by a few hundredths. The value is an estimate, not measured."""
 
 
 class _Match(NamedTuple):

@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 STEPS_TOLERATED: Final = 3
 """Quantisation steps by which runtimes differ in an 8-bit output: measured, tflite-runtime 2.14 against LiteRT 2.3."""
 SPAN_TOLERATED: Final = 0.02
-"""Tolerance of a float output, as a share of the range of the expected values. The value is an estimate, not measured.
+"""Tolerance of a float output, as a fraction of the range of the expected values. It is an estimate, not measured.
 """
 EDGETPU_UNTRIED: Final = (
     "not tried here, because it was compiled for an Edge TPU. A device with an Edge TPU tries the sample before it "

@@ -30,7 +30,7 @@ LATENCIES: Final = 32
 """Number of recent inference latencies kept for each kind; only the fastest is compared. A busy machine, such as ten
 devices on two cores, slows the others tenfold and more, which is not the version's fault."""
 FAILURES_OF: Final = 100
-"""Minimum denominator for the share of failed inferences: one failure among the first few is not significant."""
+"""Minimum denominator for the fraction of failed inferences: one failure among the first few is not significant."""
 
 
 class HealthVerdict(NamedTuple):

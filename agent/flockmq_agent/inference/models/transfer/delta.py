@@ -29,7 +29,11 @@ from typing import Final
 import numpy as np
 
 from flockmq_agent.inference.models.errors import DeltaRefusedError
-from flockmq_agent.inference.models.limits import DELTA_SHARE_MAX, DELTA_STEP_BYTES, MODEL_BYTES_MAX
+from flockmq_agent.inference.models.limits import (
+    DELTA_FRACTION_MAX,
+    DELTA_STEP_BYTES,
+    MODEL_BYTES_MAX,
+)
 from flockmq_agent.inference.models.transfer.layer_order import (
     Bytes,
     LayerOrder,
@@ -65,7 +69,7 @@ def make_delta(base: bytes, target: bytes) -> bytes | None:
         there[begin : begin + length] = layer[sorting.order()]
         deltas.append(_packed(digests, there, sorting))
     delta = min(deltas, key=len)
-    return delta if len(delta) <= DELTA_SHARE_MAX * len(target) else None
+    return delta if len(delta) <= DELTA_FRACTION_MAX * len(target) else None
 
 
 def _packed(digests: tuple[bytes, bytes], difference: Bytes, sorting: LayerOrder) -> bytes:

@@ -34,8 +34,8 @@ _FAR: Final = 4
 _CHANCE: Final = 8.0
 """Minimum significance, in standard deviations. For random weights, the autocorrelation deviates by 1/sqrt(n), and
 never by this many times that."""
-_SHARES: Final = (1.0, 0.8, 0.4)
-"""For each of these shares of the largest autocorrelation, the shortest distance that reaches it is tried as the
+_FRACTIONS: Final = (1.0, 0.8, 0.4)
+"""For each of these fractions of the largest autocorrelation, the shortest distance that reaches it is tried as the
 stride. A row may have periods of its own, like the positions of a kernel, and multiples of the stride correlate too."""
 _LEVELS: Final = 127
 """Highest level (logarithmic mean change) of a row or column, chosen so that the sum of two fits a byte."""
@@ -100,7 +100,7 @@ def likely_strides(layer: Bytes) -> list[int]:
     most = float(resemblance.max())
     if most * count**0.5 < _CHANCE:
         return []
-    return sorted({int(np.argmax(resemblance >= share * most)) for share in _SHARES})
+    return sorted({int(np.argmax(resemblance >= fraction * most)) for fraction in _FRACTIONS})
 
 
 def _moved(layer: Bytes) -> NDArray[np.float32]:

@@ -23,16 +23,16 @@ FRAMES_MAX: Final = 900
 """The size of the sample: all frames of the longest calibration, at five a second."""
 MATCHED_S_MIN: Final = 15
 """The least seconds with a match. Any two paths are alike for a few seconds."""
-MATCHED_SHARE_MIN: Final = 0.92
-"""Of the seconds in which a match is possible, the least share with one. In recordings, right references gave 0.93 and
-more. A reference that was seconds late, of people who mostly walked in a circle, gave up to 0.9."""
+MATCHED_FRACTION_MIN: Final = 0.92
+"""Of the seconds in which a match is possible, the least fraction with one. In recordings, right references gave 0.93
+and more. A reference that was seconds late, of people who mostly walked in a circle, gave up to 0.9."""
 MOVING_MPS: Final = 0.1
 """The speed from which an object moves: half that of a robot that crawls."""
 GAIN_MIN: Final = 0.28
-"""Of the possible matches that chance does not give, the least share that a calibration must. In recorded crowds, one
-right reference gave 0.32 and more, and wrong ones up to 0.23."""
+"""Of the possible matches that chance does not give, the least fraction that a calibration must. In recorded crowds,
+one right reference gave 0.32 and more, and wrong ones up to 0.23."""
 LUCK: Final = 3.0
-"""A search can fit some seconds of any path. So the share must also exceed this, divided by the square root of the
+"""A search can fit some seconds of any path. So the fraction must also exceed this, divided by the square root of the
 seconds that all objects together have spent in view: 0.55 for one walker in 30 s."""
 
 
@@ -44,12 +44,12 @@ def agrees(matcher: Matcher, guess: Guess, rows: Array) -> bool:
     frames = [edges_and_errors(rows[rows[:, 0] == at_s], matcher.aspect) for at_s in times]
     matches, possible = _count(matcher, guess, frames, times)
     matched_s, shared_s = (len(np.unique(times[counts > 0] // 1)) for counts in (matches, possible))
-    if matched_s < max(MATCHED_S_MIN, MATCHED_SHARE_MIN * shared_s):
+    if matched_s < max(MATCHED_S_MIN, MATCHED_FRACTION_MIN * shared_s):
         return False
-    chance = _mean_share(*_count(matcher, guess, frames, random.permutation(times)))
+    chance = _mean_fraction(*_count(matcher, guess, frames, random.permutation(times)))
     in_view_s = possible.mean() * len(all_times) * np.median(np.diff(all_times))
     gain_min = max(GAIN_MIN, LUCK / math.sqrt(in_view_s))
-    return _mean_share(matches, possible) - chance > gain_min * (1 - chance)
+    return _mean_fraction(matches, possible) - chance > gain_min * (1 - chance)
 
 
 def _count(
@@ -68,5 +68,5 @@ def _count(
     return np.array(counts, np.float64).T
 
 
-def _mean_share(matches: Array, possible: Array) -> float:
+def _mean_fraction(matches: Array, possible: Array) -> float:
     return float((matches / np.maximum(possible, 1)).sum() / max(np.count_nonzero(possible), 1))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 BOX_ERROR: Final = 0.05
-"""The error of a box's middle and edges, as a share of its longer side."""
+"""The error of a box's middle and edges, as a fraction of its longer side."""
 GATE: Final = 3.0
 """The standard deviations within which a box matches an object."""
 MATCHES_MIN: Final = 8

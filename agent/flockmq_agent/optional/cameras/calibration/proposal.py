@@ -27,9 +27,9 @@ MATCHES_MIN: Final = 40
 SPREAD_M_MIN: Final = 0.4
 """The least standard deviation of the path across its main direction: twice the error of a position."""
 UNSTEADY_MIN: Final = 0.1
-"""The least share of the squared velocities that no rigid motion explains. Noise gives about half as much."""
+"""The least fraction of the squared velocities that no rigid motion explains. Noise gives about half as much."""
 HEIGHT_OFF_MAX: Final = 0.2
-"""By which share the objects may differ from their kind's height: adults are between 1.4 and 2.0 m."""
+"""By which fraction the objects may differ from their kind's height: adults are between 1.4 and 2.0 m."""
 ERROR_M_MAX: Final = 0.5
 """The largest predicted error, on nine tenths of the ground in the view as far as the path has led."""
 PAIRS: Final = 12

@@ -100,9 +100,13 @@ def _by_sizes(matcher: Matcher, lens: Intrinsics, height_m: float) -> Guess:
     tilts = np.radians(np.arange(0, 71.0))[:, None]
     rays = (rays_of(lens, matcher.boxes[:, [0, edge]]) for edge in (1, 2))
     foot, head = (np.tan(tilts + np.arctan2(ray[:, 1], ray[:, 2])) for ray in rays)
-    shares = np.log(np.maximum(1 - head / np.maximum(foot, 1e-3), 1e-3))  # of the camera's height
-    usual = np.median(shares, axis=1, keepdims=True)
-    best = np.where(foot > 0.01, np.minimum(abs(shares - usual), 0.15), 0.15).mean(axis=1).argmin()
+    fractions = np.log(
+        np.maximum(1 - head / np.maximum(foot, 1e-3), 1e-3)
+    )  # of the camera's height
+    usual = np.median(fractions, axis=1, keepdims=True)
+    best = (
+        np.where(foot > 0.01, np.minimum(abs(fractions - usual), 0.15), 0.15).mean(axis=1).argmin()
+    )
     position = np.array([0, 0, height_m / np.exp(usual[best, 0])])
     return Guess(Camera(lens, position, axes_of(0, tilts[best, 0], 0)), 0, height_m)
 

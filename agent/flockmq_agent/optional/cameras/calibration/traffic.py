@@ -57,12 +57,12 @@ class Traffic:
             self.non_cameras.add(name)
         for track in report.tracks:
             if not track.age_ms and track.state in {"seen", "doubted"}:
-                share = 1.0 if track.state == "seen" else 0.5
+                weight = 1.0 if track.state == "seen" else 0.5
                 row = (
                     (at_ns - self.start_ns) / 1e9,
                     *detected_place(track),
                     *track.variance[:3],
-                    share,
+                    weight,
                 )
                 self.tracks[track.kind, name, track.object].append(row)
                 self._rows += 1
@@ -91,8 +91,8 @@ class Traffic:
         for tracks in sorted(
             by_object.values(), key=lambda track: -np.ptp(track[0][:, 1:3], axis=0).max()
         ):
-            places, shares = _fused(tracks, steps)
-            (at,) = np.nonzero((shares >= (0.5 if observer else 1)) & (counts < OBJECTS_MAX))
+            places, weights = _fused(tracks, steps)
+            (at,) = np.nonzero((weights >= (0.5 if observer else 1)) & (counts < OBJECTS_MAX))
             if len(at) > 1:
                 table[at, counts[at]] = np.hstack(
                     [places[at], np.gradient(places[at], steps[at], axis=0)]
@@ -113,12 +113,12 @@ def _fused(tracks: list[Array], steps: Array) -> tuple[Array, Array]:
     sums = np.zeros((6, len(steps)))
     for track in tracks:
         times, *columns = track.T
-        x, y, xx, xy, yy, share = (np.interp(steps, times, column) for column in columns)
+        x, y, xx, xy, yy, weight = (np.interp(steps, times, column) for column in columns)
         is_known = (
             np.diff(times, prepend=-np.inf, append=np.inf)[np.searchsorted(times, steps)]
             <= GAP_S_MAX
         )
         a, b, c = np.array([yy, -xy, xx]) / (xx * yy - xy * xy)
-        sums += is_known * np.array([a, b, c, a * x + b * y, b * x + c * y, share])
-    a, b, c, x, y, shares = sums
-    return (np.array([c * x - b * y, a * y - b * x]) / np.maximum(a * c - b * b, 1e-12)).T, shares
+        sums += is_known * np.array([a, b, c, a * x + b * y, b * x + c * y, weight])
+    a, b, c, x, y, weights = sums
+    return (np.array([c * x - b * y, a * y - b * x]) / np.maximum(a * c - b * b, 1e-12)).T, weights

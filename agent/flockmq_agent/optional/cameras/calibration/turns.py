@@ -34,7 +34,7 @@ TURN_MIN: Final = math.radians(1.4)
 """The least turn that is reported: 70 % of the two degrees that move a person at 6 m by half a metre."""
 DIFFERENCE_M: Final = 0.22
 """By how much sound observers may differ before their usual difference is known: the radius of a body."""
-ROLL_SHARE: Final = 0.3
+ROLL_WEIGHT: Final = 0.3
 """How far a roll moves a usual image point, compared with a pan of the same angle."""
 LEARNING_RATE: Final = 0.1
 """How much a sound comparison changes the usual difference. A bump in the middle of one then hardly does."""
@@ -62,7 +62,7 @@ class TurnCheck:
         turns, votes, limits = {}, [], []
         for observer, turn, distance_m in self._compare(traffic):
             turns[observer] = turn
-            vote = (turn - self._usual.get(observer, 0.0)) * (1, 1, ROLL_SHARE)
+            vote = (turn - self._usual.get(observer, 0.0)) * (1, 1, ROLL_WEIGHT)
             limit = max(TURN_MIN, 0 if observer in self._usual else DIFFERENCE_M / distance_m)
             for _ in range(2 if observer in traffic.non_cameras else 1):
                 votes.append(vote)
@@ -71,9 +71,9 @@ class TurnCheck:
             return None
         common = np.median(votes, axis=0)
         angle = float(np.linalg.norm(common)) + 1e-9
-        shares = np.sort(np.array(votes) @ common / angle / limits)
+        fractions = np.sort(np.array(votes) @ common / angle / limits)
         # Most must find the turn, and all must find half of it, except for one in four.
-        if shares[(len(shares) - 1) // 2] >= 1 and shares[len(shares) // 4] >= 0.5:
+        if fractions[(len(fractions) - 1) // 2] >= 1 and fractions[len(fractions) // 4] >= 0.5:
             return math.degrees(angle)
         for observer, turn in turns.items():
             usual = self._usual.pop(observer, turn)

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def region_of(crop: Crop | None, aspect: float) -> tuple[float, float, float, float]:
-    """Return left, top, right and bottom as shares of a picture with this ratio of width to height."""
+    """Return left, top, right and bottom as fractions of a picture with this ratio of width to height."""
     if crop is None:
         return 0.0, 0.0, 1.0, 1.0
     if isinstance(crop, tuple):

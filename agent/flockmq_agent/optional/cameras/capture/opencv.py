@@ -227,8 +227,8 @@ def _diagnose_open_failure(source: Source) -> str:
 
 def _threads(pixels_per_s: float, cameras: int) -> int:
     """Return the number of decoder threads for a stream, within its share of the CPU."""
-    share = min(len(os.sched_getaffinity(0)), THREADS_MAX) // cameras
-    return max(1, min(share, math.ceil(pixels_per_s / THREAD_PIXELS_PER_S)))
+    quota = min(len(os.sched_getaffinity(0)), THREADS_MAX) // cameras
+    return max(1, min(quota, math.ceil(pixels_per_s / THREAD_PIXELS_PER_S)))
 
 
 def prepared(picture: Picture, input_size: tuple[int, int], placing: ImageFit) -> Picture:

@@ -112,8 +112,8 @@ class PiCameraSource:
             width = min(round(width / (right - left)), most[1])
         if not self._whole_side:
             return height, width
-        share = min(1.0, max(self._whole_side / max(most), height / most[0], width / most[1]))
-        return round(share * most[0]), round(share * most[1])
+        scale = min(1.0, max(self._whole_side / max(most), height / most[0], width / most[1]))
+        return round(scale * most[0]), round(scale * most[1])
 
     def grab(self) -> bool:
         """Wait for the next frame. Return False if there is none for SILENT_S."""

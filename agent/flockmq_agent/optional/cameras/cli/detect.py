@@ -103,7 +103,7 @@ def _report(result: PhotoResult) -> dict[str, Any]:
             {
                 "kind": kind,
                 "score": round(score, 4),
-                "box": [round(share, 6) for share in (left, top, right, bottom)],
+                "box": [round(fraction, 6) for fraction in (left, top, right, bottom)],
                 "zones": zones,
             }
             for (kind, score, (top, left, bottom, right)), zones in result.objects

@@ -28,12 +28,12 @@ GRIDS: Final = (2, 4, 8, 16)
 """Each picture has so many rows and columns of coloured blocks. A detector finds more in those than in noise."""
 GRAIN: Final = 16
 """Pixels vary by up to this much within a block. Equal pixels would all be rounded the same way."""
-ROUNDING_SHARE: Final = 0.1
-"""The outputs may also differ by this share of what distinguishes the pictures, since a model that is sure of its
+ROUNDING_FRACTION: Final = 0.1
+"""The outputs may also differ by this fraction of what distinguishes the pictures, since a model that is sure of its
 results may show no noise at all. An estimate."""
-QUANTISING_SHARE: Final = 1.0
-"""Replaces `ROUNDING_SHARE` if `model` is not quantised, since compiling has then rounded its weights too. Beyond the
-noise, a quantised YOLOX-Nano differed from its source by a share of 0.1, and the file of another training by 2.3
+QUANTISING_FRACTION: Final = 1.0
+"""Replaces `ROUNDING_FRACTION` if `model` is not quantised, since compiling has then rounded its weights too. Beyond
+the noise, a quantised YOLOX-Nano differed from its source by a fraction of 0.1, and the file of another training by 2.3
 (measured on a CPU)."""
 ROW_COLUMNS: Final = {Format.SSD: (KIND, SCORE), Format.YOLO_END2END: (5, 4)}
 """The columns of class and score, for the formats whose output is a list of the best detections."""
@@ -63,8 +63,8 @@ async def check_compiled(
     pictures = [_picture(info.input, grid, random) for grid in GRIDS]
     expected, actual = await run(cpu, pictures), await run(compiled, pictures)
     nudged = await run(compiled, [_with_grain(picture, 1, random) for picture in pictures])
-    share = ROUNDING_SHARE if is_quantised else QUANTISING_SHARE
-    allowed = NOISE_FACTOR * _size(nudged - actual) + share * _size(
+    fraction = ROUNDING_FRACTION if is_quantised else QUANTISING_FRACTION
+    allowed = NOISE_FACTOR * _size(nudged - actual) + fraction * _size(
         expected - expected.mean(axis=0)
     )
     if _size(actual - expected) <= allowed:

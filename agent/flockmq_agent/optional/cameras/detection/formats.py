@@ -294,9 +294,9 @@ def _decode_end2end(outputs: Arrays, size: tuple[int, int], score_min: float) ->
 
 def _decode_detr(outputs: Arrays, _: tuple[int, int], score_min: float) -> FloatArray:
     logits = outputs["logits"][0]
-    shares = np.exp(logits - logits.max(axis=1, keepdims=True))
-    shares /= shares.sum(axis=1, keepdims=True)
-    return _of_queries(shares[:, :-1], outputs["pred_boxes"][0], score_min)
+    normalised = np.exp(logits - logits.max(axis=1, keepdims=True))
+    normalised /= normalised.sum(axis=1, keepdims=True)
+    return _of_queries(normalised[:, :-1], outputs["pred_boxes"][0], score_min)
 
 
 def _decode_rfdetr(outputs: Arrays, _: tuple[int, int], score_min: float) -> FloatArray:

@@ -58,8 +58,8 @@ def _taps(before: int, after: int) -> Taps:
     first = np.maximum(0, (middles - reach + 0.5).astype(np.intp))
     end = np.minimum(before, (middles + reach + 0.5).astype(np.intp))
     sources = first + np.arange((end - first).max())[:, None]
-    shares = np.maximum(0, 1 - np.abs((sources - middles + 0.5) * (1 / reach)))
-    shares[sources >= end] = 0
-    shares /= shares.sum(axis=0)
-    weights = (shares * (1 << WEIGHT_BITS) + 0.5).astype(np.int32)
+    fractions = np.maximum(0, 1 - np.abs((sources - middles + 0.5) * (1 / reach)))
+    fractions[sources >= end] = 0
+    fractions /= fractions.sum(axis=0)
+    weights = (fractions * (1 << WEIGHT_BITS) + 0.5).astype(np.int32)
     return np.minimum(sources, before - 1), weights

@@ -30,16 +30,16 @@ if TYPE_CHECKING:
     Shape = Sequence[tuple[float, float]]
 
 UPRIGHT: Final = ((0.0, 0.12), (0.82, 0.22), (1.0, 0.08))
-"""A person as discs at the feet, the shoulders and the crown: the share of the height, and the radius in metres."""
+"""A person as discs at the feet, the shoulders and the crown: the fraction of the height, and the radius in metres."""
 UPPER_BODY: Final = ((0.5, 0.18), *UPRIGHT[1:])
 EDGE_ERROR: Final = 0.04
-"""The error of an edge at the feet or the head, as a share of the height (measured for Faster R-CNN)."""
+"""The error of an edge at the feet or the head, as a fraction of the height (measured for Faster R-CNN)."""
 SIDE_ERROR_M: Final = 0.11
 """The error of an edge at the side, where arms and legs swing."""
 ERROR_M: Final = 0.08
 """The least error of a place along the line of sight."""
 HEIGHT_ERROR: Final = 0.06
-"""How much the heights of one kind differ, as a share."""
+"""How much the heights of one kind differ, as a fraction."""
 SHORT: Final = 2.0
 """A box is too short if its object is this many standard deviations below the usual height."""
 WIDTHS_M: Final = (0.15, 1.0)
@@ -47,7 +47,7 @@ WIDTHS_M: Final = (0.15, 1.0)
 BROAD_M: Final = 0.6
 """Somebody who looks wider than this takes a stride, or is nearer than it seems."""
 CROUCHED: Final = 0.7
-"""Somebody below this share of the usual height crouches, kneels or sits."""
+"""Somebody below this fraction of the usual height crouches, kneels or sits."""
 STRETCHES: Final = (1.15, 1.45)
 """If most people seem taller by a factor in this range, the image is squeezed: at most from 16:9 into 704 x 576."""
 STRETCH_BOXES: Final = 50
@@ -217,8 +217,8 @@ class BoxLocator:
         for edge in edges:
             a, b, up = edge
             level = math.hypot(a, b)
-            _, share, radius = min([(up * s * height_m - r * level, s, r) for s, r in shape])
-            c, target = up * share, up * self._z + radius * level
+            _, fraction, radius = min([(up * s * height_m - r * level, s, r) for s, r in shape])
+            c, target = up * fraction, up * self._z + radius * level
             # The body may reach a metre beyond an edge that is cut off.
             weight = (
                 1 / ((up * EDGE_ERROR * height_m) ** 2 + (level * SIDE_ERROR_M) ** 2)

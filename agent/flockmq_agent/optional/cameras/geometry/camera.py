@@ -1,8 +1,8 @@
 """The camera model: a lens with radial distortion, at a place above a flat floor.
 
 An image point at `x`, `y` focal lengths from the optical axis shows the ray `(x, y, 1 + b1 r² + b2 r⁴ + ...)`. Without
-`bend` that is a pinhole, and with `b1 = -1/3` nearly an equidistant fisheye. Image points are shares of the image, so
-a stream may be scaled or squeezed. This module does no I/O. Sources: Fitzgibbon 2001; Scaramuzza et al. 2006.
+`bend` that is a pinhole, and with `b1 = -1/3` nearly an equidistant fisheye. Image points are fractions of the image,
+so a stream may be scaled or squeezed. This module does no I/O. Sources: Fitzgibbon 2001; Scaramuzza et al. 2006.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Camera(NamedTuple):
     axes: Array
     """Turns a direction on the floor into the camera's right, down and ahead."""
     height_error: float = 0.0
-    """The error of the height as a share of it. Points on the floor say little about it in a view straight down."""
+    """The error of the height as a fraction of it. Points on the floor say little about it in a view straight down."""
 
     @property
     def pose(self) -> Pose:

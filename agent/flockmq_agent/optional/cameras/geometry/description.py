@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.cameras.geometry.fitting import Pairs
 
 HEIGHT_ERROR_MAX: Final = 0.15
-"""A height that is less certain than this share is not worth a comparison with a tape."""
+"""A height that is less certain than this fraction is not worth a comparison with a tape."""
 
 
 def described(pairs: Pairs, lens: Intrinsics | None, aspect: float | None) -> dict[str, Any]:

@@ -24,7 +24,7 @@ Flags: TypeAlias = npt.NDArray[np.bool_]
 OUTLINE_POINTS_MAX: Final = 24
 """Maximum points of a coverage, which travels in every report."""
 MASK_MARGIN: Final = 0.005
-"""By which share of the image a mask is widened, so that its simplified outline still contains it."""
+"""By which fraction of the image a mask is widened, so that its simplified outline still contains it."""
 GRID_CELLS_MAX: Final = 30
 """Maximum cells of the floor's grid along a side; more cannot be told apart in an image."""
 

@@ -30,15 +30,15 @@ if TYPE_CHECKING:
 PAIRS_MAX: Final = 32
 """Maximum point pairs. More than a dozen add little."""
 THIN: Final = 0.02
-"""Three points are in a line if their triangle's height is less than this share of its longest side."""
+"""Three points are in a line if their triangle's height is less than this fraction of its longest side."""
 MISFIT: Final = 0.05
-"""The largest distance, as a share of the image, between a pair's point and where all pairs together put it."""
+"""The largest distance, as a fraction of the image, between a pair's point and where all pairs together put it."""
 MISFIT_M: Final = 0.5
 """A point that is further than this from where the others put it matters: it is the width of a person."""
 TYPO_COST: Final = 14.0
 """By how much a fit must improve without one pair for that to be wrong. Chance does so once in a thousand times."""
-TYPO_SHARE: Final = 0.8
-"""The share of all misfit that a wrong pair causes. Points that are all a little off share it more evenly."""
+TYPO_FRACTION: Final = 0.8
+"""The fraction of all misfit that a wrong pair causes. Points that are all a little off share it more evenly."""
 GROSS: Final = 1.6
 """By this factor a typo exceeds the limits before it is refused, so that points which are merely sloppy still load."""
 SUSPECTS_MAX: Final = 8
@@ -145,7 +145,7 @@ def _typo(pairs: Pairs, lens: Intrinsics | None, leniency: float) -> str:
     camera, rest = fits[index]
     misfit_m = misfits_m(points, camera)[index]
     if (
-        cost - rest < max(leniency**2 * TYPO_COST, TYPO_SHARE * cost)
+        cost - rest < max(leniency**2 * TYPO_COST, TYPO_FRACTION * cost)
         or misfit_m <= leniency * MISFIT_M
     ):
         return ""

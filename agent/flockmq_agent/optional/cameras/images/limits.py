@@ -23,8 +23,8 @@ LISTED_MAX: Final = 60
 """Maximum stored images that the page lists."""
 LIVE_GAP_S: Final = 0.1
 """Minimum interval between the frames of a live view, however many people watch it."""
-LIVE_SHARE_MAX: Final = 1 / 3
-"""The share of the time that a live view may spend on making or fetching frames, so that a slow CPU or link gets
+LIVE_FRACTION_MAX: Final = 1 / 3
+"""The fraction of the time that a live view may spend on making or fetching frames, so that a slow CPU or link gets
 fewer."""
 LIVE_SENT_SIDE_MAX: Final = 960
 LIVE_SENT_BYTES_MAX: Final = 48 * 1024

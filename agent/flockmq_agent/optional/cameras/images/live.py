@@ -18,8 +18,8 @@ from flockmq_agent.optional.cameras.images.limits import (
     HEARD_MAX,
     LIVE_ANSWER_BYTES_MAX,
     LIVE_CALL_S,
+    LIVE_FRACTION_MAX,
     LIVE_GAP_S,
-    LIVE_SHARE_MAX,
 )
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class LiveFrames:
             if began_s >= view.due_s:
                 view.frame = await make(view.frame)
                 took_s = time.monotonic() - began_s
-                view.due_s = began_s + max(LIVE_GAP_S, took_s / LIVE_SHARE_MAX)
+                view.due_s = began_s + max(LIVE_GAP_S, took_s / LIVE_FRACTION_MAX)
         return view.frame
 
 

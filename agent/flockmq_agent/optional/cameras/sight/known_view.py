@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 FOLLOW_S: Final = 60.0
 """The time constant of the usual view: longer than people stay in one place, and shorter than shadows do."""
 BACKGROUND_MIN: Final = 0.2
-"""The share of a view that a crowd must leave free for a comparison."""
+"""The fraction of a view that a crowd must leave free for a comparison."""
 EDGES_MIN: Final = 0.25
 """The mean square of a tile's edges, in two views together, below which it is bare and only its colour tells."""
 MATCH_MIN: Final = 0.4
@@ -95,11 +95,11 @@ class KnownView:
         is_free = np.isfinite(view.colours[0])
         differs = _differs(view, self.first) & _differs(view, self.usual)
         self._changed = np.where(is_free, differs, self._changed)
-        shares = (is_free & ~differs) * np.float32(min(passed_s, 1.0) / FOLLOW_S)
+        fractions = (is_free & ~differs) * np.float32(min(passed_s, 1.0) / FOLLOW_S)
         edges, colours = self.usual
         self.usual = View(
-            edges + _as_cells(shares) * (view.edges - edges),
-            colours + shares * np.nan_to_num(view.colours - colours),
+            edges + _as_cells(fractions) * (view.edges - edges),
+            colours + fractions * np.nan_to_num(view.colours - colours),
         )
 
     def hidden(self) -> Flags:

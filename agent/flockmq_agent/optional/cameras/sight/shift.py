@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.cameras.sight.thumbnail import Grid
 
 TWISTS: Final = (-0.12, -0.05, 0.05, 0.12)
-"""The rolls in radians, and the zooms as shares, that are tried. Neither shifts the middle of a view."""
+"""The rolls in radians, and the zooms as fractions, that are tried. Neither shifts the middle of a view."""
 VIBRATION: Final = 3.0
 """How much better the next cell may match. That is a shift by three quarters of a cell, or 1.2 % of the width."""
 CLEAR: Final = 0.2

@@ -30,20 +30,20 @@ CELLS: Final = (48, 64)
 TILES: Final = (12, 16)
 """The grid of detail and colours."""
 CAPTION: Final = 0.1
-"""The share of a picture, at its top and at its bottom, into which cameras write their name and clock."""
+"""The fraction of a picture, at its top and at its bottom, into which cameras write their name and clock."""
 CONTRAST_MIN: Final = 24
 """The least range of brightness, of 255. Below about 20, YOLOX-Nano loses the distant people of PETS 2009."""
 BLACK: Final = 16
 WHITE: Final = 235
 """The limits of video's range, beyond which a camera may clip."""
 CLIPPED_MAX: Final = 0.7
-"""The share of a picture that may be black or white. A bright wall, or the corners of a fisheye, fill over half."""
+"""The fraction of a picture that may be black or white. A bright wall, or the corners of a fisheye, fill over half."""
 DETAIL_MIN: Final = 1.0
 """The detail of a tile that shows something: one level of brightness, which rounding cannot cause."""
 DETAILED_MIN: Final = 0.06
-"""The share of tiles that must have detail. One edge across the picture gives more."""
+"""The fraction of tiles that must have detail. One edge across the picture gives more."""
 CHANCE: Final = 0.35
-"""The share of noise that seems to continue in a tile: three standard deviations."""
+"""The fraction of noise that seems to continue in a tile: three standard deviations."""
 SHARPNESS_MIN: Final = 0.48
 SHARPNESS_MAX: Final = 1.5
 """Limits of the ratio of fine to coarse edges. Scenes look alike at all scales, so nine of them had 0.66 to 0.97.
@@ -51,7 +51,7 @@ A blur that hides distant people gives about 0.4, and the grain of a dark pictur
 DIM: Final = 64
 """The brightness below which a picture without detail is called dark."""
 EDGE_CONTRAST: Final = 0.05
-"""The step in brightness, as a share of the mean, above which edges count about equally, however they are lit."""
+"""The step in brightness, as a fraction of the mean, above which edges count about equally, however they are lit."""
 
 
 def unmasked(masks: Sequence[Points]) -> Grid:

@@ -41,7 +41,7 @@ TRACKS_MAX: Final = 2 * SURVIVORS_MAX
 REACH: Final = 0.4
 """Margin added to each side of a box, as a fraction of its size. Boxes up to their own width apart then match, but the
 boxes of cars parked side by side do not."""
-WEAK_SHARE: Final = 0.6
+WEAK_FRACTION: Final = 0.6
 """The least score of a weak detection, as a fraction of `score_min`. Lower scores are mostly false, and their many
 boxes take time to decode. An estimate."""
 WEAK_OVERLAP_MIN: Final = 0.5

@@ -32,8 +32,8 @@ class Chatter(NamedTuple):
     """The lapses of the last minute."""
 
     lapses: int
-    share: float
-    """The share of the time without evidence, since the first of them."""
+    fraction: float
+    """The fraction of the time without evidence, since the first of them."""
     why: str
     """The most frequent reason."""
     overdue_ms: float
@@ -68,5 +68,5 @@ class Lapses:
             for lapse in latest
             if lapse.deadline.why == why and lapse.ended_ns is not None
         ]
-        share = without_ns / max(now_ns - recent[0].began_ns, 1)
-        return Chatter(len(recent), share, why, median_high(overdue_ns or [math.inf]) / 1e6)
+        fraction = without_ns / max(now_ns - recent[0].began_ns, 1)
+        return Chatter(len(recent), fraction, why, median_high(overdue_ns or [math.inf]) / 1e6)

@@ -55,8 +55,8 @@ logger = get_logger(__name__)
 
 ANNOUNCE_S: Final = 0.25
 """Minimum time between two `Resources` messages that a switch to or from a fallback causes."""
-STOP_SHARE: Final = 0.01
-"""The share of a command's range that the history counts as a stop. A model or a curve rarely gives exactly 0."""
+STOP_FRACTION: Final = 0.01
+"""The fraction of a command's range that the history counts as a stop. A model or a curve rarely gives exactly 0."""
 WILL_KEEP_ALIVE_S: Final = 1
 """The shortest that MQTT allows, so that neighbours publish the will as soon as they can."""
 
@@ -175,7 +175,9 @@ class CommandsPart(Part):
         config, why = command.config, command.decision.why
         stop_value = command.settings.safest if config.safe else 0
         span = 0 if config.min is None or config.max is None else config.max - config.min
-        is_stop = pauser.latch.is_wanted if pauser else abs(value - stop_value) <= span * STOP_SHARE
+        is_stop = (
+            pauser.latch.is_wanted if pauser else abs(value - stop_value) <= span * STOP_FRACTION
+        )
         if is_stop and command.decision.step_ns < math.inf:
             return  # the first steps of a gradual rise are no new stop
         self._emit(

@@ -28,8 +28,8 @@ AGE_MARGIN: Final = 1.25
 """A suggested `age_max_ms` exceeds the usual age by this factor, for jitter."""
 STANDSTILL_S: Final = 30.0
 """A robot that has stood for this long waits for more than somebody who passes."""
-STANDSTILL_SHARES: Final = (0.05, 0.1)
-"""The shares of a command's range below which a standstill begins, and above which it ends. A robot approaches the
+STANDSTILL_FRACTIONS: Final = (0.05, 0.1)
+"""The fractions of a command's range below which a standstill begins, and above which it ends. A robot approaches the
 point at which its curve stops it ever more slowly."""
 DRIVING_MPS: Final = 0.15
 """A slower motion may be the noise of the localisation."""
@@ -65,12 +65,12 @@ class CommandProblems:
             for end in (settings.low, settings.high, settings.fallback)
             if math.isfinite(end)
         )
-        share = STANDSTILL_SHARES[self._standing_ns is not None]
+        fraction = STANDSTILL_FRACTIONS[self._standing_ns is not None]
         crawls = decision.slowed_by and settings.risk(decision.value) <= settings.risk(
             settings.fallback
         )
         is_paused = self._pause is not None and self._pause.is_wanted
-        if not (is_paused or crawls or abs(decision.value - stop) <= share * span):
+        if not (is_paused or crawls or abs(decision.value - stop) <= fraction * span):
             self._standing_ns = None
         elif self._standing_ns is None:
             self._standing_ns = now_ns
@@ -180,6 +180,6 @@ class CommandProblems:
                 math.ceil((config.age_max_ms + chatter.overdue_ms) * AGE_MARGIN / 100) * 100
             )
             do = f"make that source quicker; or set age_max_ms = {fitting_ms}, if the machine may react that late"
-        lapses, share, *_ = chatter
-        what = f"{config.topic} has switched to its fallback {lapses} times in a minute, for {share:.0%} of the time"
+        lapses, fraction, *_ = chatter
+        what = f"{config.topic} has switched to its fallback {lapses} times in a minute, for {fraction:.0%} of the time"
         return ProblemFinding("command", what, chatter.why, do, about=config.topic)

@@ -50,8 +50,8 @@ class SensorKind(NamedTuple):
     angle_rad: float
     error_m: float
     """The standard deviation of a position along each axis."""
-    miss_share: float
-    """The share of scans that miss a person in plain view."""
+    miss_rate: float
+    """The fraction of scans that miss a person in plain view."""
 
 
 LIDAR: Final = SensorKind(8.0, math.radians(270), 0.05, 0.05)
@@ -74,9 +74,9 @@ class Person(NamedTuple):
         sides = list(zip(corners, (*corners[1:], corners[0]), strict=True))
         walked_m = (self.start_m + self.speed_mps * time_s) % sum(math.dist(*s) for s in sides)
         for start, end in sides:
-            share = walked_m / math.dist(start, end)
-            if share <= 1:
-                return start[0] + share * (end[0] - start[0]), start[1] + share * (
+            fraction = walked_m / math.dist(start, end)
+            if fraction <= 1:
+                return start[0] + fraction * (end[0] - start[0]), start[1] + fraction * (
                     end[1] - start[1]
                 )
             walked_m -= math.dist(start, end)
@@ -183,7 +183,7 @@ class Hall:
         objects = []
         self.detected[device] = {}
         for number, position in enumerate(self.people):
-            if view.sees(position) and noise.random() >= kind.miss_share:
+            if view.sees(position) and noise.random() >= kind.miss_rate:
                 self.detected[device][number] = position
                 x, y = (round(noise.gauss(coordinate, kind.error_m), 2) for coordinate in position)
                 objects.append({"kind": "person", "x": x, "y": y, "error_m": kind.error_m})

@@ -43,9 +43,9 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Draft
     from flockmq_agent.optional.learning.refit.outcome import Outcome
 
-FORGETTING_SHARE: Final = 0.05
-"""The share of people's labels among the examples from which the command warns of forgetting. A teacher's answers cost
-at most three points, since they give every class a score. An estimate."""
+FORGETTING_FRACTION: Final = 0.05
+"""The fraction of people's labels among the examples from which the command warns of forgetting. A teacher's answers
+cost at most three points, since they give every class a score. An estimate."""
 
 
 def refit(
@@ -89,11 +89,11 @@ def refit(
     except (NoRefitError, ModelUnusable) as error:
         raise ModelUnusable(f"nothing was written: {error}") from None
     write_package(folder, new.draft, new.contents, new.deltas, new.stages)
-    shares = outcome.teacher_shares()
-    if shares is not None and round(shares[1], 2) < round(shares[0], 2):
+    fractions = outcome.teacher_shares()
+    if fractions is not None and round(fractions[1], 2) < round(fractions[0], 2):
         print_line(
-            f"asking the teacher about an estimated {shares[1]:.0%} of the inputs would now suffice, instead of "
-            f"{shares[0]:.0%}: teacher_share = {shares[1]:.2g}"
+            f"asking the teacher about an estimated {fractions[1]:.0%} of the inputs would now suffice, instead of "
+            f"{fractions[0]:.0%}: teacher_share = {fractions[1]:.2g}"
         )
     for attempt in new.attempts:
         print_line(str(attempt))
@@ -112,7 +112,7 @@ def refit(
         },
         "accuracy": None if (accuracy := outcome.accuracy()) is None else accuracy._asdict(),
         "forgotten_classes": forgotten,
-        "teacher_share": None if shares is None else round(shares[1], 3),
+        "teacher_share": None if fractions is None else round(fractions[1], 3),
         "deltas": [
             {"base": delta.base, "size_bytes": delta.content.size_bytes}
             for delta in new.draft.deltas
@@ -173,7 +173,7 @@ def _print_accuracy(outcome: Outcome) -> None:
         print_line("so the accuracy on new inputs is unknown")
         return
     measures = {0.0: "agreement with the teacher", 1.0: "accuracy"}
-    measure = measures.get(outcome.labelled_share, "agreement with the teacher and people")
+    measure = measures.get(outcome.labelled_fraction, "agreement with the teacher and people")
     tested = count_of(accuracy.examples, "held-back example")
     if accuracy.things < accuracy.examples:
         tested += f", worth about {count_of(accuracy.things, 'independent one')}"
@@ -185,7 +185,7 @@ def _print_accuracy(outcome: Outcome) -> None:
 
 def _warn_of_forgetting(outcome: Outcome, draft: Draft) -> int:
     """Warn if people's labels leave some classes out, and return their number."""
-    if draft.usage.classes is None or outcome.labelled_share < FORGETTING_SHARE:
+    if draft.usage.classes is None or outcome.labelled_fraction < FORGETTING_FRACTION:
         return 0
     names = draft.usage.classes.names()
     refitted = set(outcome.classes.tolist())

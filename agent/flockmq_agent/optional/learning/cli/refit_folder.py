@@ -54,13 +54,13 @@ def refit_on_folder(package: Package, folder: Path, shape: tuple[int, int]) -> O
         SensorError: A picture is damaged.
     """
     usage, kind = package.draft.usage, cpu_variants(package.draft)[0].kind
-    model, shares_done = package.read(kind), [0.0]
+    model, fractions_done = package.read(kind), [0.0]
     with (
         without_info_lines() as errors,
-        progress(lambda: (f"reading {folder}", shares_done[-1]), errors),
+        progress(lambda: (f"reading {folder}", fractions_done[-1]), errors),
     ):
         inputs = usage.describe_inputs(load(model, "the model", kind).inputs)
-        fitter = Fitter(kind, usage, model, _files_in(folder, usage, inputs), shares_done.append)
+        fitter = Fitter(kind, usage, model, _files_in(folder, usage, inputs), fractions_done.append)
     counted = fitter.count(teacher_share=0.0)
     if others := files_beside(folder):
         print_line(

@@ -65,7 +65,7 @@ class Fitter:
         usage: The version's usage.
         model: The version's file.
         examples: The examples' files.
-        on_progress: Takes the share of the files that are done.
+        on_progress: Takes the fraction of the files that are done.
 
     Raises:
         NoLinearLayerError: The model cannot be refitted.

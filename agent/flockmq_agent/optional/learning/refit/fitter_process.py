@@ -2,8 +2,8 @@
 
 With the policy SCHED_IDLE, the kernel preempts the process as soon as the device or a worker wakes. On cores that are
 never idle, that leaves it 0.3 % of one, and a refit would take hours. The device then replaces it with a process that
-gets BUSY_SHARE; only a privileged user could change the policy back. If memory runs out, the kernel ends this process
-first. It also ends when the device closes its connection.
+gets BUSY_FRACTION; only a privileged user could change the policy back. If memory runs out, the kernel ends this
+process first. It also ends when the device closes its connection.
 
 The device sends the settings, the model's file, and then one job after the other. The process answers each job with
 replies in JSON, of which the last has a result or a refusal.
@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 
     from flockmq_agent.optional.learning.refit.messages import Result
 
-BUSY_SHARE: Final = 0.05
-"""The share of one core that fitting takes from a device without idle time. That is 30 s of CPU time in the 600 s that
-a step may last, or 200 examples of 150 ms."""
+BUSY_FRACTION: Final = 0.05
+"""The fraction of one core that fitting takes from a device without idle time. That is 30 s of CPU time in the 600 s
+that a step may last, or 200 examples of 150 ms."""
 NICE: Final = 13
-"""The niceness at which Linux gives a process BUSY_SHARE beside an ordinary one: their weights are 56 and 1,024."""
+"""The niceness at which Linux gives a process BUSY_FRACTION beside an ordinary one: their weights are 56 and 1,024."""
 OOM_SCORE: Final = 1000
 
 
@@ -97,7 +97,7 @@ class FitterProcess:
         self.is_idle_only = is_idle_only
         """Whether it gets only the CPU time that no other process wants."""
         self.progress = 0.0
-        """The share of the present job that is done."""
+        """The fraction of the present job that is done."""
         self._unsent = [msgspec.json.encode(settings), model]
         self._socket, theirs = socket.socketpair()
         with theirs:

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 STIFFNESS: Final = 0.2
 """The pull over all rounds and devices, as a multiple of the mean squared length of the features, so that their scale
 does not matter. Half or twice as much changed the accuracy by about a point at most (measured with three models)."""
-BIAS_SHARE: Final = 0.25
-"""The bias counts as a constant feature, whose length is this share of that of the others."""
+BIAS_FRACTION: Final = 0.25
+"""The bias counts as a constant feature, whose length is this fraction of that of the others."""
 STEPS: Final = 60
 """Steps of accelerated descent in each round."""
 CURVATURE_MAX: Final = 0.5
@@ -45,7 +45,7 @@ class TrainingSet:
         self._wanted = targets
         self._mean_square = float(np.mean(np.sum(np.square(self._rows[:, :-1]), axis=1))) or 1.0
         scales = np.ones(self._rows.shape[1])
-        scales[-1] = BIAS_SHARE * self._mean_square**0.5 if has_bias else 0.0
+        scales[-1] = BIAS_FRACTION * self._mean_square**0.5 if has_bias else 0.0
         # In the basis of the singular vectors, the bound is diagonal, and has at most one entry for each example.
         left, self._singular, right = np.linalg.svd(self._rows * scales, full_matrices=False)
         self._coordinates, self._basis = left * self._singular, right * scales

@@ -20,7 +20,7 @@ SIGNATURE_KIND: Final = "refit"
 MAGNITUDE_MAX: Final = 1e30
 
 _Count: TypeAlias = Annotated[int, Meta(ge=0, le=1_000_000)]
-_Share: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
+_Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 _Sentence: TypeAlias = Annotated[str, Meta(max_length=500)]
 _Session: TypeAlias = Annotated[str, Meta(max_length=64)]
 _Classes: TypeAlias = Annotated[tuple[_Count, ...], Meta(min_length=1, max_length=CLASSES_MAX)]
@@ -81,8 +81,8 @@ class Counted(msgspec.Struct, frozen=True, tag="counted"):
     held_back: _Count
     unused: Annotated[tuple[_Sentence, ...], Meta(max_length=REASONS_MAX)] = ()
     """Describes the examples that do not count, such as `3 answers are for another version`."""
-    teacher_share: _Share = 0.0
-    """The share of its inputs about which the device asks its teacher."""
+    teacher_share: _Fraction = 0.0
+    """The fraction of its inputs about which the device asks its teacher."""
     labelled: _Count | None = None
     """How many of the examples people have labelled; None from release 0.9.0."""
 
@@ -151,4 +151,4 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     result: Result | None = None
     refused: _Sentence = ""
     """Why the device takes no further part, as a clause."""
-    progress: _Share = 0.0
+    progress: _Fraction = 0.0

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.optional.learning.refit.messages import Counted, Verified
 
-RARE_SHARE: Final = 0.01
-"""Classes below this share of the examples keep their weights, unless they are a tenth as frequent as the first. They
-are mostly a teacher's mistakes: with a fifth of this share, three times as many classes changed, and the model
+RARE_FRACTION: Final = 0.01
+"""Classes below this fraction of the examples keep their weights, unless they are a tenth as frequent as the first.
+They are mostly a teacher's mistakes: with a fifth of this fraction, three times as many classes changed, and the model
 forgot twice as much (measured)."""
 TEACHER_SHARE_MIN: Final = 0.01
-"""The lowest share of questions that is suggested. A few examples without a mistake do not prove that none occur."""
+"""The lowest fraction of questions that is suggested. A few examples without a mistake do not prove that none occur."""
 
 
 class NoRefitError(Exception):
@@ -34,7 +34,7 @@ class NoRefitError(Exception):
 
 
 class Accuracy(NamedTuple):
-    """The shares of right answers on things that were not fitted on, from 0 to 1."""
+    """The fractions of right answers on things that were not fitted on, from 0 to 1."""
 
     before: float
     after: float
@@ -78,8 +78,11 @@ class Outcome(NamedTuple):
         return ""
 
     @property
-    def labelled_share(self) -> float:
-        """The share of the examples that people have labelled. At release 0.9.0, all count unless it has a teacher."""
+    def labelled_fraction(self) -> float:
+        """The fraction of the examples that people have labelled.
+
+        For a device of release 0.9.0, all examples count as labelled unless it has a teacher.
+        """
         labelled = sum(
             (0 if count.teacher_share else count.examples)
             if count.labelled is None
@@ -102,19 +105,19 @@ class Outcome(NamedTuple):
         return Accuracy(before, after, *likely_range(after, things), examples, round(things))
 
     def teacher_shares(self) -> tuple[float, float] | None:
-        """Return the mean share of questions, and the share that would now suffice; None without a teacher.
+        """Return the mean fraction of questions, and the fraction that would now suffice; None without a teacher.
 
         Questions serve to correct mistakes, so the estimate lets them fall in proportion to the mistakes.
         """
         asking = [name for name in self.verified if self.counted[name].teacher_share]
         if not asking:
             return None
-        share = sum(self.counted[name].teacher_share for name in asking) / len(asking)
+        fraction = sum(self.counted[name].teacher_share for name in asking) / len(asking)
         results = [self.verified[name] for name in asking]
         before = sum(result.held_back - result.before.right for result in results)
         after = sum(result.held_back - result.after.right for result in results)
-        sufficient = share * after / before if after < before and before > 0 else share
-        return share, min(share, max(sufficient, TEACHER_SHARE_MIN))
+        sufficient = fraction * after / before if after < before and before > 0 else fraction
+        return fraction, min(fraction, max(sufficient, TEACHER_SHARE_MIN))
 
 
 def choose_classes(counts: Iterable[Counted], classes: int, features: int) -> tuple[int, ...]:
@@ -122,10 +125,10 @@ def choose_classes(counts: Iterable[Counted], classes: int, features: int) -> tu
 
     Each device has the same weight in that, whatever it claims to have.
     """
-    examples, shares = Counter[int](), np.zeros(classes)
+    examples, fractions = Counter[int](), np.zeros(classes)
     for counted in counts:
         examples.update(counted.classes)
-        shares[[*counted.classes]] += np.array([*counted.classes.values()]) / counted.examples
+        fractions[[*counted.classes]] += np.array([*counted.classes.values()]) / counted.examples
     if examples.total() < EXAMPLES_MIN:
         raise NoRefitError(
             f"there are {examples.total()} usable examples, and a refit needs {EXAMPLES_MIN}; collect more"
@@ -135,6 +138,8 @@ def choose_classes(counts: Iterable[Counted], classes: int, features: int) -> tu
             "the examples show only one class, so the model would learn to answer that always; a second class "
             f"needs {CLASS_EXAMPLES_MIN} examples"
         )
-    frequent = np.count_nonzero(shares >= min(RARE_SHARE * shares.sum(), shares.max() / 10))
+    frequent = np.count_nonzero(
+        fractions >= min(RARE_FRACTION * fractions.sum(), fractions.max() / 10)
+    )
     count = min(int(frequent), CLASSES_MAX, CHANGE_VALUES_MAX // (features + 1))
-    return tuple(sorted(np.argsort(-shares, kind="stable")[:count].tolist()))
+    return tuple(sorted(np.argsort(-fractions, kind="stable")[:count].tolist()))

@@ -96,7 +96,7 @@ class Refit:
         self._is_protected = True
 
     def progress(self) -> tuple[str, float]:
-        """Return the name of the present step, and the share of it that is done."""
+        """Return the name of the present step, and the fraction of it that is done."""
         done = [*self._done.values()]
         return STEPS[self._step], sum(done) / max(1, len(done))
 

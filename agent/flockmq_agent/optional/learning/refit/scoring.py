@@ -12,11 +12,11 @@ if TYPE_CHECKING:
 STEP: Final = 1 / 256
 """Added to each probability, since an 8-bit output rounds smaller ones to 0."""
 SMOOTHINGS: Final = np.linspace(0, 1, 11)
-"""The shares of the uniform distribution that calibration tries to mix in."""
+"""The fractions of the uniform distribution that calibration tries to mix in."""
 TAIL: Final = 0.025
 """The probability on each side of a confidence interval."""
-SHARES: Final = (np.arange(10_000) + 0.5) / 10_000
-"""The shares over which a distribution is summed."""
+FRACTIONS: Final = (np.arange(10_000) + 0.5) / 10_000
+"""The fractions over which a distribution is summed."""
 
 
 def right_answers(predictions: Array, targets: Array) -> int:
@@ -42,22 +42,23 @@ def calibrated_error(predictions: Array, targets: Array) -> float:
     """
     uniform = 1 / predictions.shape[1]
     return min(
-        cross_entropy((1 - share) * predictions + share * uniform, targets) for share in SMOOTHINGS
+        cross_entropy((1 - fraction) * predictions + fraction * uniform, targets)
+        for fraction in SMOOTHINGS
     )
 
 
-def likely_range(share: float, trials: float) -> tuple[float, float]:
-    """Return the 95 % confidence interval of a share that was seen in independent trials.
+def likely_range(fraction: float, trials: float) -> tuple[float, float]:
+    """Return the 95 % confidence interval of a fraction that was seen in independent trials.
 
     It is that of Clopper and Pearson (1934). Narrower ones miss too often if there are only a few trials.
     """
-    right, wrong = share * trials, (1 - share) * trials
+    right, wrong = fraction * trials, (1 - fraction) * trials
     low = _beta_quantile(right, wrong + 1, TAIL) if right else 0.0
     high = _beta_quantile(right + 1, wrong, 1 - TAIL) if wrong else 1.0
-    return min(low, share), max(high, share)
+    return min(low, fraction), max(high, fraction)
 
 
 def _beta_quantile(alpha: float, beta: float, probability: float) -> float:
-    logarithms = (alpha - 1) * np.log(SHARES) + (beta - 1) * np.log1p(-SHARES)
+    logarithms = (alpha - 1) * np.log(FRACTIONS) + (beta - 1) * np.log1p(-FRACTIONS)
     sums = np.cumsum(np.exp(logarithms - logarithms.max()))
-    return float(SHARES[np.searchsorted(sums, probability * sums[-1])])
+    return float(FRACTIONS[np.searchsorted(sums, probability * sums[-1])])

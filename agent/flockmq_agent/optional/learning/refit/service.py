@@ -19,7 +19,7 @@ import msgspec
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_agent.optional.learning.refit.classifier import cpu_variants, version_id
 from flockmq_agent.optional.learning.refit.fitter_process import (
-    BUSY_SHARE,
+    BUSY_FRACTION,
     FitterProcess,
     FitterSettings,
 )
@@ -52,7 +52,7 @@ IDLE_S: Final = 600.0
 """Time without a request after which the process ends, as after Ctrl-C of the command. By default, the command waits
 this long for the slowest device, so the others need not compute their features again."""
 STARVED_S: Final = 10.0
-"""Time over which a job must get BUSY_SHARE from idle time. It outlasts a burst of work, such as loading a model."""
+"""Time over which a job must get BUSY_FRACTION from idle time. It outlasts a burst of work, such as loading a model."""
 
 
 class _Session:
@@ -79,7 +79,7 @@ class RefitService:
         library: Provides its file.
         answers: The folder of kept answers; None if the device keeps none.
         lessons: The folder of lessons.
-        teacher_share: The share of its inputs about which the device asks a teacher.
+        teacher_share: The fraction of its inputs about which the device asks a teacher.
         uses_earlier_lessons: See `FitterSettings`.
     """
 
@@ -200,7 +200,7 @@ class RefitService:
                 return
 
     async def _do(self, job: Job, manifest: Manifest, *, is_idle_only: bool = True) -> Reply:
-        """Do a job in idle time or, if there is too little of that, again with a share of the CPU."""
+        """Do a job in idle time or, if there is too little of that, again with a fraction of the CPU."""
         if self._process is None:
             variant = cpu_variants(manifest)[0]
             version = version_id(manifest)
@@ -236,7 +236,7 @@ async def _reply_unless_starved(process: FitterProcess, job: Job) -> Reply | Non
             await asyncio.wait({doing}, timeout=STARVED_S)
             if doing.done():
                 return doing.result()
-            if process.is_idle_only and process.cpu_s() - before_s < BUSY_SHARE * STARVED_S:
+            if process.is_idle_only and process.cpu_s() - before_s < BUSY_FRACTION * STARVED_S:
                 return None
     finally:
         if not doing.done():

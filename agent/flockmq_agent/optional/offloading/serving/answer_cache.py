@@ -10,8 +10,8 @@ import msgspec
 
 from flockmq_agent.optional.offloading.limits import (
     CACHE_BYTES_MAX,
+    CACHE_HIT_RATE_MIN,
     CACHE_REST,
-    CACHE_SHARE_MIN,
     CACHE_TRIAL,
 )
 
@@ -38,7 +38,7 @@ class AnswerCache:
         if (
             self.on
             and self._requests > CACHE_TRIAL
-            and self._hits < CACHE_SHARE_MIN * self._requests
+            and self._hits < CACHE_HIT_RATE_MIN * self._requests
         ):
             self.clear()
             self.on = False

@@ -39,15 +39,15 @@ class UncertaintySampler:
     """Selects the answers that are most uncertain compared with recent answers, up to a fixed fraction.
 
     Args:
-        share: The fraction of answers to select, from 0 to 1.
+        fraction: The fraction of answers to select, from 0 to 1.
     """
 
-    def __init__(self, share: float) -> None:
-        self._share = share
+    def __init__(self, fraction: float) -> None:
+        self._fraction = fraction
         self._recent: deque[float] = deque()
         self._sorted: list[float] = []
         self._tokens = 1.0
-        """Limits the selections by answers, not by time: each answer adds `share`, and each selection costs 1."""
+        """Limits the selections by answers, not by time: each answer adds `fraction`, and each selection costs 1."""
 
     def picks(self, uncertainty: float) -> bool:
         """Record an answer's uncertainty, and return whether the answer is selected."""
@@ -55,9 +55,11 @@ class UncertaintySampler:
         bisect.insort(self._sorted, uncertainty)
         if len(self._recent) > HISTORY_MAX:
             del self._sorted[bisect.bisect_left(self._sorted, self._recent.popleft())]
-        self._tokens = min(self._tokens + self._share, max(1.0, HISTORY_MAX * self._share / 4))
+        self._tokens = min(
+            self._tokens + self._fraction, max(1.0, HISTORY_MAX * self._fraction / 4)
+        )
         rank = bisect.bisect_left(self._sorted, uncertainty) + 1
-        if self._tokens < 1 or rank <= (1 - self._share) * len(self._sorted):
+        if self._tokens < 1 or rank <= (1 - self._fraction) * len(self._sorted):
             return False
         self._tokens -= 1
         return True
@@ -70,7 +72,7 @@ class StudentFirstPlan(OffloadPlan):
         device: This device's id.
         consultant: Asks the teacher.
         teacher: The name of the larger model.
-        share: The maximum fraction of inputs that are sent to the teacher.
+        fraction: The maximum fraction of inputs that are sent to the teacher.
         uncertainty: Returns the uncertainty of an output; larger is less certain.
         on_answer: Gets each usable answer of the teacher.
     """
@@ -80,14 +82,14 @@ class StudentFirstPlan(OffloadPlan):
         device: str,
         consultant: Consultant,
         teacher: str,
-        share: float,
+        fraction: float,
         uncertainty: Callable[[FloatArray], float],
         on_answer: Callable[[TeacherAnswer], None] = lambda _: None,
     ) -> None:
         self._device = device
         self._consultant = consultant
         self._teacher = teacher
-        self._sampler = UncertaintySampler(share)
+        self._sampler = UncertaintySampler(fraction)
         self._uncertainty = uncertainty
         self._on_answer = on_answer
 

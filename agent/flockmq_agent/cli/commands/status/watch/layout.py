@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 WIDE_COLUMNS: Final = 150
 HEADER_LINES: Final = 3
 """Height of the header, not counting the lines for problems."""
-PROBLEM_LINES_SHARE: Final = 1 / 3
+PROBLEM_LINES_FRACTION: Final = 1 / 3
 """Maximum fraction of the screen for the worst problems, to leave space for the tables. `flockmq status` lists all."""
 KEYS: Final = "q quit   left/right sort   up/down scroll   tab next table"
 
@@ -57,7 +57,7 @@ def on_screen(
         for fleet_problem in overview.problems
         for line in in_one_line(fleet_problem).wrap(wrapping, columns)
     ]
-    del problems[int(lines * PROBLEM_LINES_SHARE) :]
+    del problems[int(lines * PROBLEM_LINES_FRACTION) :]
     free_lines = max(0, lines - HEADER_LINES - len(problems) - 1)
     body = Layout()
     if columns < WIDE_COLUMNS:
@@ -115,7 +115,7 @@ def _stacked(
     sheets: Sequence[SortableTable], active: int, free_lines: int, overflow: OverflowMethod
 ) -> RenderableType:
     """Stack tables vertically, each with a heading and an empty line below."""
-    rows = _shares(
+    rows = _allocate_lines(
         [len(sheet.rows) for sheet in sheets], max(0, free_lines - 2 * len(sheets) + 1), active
     )
     parts: list[RenderableType] = []
@@ -124,10 +124,10 @@ def _stacked(
     return Group(*parts)
 
 
-def _shares(needs: Sequence[int], free_lines: int, first: int) -> list[int]:
-    """Allocate lines to tables: equal shares first, then spare lines to the table `first`, then to the others."""
-    shares = [min(need, free_lines // len(needs)) for need in needs]
+def _allocate_lines(needs: Sequence[int], free_lines: int, first: int) -> list[int]:
+    """Allocate lines to tables: equal quotas first, then spare lines to the table `first`, then to the others."""
+    quotas = [min(need, free_lines // len(needs)) for need in needs]
     order = sorted(range(len(needs)), key=lambda index: index != first)
     for index in order:
-        shares[index] += min(needs[index] - shares[index], free_lines - sum(shares))
-    return shares
+        quotas[index] += min(needs[index] - quotas[index], free_lines - sum(quotas))
+    return quotas

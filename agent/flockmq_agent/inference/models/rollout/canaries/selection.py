@@ -14,7 +14,7 @@ Each device decides independently, from the set of live devices and the status t
     otherwise                                                waits; names the canaries
 
 The candidates are the live devices that have published a status for the manifest, and the devices that died during
-their health window; the latter remain canaries until the round ends. The canaries are a share of the candidates,
+their health window; the latter remain canaries until the round ends. The canaries are a fraction of the candidates,
 rounded up: first the devices that already run the version, then others in the order of a hash of manifest, round and
 device. Devices with the same view select the same canaries. If their views differ, a few more devices may go first.
 
@@ -77,17 +77,17 @@ class CanarySelection:
 
     Args:
         manifest: The manifest's digest.
-        share: Share of the devices that go first; 0 means all at once.
+        fraction: Fraction of the devices that go first; 0 means all at once.
         window_s: Length of the health window.
         device: This device.
         now_ns: Monotonic time at which the manifest was accepted.
     """
 
     def __init__(
-        self, manifest: str, share: float, window_s: float, device: str, now_ns: int
+        self, manifest: str, fraction: float, window_s: float, device: str, now_ns: int
     ) -> None:
         self._manifest = manifest
-        self._share = share
+        self._fraction = fraction
         self._device = device
         self._settled_ns = now_ns + SETTLE_NS
         self._lasts_ns = round(window_s * 1e9) + ROUND_NS
@@ -122,7 +122,7 @@ class CanarySelection:
             now_ns: Monotonic time.
             inferences: How many inferences this device's running version has made; None if none runs.
         """
-        if not self._share:
+        if not self._fraction:
             return GO
         healthy = {name for name in alive if name in statuses and statuses[name].state == "active"}
         bad = {name: status.reason for name, status in statuses.items() if status.state in BAD}
@@ -161,7 +161,7 @@ class CanarySelection:
         candidates -= self._excluded
         candidates -= {name for name in candidates if statuses[name].state == "refused"}
         candidates.add(self._device)
-        count = math.ceil(self._share * len(candidates) - ROUNDING)
+        count = math.ceil(self._fraction * len(candidates) - ROUNDING)
 
         def priority(name: str) -> tuple[bool, bytes]:
             trying = name in statuses and statuses[name].state in RUNNING
