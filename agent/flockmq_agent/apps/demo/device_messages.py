@@ -54,7 +54,7 @@ class DecisionMade(_Record, frozen=True, tag="d"):
     latency_ns: int
 
 
-class ForecastJudged(_Record, frozen=True, tag="j"):
+class ForecastScored(_Record, frozen=True, tag="j"):
     """A forecast was compared with the actual values. Contains sums of absolute errors."""
 
     error: float
@@ -111,7 +111,7 @@ Record = (
     | EventReceived
     | EventPreviewed
     | DecisionMade
-    | ForecastJudged
+    | ForecastScored
     | ModelActive
     | LinkChanged
     | DeviceReady

@@ -105,12 +105,12 @@ class VersionErrors:
         """Score the forecasts for second `at_s` against the measured values."""
         errors: dict[str, tuple[float, float]] = {}
         for name, version in self._versions.items():
-            judged = version.judge.came(at_s, truth)
-            if judged is None or not judged.values or not judged.error < ERROR_MAX:
+            score = version.judge.came(at_s, truth)
+            if score is None or not score.values or not score.error < ERROR_MAX:
                 continue
-            version.error += judged.error
-            version.values += judged.values
-            errors[name] = version.judge.due_s, judged.error / judged.values
+            version.error += score.error
+            version.values += score.values
+            errors[name] = version.judge.due_s, score.error / score.values
         compared = self._follower.compared
         if compared is None or not {compared.version, compared.previous} <= errors.keys():
             return

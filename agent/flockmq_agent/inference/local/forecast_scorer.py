@@ -43,9 +43,9 @@ class ForecastScorer:
         """Compare the forecasts that were made for a trigger's time with the values that were measured then."""
         if trigger.outcome is None:
             return
-        judged = self._judge.came(trigger.tick_s, trigger.outcome)
-        if judged is not None:
-            self._emit(ForecastScoredEvent(*judged))
+        score = self._judge.came(trigger.tick_s, trigger.outcome)
+        if score is not None:
+            self._emit(ForecastScoredEvent(*score))
         self.versions.came(trigger.tick_s, trigger.outcome)
 
     def add_forecast(self, decision: Decision[Trigger], version: str | None) -> None:

@@ -13,7 +13,7 @@ from flockmq_agent.apps.demo.device_messages import (
     DeviceReady,
     EventPublished,
     EventReceived,
-    ForecastJudged,
+    ForecastScored,
     GetClock,
     GetDigest,
     GetStatus,
@@ -211,7 +211,7 @@ async def test_records_of_one_turn_are_written_as_one_line():
         assert applied == EventReceived("b", "b/1/1/gone", 6, True)
         assert isinstance(decided, DecisionMade)
         assert decided.latency_ns == 7
-        assert judged == ForecastJudged(1.5, 2.5, 4)
+        assert judged == ForecastScored(1.5, 2.5, 4)
         assert active == ModelActive("m", "1", "ab")
         assert changed == LinkChanged("b", False, 8)
         harness.tell(StopDevice())

@@ -17,7 +17,7 @@ from flockmq_agent.apps.demo.device_messages import (
     EventPublished,
     EventReceived,
     FaultRequested,
-    ForecastJudged,
+    ForecastScored,
     LinkChanged,
     ModelActive,
     Record,
@@ -87,7 +87,7 @@ class Reporter(Observer):
 
     def forecast_judged(self, error: float, persistence_error: float, values: int) -> None:
         """Report the error of a forecast."""
-        self.add(ForecastJudged(error, persistence_error, values))
+        self.add(ForecastScored(error, persistence_error, values))
 
     def model_active(self, name: str, version: str, sha256: str) -> None:
         """Report the model version in use."""

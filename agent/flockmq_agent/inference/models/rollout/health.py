@@ -121,8 +121,8 @@ class VersionHealth:
             self._begun_ns = now_ns
         window_ns = round(self.rollout.health_window_s * 1e9)
         over = self._begun_ns is not None and now_ns >= self._begun_ns + window_ns
-        judged_of = self.inferences if over else max(self.inferences, FAILURES_OF)
-        if self._failures > self.rollout.error_share_max * judged_of:
+        denominator = self.inferences if over else max(self.inferences, FAILURES_OF)
+        if self._failures > self.rollout.error_share_max * denominator:
             counted = f"{self._failures} of {self.inferences} inferences failed"
             return HealthVerdict(
                 "inferences failed", f"{counted}, most recently: {self._last_failure}"

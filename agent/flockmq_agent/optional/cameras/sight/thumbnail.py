@@ -101,15 +101,15 @@ class Thumbnail:
         if not levels.size:
             return COVERED
         outliers = levels.size // 50  # such as a lamp, or the camera's clock
-        judged = without_captions(self.shown)
-        fine, total = _bends(self._grey, judged)
-        coarse, _ = _bends(shrunk_to(self._grey, CELLS), np.floor(shrunk_to(judged, CELLS)))
+        examined = without_captions(self.shown)
+        fine, total = _bends(self._grey, examined)
+        coarse, _ = _bends(shrunk_to(self._grey, CELLS), np.floor(shrunk_to(examined, CELLS)))
         sharpness = math.sqrt(max(fine.sum(), 0) / max(coarse.sum(), DETAIL_MIN))
         usual, has_detail = levels[levels.size // 2], fine - CHANCE * total >= DETAIL_MIN**2
         if (
             levels[-1 - outliers] - levels[outliers] < CONTRAST_MIN
             or np.mean((levels < BLACK) | (levels > WHITE)) > CLIPPED_MAX
-            or has_detail.mean() < DETAILED_MIN * judged.mean()
+            or has_detail.mean() < DETAILED_MIN * examined.mean()
             or (usual < DIM and sharpness > SHARPNESS_MAX)
         ):
             return DARK if usual < DIM else DAZZLED if usual > WHITE else COVERED

@@ -4,7 +4,7 @@
     story       the chapters, each with its captions and its check
     fleet       the devices' folder and processes, and the operator who publishes models
     hardware    the sensors and drives, as MQTT clients of their devices
-    referee     the invariants, judged by the true state of the hall
+    referee     the invariants, checked by the true state of the hall
     timeline    the recent scans, reports and lags, for the referee
     policy      the robots' guards, and what each version of the model allows
     simulation  the people, the robots' motion, and the close calls

@@ -177,7 +177,7 @@ class _Demo:
             "seconds": self.opening_s,
             "steps": [step._asdict() for step in self.steps],
             "violations": [violation._asdict() for violation in self.violations],
-            "judged": sum(referee.judged for referee in self.referees),
+            "judged": sum(referee.checked for referee in self.referees),
             "limited": {
                 name: sum(referee.limited[name] for referee in self.referees) for name in INVARIANTS
             },
@@ -197,9 +197,9 @@ class _Demo:
             lines.append(
                 f"With sharing, the robots drove {ratio:.2f} times as far. Alone, each crawls at blind corners."
             )
-        judged = sum(referee.judged for referee in self.referees)
+        checked = sum(referee.checked for referee in self.referees)
         lines.append(
-            f"Violations of the invariants: {len(self.violations)} in {judged} judged commands."
+            f"Violations of the invariants: {len(self.violations)} in {checked} judged commands."
         )
         failed = ", ".join(step.name for step in self.steps if not step.happened)
         return "\n".join(

@@ -49,7 +49,7 @@ class Hardware:
     Args:
         hall: The simulation.
         ports: The plain port of each device.
-        referee: Judges the commands.
+        referee: Checks the commands.
     """
 
     def __init__(self, hall: Hall, ports: Mapping[str, int], referee: Referee) -> None:
@@ -123,9 +123,9 @@ class Hardware:
             if (
                 robot
             ):  # first, since a device that has stalled may send the echo just before its fallback
-                self._referee.judge(device, now_s)
+                self._referee.check(device, now_s)
             self._timeline.on_echo(device, float(payload), now_s)
         elif robot and 0 <= (speed_mps := float(payload)) < math.inf:
             before_mps, robot.command_mps = robot.command_mps, speed_mps
             if speed_mps > before_mps:  # it may be gone before the next echo
-                self._referee.judge(device, now_s)
+                self._referee.check(device, now_s)

@@ -1,4 +1,4 @@
-"""Judges the robots' commands by the true state of the hall, and not by the devices' map. This module does no I/O.
+"""Checks the robots' commands by the true state of the hall, and not by the devices' map. This module does no I/O.
 
     watched-ground   A robot is faster than its fallback only if recent scans have covered the ground ahead.
     detected-person  A robot is no faster than its model allows for a person whom an observer keeps detecting.
@@ -79,7 +79,7 @@ class Violation(NamedTuple):
 
 
 class Referee:
-    """Judges the commands in a hall.
+    """Checks the commands in a hall.
 
     Args:
         hall: The simulation.
@@ -95,15 +95,15 @@ class Referee:
         """The good versions of the model that have been published. A robot may run any of them."""
         self.timeline = Timeline()
         self.violations: list[Violation] = []
-        self.judged = 0
+        self.checked = 0
         self.limited = dict.fromkeys(INVARIANTS, 0)
-        """By invariant: how many of the judged commands it has limited to less than full speed."""
+        """By invariant: how many of the checked commands it has limited to less than full speed."""
         self.blind: set[str] = set()
-        """The robots that had unwatched ground ahead when they were last judged."""
+        """The robots that had unwatched ground ahead when they were last checked."""
         self._violated_s: dict[tuple[str, str], float] = {}
 
-    def judge(self, robot: str, now_s: float) -> None:
-        """Judge the command that a robot's drive has now."""
+    def check(self, robot: str, now_s: float) -> None:
+        """Check the command that a robot's drive has now."""
         timeline = self.timeline
         # The command was valid when it left the device. Its evidence may have waited there before.
         own_s = timeline.settled_s(timeline.settled_s(now_s, robot) - AGE_MAX_S, robot)
@@ -111,7 +111,7 @@ class Referee:
         since_s = timeline.settled_s(timeline.settled_s(own_s))
         if not timeline.scans[robot] or since_s < timeline.scans[robot][0].at_s:
             return
-        self.judged += 1
+        self.checked += 1
         own = [*timeline.scans_since(robot, own_s), Scan(now_s, self._hall.view(robot), {})]
         limits = dict.fromkeys(INVARIANTS, TOP_MPS)
         self.blind.discard(robot)

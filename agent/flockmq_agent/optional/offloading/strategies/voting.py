@@ -109,7 +109,7 @@ class VotingPlan(OffloadPlan):
     ) -> asyncio.Future[InferenceResult]:
         """Request one worker's vote. It is checked against the majority even if it arrives after the decision."""
 
-        def judge(chosen: asyncio.Future[FloatArray]) -> None:
+        def check_vote(chosen: asyncio.Future[FloatArray]) -> None:
             # Each answer may be off by the tolerance, in either direction.
             tolerance = 2 * query.manifest.sample.tolerance
             if not _agree(vote.result().output, chosen.result(), tolerance):
@@ -119,7 +119,7 @@ class VotingPlan(OffloadPlan):
         def compare(vote: asyncio.Future[InferenceResult]) -> None:
             self._votes.discard(vote)
             if not vote.cancelled() and vote.exception() is None:
-                chosen.add_done_callback(judge)
+                chosen.add_done_callback(check_vote)
 
         async def ask() -> InferenceResult:
             return query.result(await self._runner.ask(worker, job))

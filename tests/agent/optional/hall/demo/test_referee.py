@@ -37,7 +37,7 @@ class Scene:
                 timeline.scans[device].append(Scan(now_s, view, seen))
             for device in heard:
                 timeline.on_report(ROBOT, device, now_s + 0.01)
-            self.referee.judge(ROBOT, now_s + 0.02)
+            self.referee.check(ROBOT, now_s + 0.02)
             for device in echoing:
                 timeline.on_echo(device, now_s, now_s + 0.02)
         return [each.invariant for each in self.referee.violations]

@@ -9,7 +9,7 @@ from flockmq_agent.apps.demo.device_messages import (
     DeviceReady,
     EventPublished,
     EventReceived,
-    ForecastJudged,
+    ForecastScored,
     LinkChanged,
     ModelActive,
 )
@@ -45,8 +45,8 @@ def recorder():
     recorder.ledger.end_fault(fault, 6 * S)
     tell("b", EventReceived("a", "a/2", 6 * S + 500 * MS, False))
     tell("b", EventReceived("a", "a/2", 7 * S, True))
-    tell("b", ForecastJudged(3.0, 5.0, 4))
-    tell("a", ForecastJudged(1.0, 7.0, 4))
+    tell("b", ForecastScored(3.0, 5.0, 4))
+    tell("a", ForecastScored(1.0, 7.0, 4))
     recorder.ledger.finish(12 * S)
     return recorder
 

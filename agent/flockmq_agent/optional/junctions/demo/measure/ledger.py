@@ -94,7 +94,7 @@ class EventLedger:
         self._ttl_ns = ttl_ns
         self._events: dict[str, _Event] = {}
         self._lives = dict.fromkeys(devices, 0)
-        self._unjudged: deque[tuple[str, str, int]] = deque()  # key, device, applied_ns
+        self._unclassified: deque[tuple[str, str, int]] = deque()  # key, device, applied_ns
         self._missing_forgotten = 0
         self._alone = Separation(frozenset(), 0)
 
@@ -129,7 +129,7 @@ class EventLedger:
         else:
             event.news[device] = at_ns
             self.delivered += 1
-            self._unjudged.append((key, device, at_ns))
+            self._unclassified.append((key, device, at_ns))
 
     def previewed(self, device: str, key: str, origin: str, at_ns: int) -> None:
         """Record that another device's state got an event ahead of its delivery."""
@@ -198,8 +198,8 @@ class EventLedger:
     # Internal.
 
     def _decide(self, before_ns: int) -> list[FaultRecord]:
-        while self._unjudged and self._unjudged[0][2] <= before_ns:
-            self._judge(*self._unjudged.popleft())
+        while self._unclassified and self._unclassified[0][2] <= before_ns:
+            self._classify(*self._unclassified.popleft())
         open_faults = [fault for fault in self.faults if fault.healed_ns is None]
         for fault in open_faults:
             fault.healed_ns = self._healed_ns(fault, before_ns)
@@ -217,7 +217,7 @@ class EventLedger:
         self._disturbed_ns.append(at_ns)
         return fault
 
-    def _judge(self, key: str, device: str, applied_ns: int) -> None:
+    def _classify(self, key: str, device: str, applied_ns: int) -> None:
         event = self._events.get(key)
         if event is None or event.published_ns is None:
             return  # never acknowledged, so its publish time is unknown

@@ -10,7 +10,7 @@ from flockmq_agent.apps.demo.device_messages import (
     EventPreviewed,
     EventPublished,
     EventReceived,
-    ForecastJudged,
+    ForecastScored,
     LinkChanged,
     ModelActive,
     Record,
@@ -46,9 +46,9 @@ class Recorder:
         """Latency from obstacle to state, by device."""
         self.recent_decided: dict[str, RecentDurations] = {}
         """Latency from capture to decision, by device."""
-        self.judged = 0
+        self.scored = 0
         """Number of forecasts compared with the actual values. Each has several values."""
-        self.judged_values = 0
+        self.scored_values = 0
         self.error = 0.0
         self.persistence_error = 0.0
         self._devices = devices
@@ -82,9 +82,9 @@ class Recorder:
                 self.recent_decided[device].add(at_ns, latency_ns)
                 if self.first_forecast_ns is None:
                     self.first_forecast_ns = at_ns
-            case ForecastJudged(error, persistence_error, values):
-                self.judged += 1
-                self.judged_values += values
+            case ForecastScored(error, persistence_error, values):
+                self.scored += 1
+                self.scored_values += values
                 self.error += error
                 self.persistence_error += persistence_error
             case LinkChanged(peer, up, at_ns):
