@@ -202,14 +202,16 @@ class Bridge(Extension):
         if log.runs is None:  # shared by all bridges
             log.runs = RunTracker(device, lambda: owner.incarnation)
             owner.watch_events(log.on_event)
-        plain, kept_reader = _readers(at.name, filters, via, owner.clients)
-        self._gaps = GapFiller(log, kept_reader, self._call_source, self._keeps_readings)
+        reader, reader_with_keep = _readers(at.name, filters, via, owner.clients)
+        self._gaps = GapFiller(log, reader_with_keep, self._call_source, self._keeps_readings)
         owner.watch_events(self._gaps.on_event)
         self._backlogs = [
-            Backlog(log, plain, self._progress),
-            Backlog(log, kept_reader, self._progress, self._gaps),
+            Backlog(log, reader, self._progress),
+            Backlog(log, reader_with_keep, self._progress, self._gaps),
         ]
-        self._backlogs[0].follows_kept_to = _when_keep_was_removed(filters, plain, kept_reader)
+        self._backlogs[0].follows_keep_to = _when_keep_was_removed(
+            filters, reader, reader_with_keep
+        )
         self._outward = OutwardForwarder(
             filters,
             owner,
@@ -647,31 +649,33 @@ def _readers(
     order, since messages may be pending from before the filters were changed.
     """
 
-    def open_reader(reader_name: str, *, is_kept: bool) -> LogReader:
+    def open_reader(reader_name: str, *, has_keep: bool) -> LogReader:
         def wants(topic: str, qos: int, via: int) -> bool:
-            return via != mark and filters.is_logged_in(topic, qos, is_kept=is_kept)
+            return via != mark and filters.is_logged_in(topic, qos, has_keep=has_keep)
 
-        own = [rule for rule in filters.outward if (rule.keep_s > 0) is is_kept]
+        own = [rule for rule in filters.outward if (rule.keep_s > 0) is has_keep]
         keep_s = max((rule.keep_s for rule in own), default=0.0)
         reader = broker.log_reader(reader_name, [rule.topic_filter for rule in own], keep_s)
         reader.wants, reader.allows_batching = wants, True
         return reader
 
-    return [open_reader(name, is_kept=False), open_reader(f"{name} (keep)", is_kept=True)]
+    return [open_reader(name, has_keep=False), open_reader(f"{name} (keep)", has_keep=True)]
 
 
-def _when_keep_was_removed(filters: BridgeFilters, plain: LogReader, kept_reader: LogReader) -> int:
+def _when_keep_was_removed(
+    filters: BridgeFilters, reader: LogReader, reader_with_keep: LogReader
+) -> int:
     """Return where the log ended when a filter last lost its `keep`; 0 if no older message is pending.
 
-    To detect this, the filters with `keep` are stored in the notes of the `plain` reader.
+    To detect this, the filters with `keep` are stored in the notes of the reader without `keep`.
     """
-    before, position = plain.read_notes(tuple[list[str], int]) or ([], 0)
+    before, position = reader.read_notes(tuple[list[str], int]) or ([], 0)
     now = [rule.topic_filter for rule in filters.outward if rule.keep_s]
     if not set(before) <= set(now):
-        position = kept_reader.end
-    if not kept_reader.waiting or kept_reader.position >= position:
+        position = reader_with_keep.end
+    if not reader_with_keep.waiting or reader_with_keep.position >= position:
         position = 0
-    plain.store_notes((now, position) if now or position else None)
+    reader.store_notes((now, position) if now or position else None)
     return position
 
 

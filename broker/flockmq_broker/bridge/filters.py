@@ -101,10 +101,10 @@ class BridgeFilters:
         crossing = self._crossing(topic)
         return bool(crossing.keep_s or (qos and crossing.qos))
 
-    def is_logged_in(self, topic: str, qos: int, *, is_kept: bool) -> bool:
-        """Return whether a message belongs in the given backlog: with `keep` if `is_kept`, else without."""
+    def is_logged_in(self, topic: str, qos: int, *, has_keep: bool) -> bool:
+        """Return whether a message belongs in the given backlog: with `keep` if `has_keep`, else without."""
         crossing = self._crossing(topic)
-        return is_kept if crossing.keep_s else bool(qos and crossing.qos and not is_kept)
+        return has_keep if crossing.keep_s else bool(qos and crossing.qos and not has_keep)
 
     def is_two_way(self, topic: str) -> bool:
         """Return whether a topic crosses in both directions."""

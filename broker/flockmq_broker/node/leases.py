@@ -182,10 +182,10 @@ class Leases:
     def admit(self, message: Message, event: DeliveryEvent) -> bool:
         """Return whether subscribers get a message that the mesh delivers, and record its lease if it has one."""
         topic, properties = message.topic, message.properties
-        is_kept = message.qos > 0 or message.retained
+        is_reliable = message.qos > 0 or message.retained
         if event.origin == self._device:  # checked before, unless it is older than the claim
-            return not (is_kept and topic in self.exclusive)
-        lease = read_lease(properties) if event.published_ns and not is_kept else None
+            return not (is_reliable and topic in self.exclusive)
+        lease = read_lease(properties) if event.published_ns and not is_reliable else None
         via = message.flags >> VIA_SHIFT
         fits = may_be_leased(topic) and len(message.payload) <= PAYLOAD_BYTES_MAX
         if lease is not None and fits and not (via or event.is_will):

@@ -15,7 +15,7 @@ MESSAGES_PER_TURN_MIN: Final = 3
 FLUSH_SHARE_MIN: Final = 0.25
 """Pauses are tried when flushes take this share of a CPU. A device that cannot get this much CPU is slow, and so has
 many messages in each turn anyway. The value is an estimate."""
-PACE_KEPT_MIN: Final = 0.6
+PAUSED_RATE_FRACTION_MIN: Final = 0.6
 """Pauses continue while the message rate stays above this share of the rate without pauses. The margin allows for
 random variation, and is an estimate."""
 PAUSES_PER_GROUP: Final = 16
@@ -140,7 +140,7 @@ class TurnSchedule:
         taken_ns = max(1, now_ns - self._since_ns)
         rate = self._messages / taken_ns
         if self.pauses:
-            pays = not few and rate > PACE_KEPT_MIN * self._unpaused_rate
+            pays = not few and rate > PAUSED_RATE_FRACTION_MIN * self._unpaused_rate
             self._backoff_turns = TURNS_MIN if pays else min(2 * self._backoff_turns, TURNS_MAX)
             self._quiet_turns = 0
             self._groups += 1

@@ -483,8 +483,8 @@ class HostedBroker:
             writer.write(packets.encode_connack(*busy))
             writer.close()
             return
-        is_kept = self.habits.keeps_sessions and not connect.clean
-        is_present = is_kept and connect.client_id in self.sessions
+        has_keep = self.habits.keeps_sessions and not connect.clean
+        is_present = has_keep and connect.client_id in self.sessions
         if not is_present:
             self.sessions[connect.client_id], self.queues[connect.client_id] = {}, SessionQueue()
         self._connections[writer] = self.sessions[connect.client_id]

@@ -22,7 +22,7 @@ from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services import kept_readings
-from flockmq_broker.services.kept_readings import ReadingsLog
+from flockmq_broker.services.readings_log import ReadingsLog
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind

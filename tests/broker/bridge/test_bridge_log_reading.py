@@ -169,7 +169,7 @@ async def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_s
         await gateway.work()
         assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
         other = GatewayProgress({})
-        other.on_sent([gateway.plain.peek(needs_witnesses=False)[0].entry], is_kept=False)
+        other.on_sent([gateway.plain.peek(needs_witnesses=False)[0].entry], has_keep=False)
         gateway.progress.on_claim("b", other.ranges(), gateway.log.entries.end)
         gateway.progress.on_filters("b", OUT, differ=False)
         await gateway.work()

@@ -39,7 +39,7 @@ class Gateway:
             self.entries.append(entry)
 
     def send(self):
-        self.progress.on_sent(self.entries, is_kept=True)
+        self.progress.on_sent(self.entries, has_keep=True)
         self.entries = []
 
     def hear(self, other):
@@ -51,7 +51,7 @@ class Gateway:
     def unsent(self):
         left, unsent = self.entries, []
         while left:
-            count = self.progress.skip_reported(iter(left), is_kept=True)
+            count = self.progress.skip_reported(iter(left), has_keep=True)
             unsent += [] if count else [int(left[0].payload)]
             left = left[count or 1 :]
         return unsent
@@ -110,10 +110,10 @@ def test_nothing_is_repeated_if_only_one_gateway_has_keep(pair, active_keeps):
     active, standby = pair
     for gateway in pair:
         gateway.get(1, 2)
-    active.progress.on_sent(active.entries, is_kept=active_keeps)
+    active.progress.on_sent(active.entries, has_keep=active_keeps)
     standby.hear(active)
     standby.progress.on_filters("a", [Filter("t", 1, keep_s=60 * active_keeps)], differ=True)
-    assert standby.progress.skip_reported(iter(standby.entries), is_kept=not active_keeps) == 2
+    assert standby.progress.skip_reported(iter(standby.entries), has_keep=not active_keeps) == 2
 
 
 def test_claim_counts_only_once_the_filters_of_its_gateway_are_known(pair):
@@ -226,9 +226,9 @@ def test_groups_of_messages_count_like_single_ones(seed):
         entries.append(LogEntry(position, 0, b"", topic, b"", qos, origin, clock, run=run))
     sent = [each for each in entries if each.qos or each.origin == "x"]
     together, singly, standby = GatewayProgress({}), GatewayProgress({}), GatewayProgress({})
-    together.on_sent(sent, is_kept=True)
+    together.on_sent(sent, has_keep=True)
     for entry in sent:
-        singly.on_sent([entry], is_kept=True)
+        singly.on_sent([entry], has_keep=True)
     for active in (together, singly):
         active.on_claim("b", {}, 1)
     ranges = together.next_report(everything=True)
@@ -236,9 +236,9 @@ def test_groups_of_messages_count_like_single_ones(seed):
 
     standby.on_claim("a", ranges, 400)
     standby.on_filters("a", (), differ=False)
-    is_left = [standby.skip_reported(iter([each]), is_kept=True) for each in entries]
+    is_left = [standby.skip_reported(iter([each]), has_keep=True) for each in entries]
     assert is_left == [each in sent and each.position < 400 for each in entries]
-    counts = [standby.skip_reported(iter(entries[at:]), is_kept=True) for at in range(499)]
+    counts = [standby.skip_reported(iter(entries[at:]), has_keep=True) for at in range(499)]
     assert max(counts) > 5
     assert all(all(is_left[at : at + count]) for at, count in enumerate(counts))
 

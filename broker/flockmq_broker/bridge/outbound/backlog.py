@@ -76,8 +76,8 @@ class Backlog:
         gaps: GapFiller | None = None,
     ) -> None:
         self.reader = reader
-        self.is_kept = gaps is not None
-        self.follows_kept_to = 0
+        self.has_keep = gaps is not None
+        self.follows_keep_to = 0
         """Messages before this position in the `keep` backlog may share topics with this backlog, so they go first."""
         self.on_new: Callable[[], None] = lambda: None
         """Called during the turn when new entries have arrived, before they are stored. Must not raise."""
@@ -169,7 +169,7 @@ class Backlog:
                 return list(takewhile(_POSITION, islice(head, min(free_slots, IN_FLIGHT_MAX))))
             else:
                 entries = map(_ENTRY, islice(head, free_slots))
-                count = self._progress.skip_reported(entries, is_kept=self.is_kept)
+                count = self._progress.skip_reported(entries, has_keep=self.has_keep)
             if not count:
                 return [head[0]]
             for ticket in islice(head, count):
@@ -240,7 +240,7 @@ class Backlog:
             self._rejected += 1
             self.note_lost(ticket, LossCause.REFUSED)
         if sent := [ticket.entry for ticket in done if ticket.is_sent]:
-            self._progress.on_sent(sent, is_kept=self.is_kept)
+            self._progress.on_sent(sent, has_keep=self.has_keep)
             # Only sent messages count as progress, since messages are also dropped while the broker is down.
             self._log.throttle.on_read(reader, before_bytes - reader.waiting_bytes)
 

@@ -1,7 +1,7 @@
 """Gap repair for bridges: fetches readings that the mesh no longer has from the logs of their source devices.
 
 When the mesh reports a gap, the gap is stored with its position among the messages of the backlog. Once the backlog
-reaches that position, the readings are fetched a few at a time (`services/kept_readings.py`) and sent. They thus keep
+reaches that position, the readings are fetched a few at a time (`services/readings_log.py`) and sent. They thus keep
 their order, and are not written to disk again.
 
 If the source does not answer, later messages go first, and the gap is requeued once the source answers again. Readings

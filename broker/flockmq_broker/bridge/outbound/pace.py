@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 BURST_S: Final = 0.12
 """How far queued messages may run ahead of the rate: just over the interval at which a bridge tries to send."""
-FRESH_BURST_S: Final = 1.0
+BEST_EFFORT_BURST_S: Final = 1.0
 """How far QoS 0 messages may run ahead of the rate, so that the readings of one second may come together."""
 SHARE: Final = 0.8
 """After a refusal, the rate is this share of what the broker accepted in its last second. The value is an estimate."""
@@ -47,7 +47,7 @@ class Pace:
         self._is_limited = limits != NO_LIMITS
         self._busy_until_s = 0.0
         """When all messages so far would have been sent at the permitted rate."""
-        self._fresh_until_s = 0.0
+        self._best_effort_until_s = 0.0
         """When the QoS 0 messages so far would have been sent at half the permitted rate."""
         self._slowed_s = -math.inf
         self._slowed_to = math.inf
@@ -71,17 +71,17 @@ class Pace:
             duration_s = self._duration_s(size_bytes, now_s)
             self._busy_until_s = max(self._busy_until_s, now_s) + duration_s
 
-    def admit_fresh(self, size_bytes: int, now_s: float, *, others_wait: bool) -> bool:
+    def admit_best_effort(self, size_bytes: int, now_s: float, *, others_wait: bool) -> bool:
         """Return whether a QoS 0 message may be sent, and account for it if so."""
         if not (self._is_limited or self.is_slowed(now_s)):
             return True
-        if self._busy_until_s > now_s + FRESH_BURST_S:
+        if self._busy_until_s > now_s + BEST_EFFORT_BURST_S:
             return False
         if others_wait:
-            if self._fresh_until_s > now_s + FRESH_BURST_S:
+            if self._best_effort_until_s > now_s + BEST_EFFORT_BURST_S:
                 return False
             duration_s = self._duration_s(size_bytes, now_s)
-            self._fresh_until_s = max(self._fresh_until_s, now_s) + 2 * duration_s
+            self._best_effort_until_s = max(self._best_effort_until_s, now_s) + 2 * duration_s
         self.spend(size_bytes, now_s)
         return True
 

@@ -49,10 +49,10 @@ def _key_of(entry: LogEntry) -> _Key:
     return entry.origin, entry.incarnation, number, entry.run
 
 
-def _name_of(key: _Key, *, is_kept: bool) -> str:
+def _name_of(key: _Key, *, has_keep: bool) -> str:
     """Return the name of a message's stream. All gateways receive one stream's messages in the same order."""
     origin, incarnation, number, _ = key
-    return f"{origin} {incarnation} {number + is_kept * 4}"
+    return f"{origin} {incarnation} {number + has_keep * 4}"
 
 
 class _OtherGateway:
@@ -92,11 +92,11 @@ class GatewayProgress:
         """Whether a claim of another gateway has arrived since the start."""
         return bool(self._others)
 
-    def on_sent(self, entries: list[LogEntry], *, is_kept: bool) -> None:
+    def on_sent(self, entries: list[LogEntry], *, has_keep: bool) -> None:
         """Record that the broker has these messages, and all earlier messages of their runs."""
         self._unreported += len(entries)
         for key, group in groupby(entries, _key_of):
-            stream, run = _name_of(key, is_kept=is_kept), key[-1]
+            stream, run = _name_of(key, has_keep=has_keep), key[-1]
             clocks = [entry.clock for entry in group]
             if run != ALONE and clocks == sorted(clocks):
                 self._add(stream, run, clocks[0], clocks[-1])
@@ -137,14 +137,14 @@ class GatewayProgress:
         other.has_named_filters = True
         other.filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
 
-    def skip_reported(self, entries: Iterator[LogEntry], *, is_kept: bool) -> int:
+    def skip_reported(self, entries: Iterator[LogEntry], *, has_keep: bool) -> int:
         """Return how many leading entries one range of another gateway covers, and count them in `left_to`."""
         entry = next(entries)
         key = _key_of(entry)
         for device, other in self._others.items():
             theirs = other.filters
-            is_kept_there = theirs.keep_s(entry.topic) > 0 if theirs else is_kept
-            stream = _name_of(key, is_kept=is_kept_there)
+            has_keep_there = theirs.keep_s(entry.topic) > 0 if theirs else has_keep
+            stream = _name_of(key, has_keep=has_keep_there)
             sent_range = (
                 other.sent.range_of(stream, entry.clock) if other.has_named_filters else None
             )
@@ -157,7 +157,7 @@ class GatewayProgress:
                 if not is_in_range or candidate.position >= reported_at:
                     break
                 if theirs and not theirs.is_logged_in(
-                    candidate.topic, candidate.qos, is_kept=is_kept_there
+                    candidate.topic, candidate.qos, has_keep=has_keep_there
                 ):
                     break
                 count += 1

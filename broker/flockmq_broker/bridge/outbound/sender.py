@@ -363,14 +363,14 @@ class OutwardForwarder:
             retained=message.retained,
         )
         if not message.retained:
-            self._send_fresh(outgoing)
+            self._send_best_effort(outgoing)
         elif client is not None and self.queue.free_slots and not self._is_held(message.topic):
             # At QoS 0 it could be lost with the connection, and the broker would keep the old value.
             self.queue.add(outgoing)
         else:
             self.send_retained(message.topic)
 
-    def _send_fresh(self, message: OutgoingMessage) -> None:
+    def _send_best_effort(self, message: OutgoingMessage) -> None:
         """Send a message that does not wait in the log: at QoS 0, or at QoS 1 if the broker's answer is needed."""
         client, queue = self._client, self.queue
         has_room = len(queue) < UPGRADED_MESSAGES_MAX and queue.waiting_bytes < UPGRADED_BYTES_MAX
@@ -391,8 +391,8 @@ class OutwardForwarder:
 
     def send_retained(self, topic: str) -> None:
         """Schedule a topic's retained value to be sent, after all older messages on that topic."""
-        is_kept = self._filters.keep_s(topic) > 0
-        backlog = next((own for own in self._backlogs if own.is_kept is is_kept), None)
+        has_keep = self._filters.keep_s(topic) > 0
+        backlog = next((own for own in self._backlogs if own.has_keep is has_keep), None)
         if backlog is None:
             self._pending[topic] = 0
         else:
@@ -509,7 +509,7 @@ class OutwardForwarder:
     def _add_from(self, backlog: Backlog, window: int) -> bool:
         """Queue up to `window` messages of a backlog, skipping obsolete ones. Return whether any was taken."""
         active, count = self._other_active, 0
-        may_follow = backlog.is_kept or backlog.follows_kept_to
+        may_follow = backlog.has_keep or backlog.follows_keep_to
         for ticket in backlog.peek(
             needs_witnesses=backlog.is_blocked and self.queue.needs_witnesses
         ):
@@ -529,10 +529,12 @@ class OutwardForwarder:
 
     def _follows_other(self, backlog: Backlog, ticket: SendTicket) -> bool:
         """Return whether the other backlog may have an older message, from before a filter gained or lost `keep`."""
-        plain, kept_backlog = self._backlogs
-        if backlog.is_kept:
-            return plain.has_before(ticket.entry.position)
-        return kept_backlog.has_before(min(ticket.entry.position, plain.follows_kept_to))
+        main_backlog, backlog_with_keep = self._backlogs
+        if backlog.has_keep:
+            return main_backlog.has_before(ticket.entry.position)
+        return backlog_with_keep.has_before(
+            min(ticket.entry.position, main_backlog.follows_keep_to)
+        )
 
     def _add_ticket(self, ticket: SendTicket, backlog: Backlog) -> None:
         entry = ticket.entry
@@ -543,7 +545,7 @@ class OutwardForwarder:
                 backlog.retained.pop(topic, None)
             elif topic not in backlog.retained:
                 backlog.hold_retained(topic)  # so that subscribers end up with the current value
-        if backlog.is_kept:
+        if backlog.has_keep:
             properties = with_time(properties, wall_ms_of(entry.clock))
         if self._other_active and self._filters.is_two_way(topic):
             properties += standby_mark(self._via)
@@ -561,7 +563,7 @@ class OutwardForwarder:
             return True
         if active and self._is_left_to(active, ticket, backlog):
             return True
-        if not (backlog.is_kept and backlog.note_if_too_old(ticket, filters.keep_s(topic))):
+        if not (backlog.has_keep and backlog.note_if_too_old(ticket, filters.keep_s(topic))):
             if not entry.has_expired:
                 return False
             self.queue.expired += 1
@@ -575,8 +577,10 @@ class OutwardForwarder:
         entry = ticket.entry
         # Earlier releases do not report progress, so assume that they have sent the message. But they have no `keep`,
         # so they lack messages from before they became active.
-        was_kept = backlog.is_kept and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
-        if active.behind_ms is None and not was_kept:
+        predates_active = (
+            backlog.has_keep and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
+        )
+        if active.behind_ms is None and not predates_active:
             return True
         if self._filters.is_two_way(entry.topic):
             if entry.retained:
@@ -730,7 +734,9 @@ class OutwardForwarder:
         if packet is None:
             self.queue.note_rejected(message.topic)
             self._log_rejected(message, reason_text(PACKET_TOO_LARGE))
-        elif self.queue.pace.admit_fresh(len(packet), time.monotonic(), others_wait=others_wait):
+        elif self.queue.pace.admit_best_effort(
+            len(packet), time.monotonic(), others_wait=others_wait
+        ):
             self._on_sent(message.topic, message.payload)
             client.write(packet)
         else:

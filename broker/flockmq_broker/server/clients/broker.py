@@ -33,7 +33,7 @@ from flockmq_broker.server.admission.password_logins import PasswordLogins
 from flockmq_broker.server.clients.client_list import count_connected
 from flockmq_broker.server.clients.connection import Connection
 from flockmq_broker.server.clients.sessions import persistence, subscriptions
-from flockmq_broker.server.clients.sessions.kept_past import KeptPast
+from flockmq_broker.server.clients.sessions.history_coverage import HistoryCoverage
 from flockmq_broker.server.clients.sessions.rights import SessionRights
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
@@ -233,9 +233,9 @@ class EmbeddedBroker:
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
-        kept_filters = list(filters)
-        reader = self._router.log_reader(ReaderKind.PAST, "", kept_filters, keep_s)
-        self._router.backlogs.kept = KeptPast(self.log, reader, kept_filters)
+        logged_filters = list(filters)
+        reader = self._router.log_reader(ReaderKind.PAST, "", logged_filters, keep_s)
+        self._router.backlogs.history_coverage = HistoryCoverage(self.log, reader, logged_filters)
 
     def take_amqtt_values(self) -> dict[str, bytes]:
         """Return the stored private values of amqtt's port by topic, once."""

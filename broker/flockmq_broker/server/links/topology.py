@@ -47,7 +47,7 @@ LEAF_LINKS: Final = 2
 """The links of a leaf: its uplink and a spare."""
 AWAY_ON_CIRCLE_MAX: Final = 3
 """Maximum successors on the circle that are dialled although they do not answer. The value is an estimate."""
-AWAY_KEPT_MAX: Final = 8
+AWAY_REDIALLED_MAX: Final = 8
 """Maximum other devices that are still dialled after they went away: as many as one device has links, so that all
 return after a network split. Each costs a SYN every 0.4 s, later every 5 s (flockmq_broker/server/links/dialler.py)."""
 MENDS_MAX: Final = 8
@@ -95,8 +95,8 @@ class Topology:
 
     A device wants 2 links in `ring`, FULL_MAX in `full`, and near + far + 1 in `nearest`. It may have up to MENDS_MAX
     repair links in addition, and UNWANTED_MAX + 1 links that wait to be closed. On average, other devices dial it as
-    often. It also dials up to AWAY_ON_CIRCLE_MAX (twice that in `ring`) plus AWAY_KEPT_MAX devices that do not answer.
-    `static` dials all known devices.
+    often. It also dials up to AWAY_ON_CIRCLE_MAX (twice that in `ring`) plus AWAY_REDIALLED_MAX devices that do not
+    answer. `static` dials all known devices.
 
     Args:
         device: This device's id.
@@ -266,7 +266,7 @@ class Topology:
                 self._dialled[name] = now_ns
         unanswered = [n for n in self._dialled if n not in links and n not in targets]
         unanswered.sort(key=lambda name: (-(self._dialled[name] or 0), name))
-        for name in unanswered[AWAY_KEPT_MAX:]:
+        for name in unanswered[AWAY_REDIALLED_MAX:]:
             del self._dialled[name]
 
     def _release(self, by_name: dict[str, Candidate], links: Collection[str], now_ns: int) -> None:

@@ -1,4 +1,4 @@
-"""The MessagePack bodies of the call by which a gateway fetches missed readings (`services/kept_readings.py`)."""
+"""The MessagePack bodies of the call by which a gateway fetches missed readings (`services/readings_log.py`)."""
 
 from typing import Final
 

@@ -6,8 +6,8 @@ import pytest
 
 from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.server.links.topology import (
-    AWAY_KEPT_MAX,
     AWAY_ON_CIRCLE_MAX,
+    AWAY_REDIALLED_MAX,
     FULL_MAX,
     MENDS_MAX,
     RELEASE_MS,
@@ -291,7 +291,7 @@ def test_degrees_stay_within_their_limits(seed):
         for name, dialled in fleet.dialled.items():
             up = {other for other in dialled if link(name, other) in fleet.links}
             assert len(up) <= 6 + MENDS_MAX + UNWANTED_MAX + 1
-            assert len(dialled) <= len(up) + 6 + AWAY_KEPT_MAX + AWAY_ON_CIRCLE_MAX
+            assert len(dialled) <= len(up) + 6 + AWAY_REDIALLED_MAX + AWAY_ON_CIRCLE_MAX
         if moment % 50 == 49:
             fleet.die(fleet.random.choice(sorted(fleet.devices)))
             for name in fleet.devices:
@@ -381,8 +381,8 @@ def test_number_of_dialled_unreachable_devices_is_limited():
     before = chosen(topology, names)
     gone = {name: Candidate(name, away=True) for name in before}
     after = chosen(topology, names, **gone)
-    assert len(after & before) <= AWAY_KEPT_MAX + AWAY_ON_CIRCLE_MAX
-    assert len(after & before) >= AWAY_KEPT_MAX
+    assert len(after & before) <= AWAY_REDIALLED_MAX + AWAY_ON_CIRCLE_MAX
+    assert len(after & before) >= AWAY_REDIALLED_MAX
 
 
 def test_device_without_heartbeats_is_dialled_and_its_link_kept():

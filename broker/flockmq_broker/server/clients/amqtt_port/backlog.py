@@ -63,13 +63,13 @@ class Backlog:
         keep_s = max((entry.keep_s for entry in rules.outward), default=0.0)
         # Release 0.6.0 joined amqtt by a bridge, and stored its readers under these names.
         self._reader = router.log_reader(ReaderKind.BRIDGE, name, (), 0.0)
-        self._kept_reader = router.log_reader(ReaderKind.BRIDGE, f"{name} (keep)", (), keep_s)
-        self.readers = self._reader, self._kept_reader
+        self._reader_with_keep = router.log_reader(ReaderKind.BRIDGE, f"{name} (keep)", (), keep_s)
+        self.readers = self._reader, self._reader_with_keep
         self._logged: Counter[tuple[str, bool]] = Counter()
         """Waiting messages by topic and retain flag."""
 
     def __bool__(self) -> bool:
-        return bool(self._reader.waiting or self._kept_reader.waiting)
+        return bool(self._reader.waiting or self._reader_with_keep.waiting)
 
     def has_value(self, topic: str) -> bool:
         """Return whether a retained value waits. A new subscriber gets it later, behind its predecessors."""
@@ -83,10 +83,10 @@ class Backlog:
         """
         if self._logged and not self:  # the log has lost some
             self._logged.clear()
-        reader = self._kept_reader if rule is not None and rule.is_kept else self._reader
+        reader = self._reader_with_keep if rule is not None and rule.has_keep else self._reader
         must_follow = (topic, retained) in self._logged and (retained or not self._messages_s)
         if rule is not None and not must_follow:
-            if not (rule.is_kept or (qos and rule.outward_qos)):
+            if not (rule.has_keep or (qos and rule.outward_qos)):
                 return self._take_token()
             if not reader.waiting and self._take_token():
                 return True
@@ -99,7 +99,7 @@ class Backlog:
         async for entry in read_forever(self._router, reader):
             rule = await self._decide(entry)
             if rule is not None and rule.outward_qos is not None and not entry.has_expired:
-                may_wait = rule.is_kept or entry.qos or entry.retained
+                may_wait = rule.has_keep or entry.qos or entry.retained
                 while not (has_token := self._take_token()) and may_wait:  # noqa: ASYNC110 - tokens come with time
                     await asyncio.sleep((1 - self._rate.tokens) / self._messages_s)
                 if has_token and self._router.may_wait(entry.topic):

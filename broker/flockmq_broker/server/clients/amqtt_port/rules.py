@@ -62,7 +62,7 @@ class Rule(NamedTuple):
     """The highest QoS at which they enter the fleet; None if they do not."""
     outward_qos: int | None = None
     """The highest QoS at which the fleet's messages reach amqtt's clients; None if they do not."""
-    is_kept: bool = False
+    has_keep: bool = False
     """Whether the fleet's messages wait for the rate limit even at QoS 0, instead of being dropped."""
     is_retained: bool = False
     """Whether each of the fleet's messages is retained for amqtt's clients, even without a retain flag."""
@@ -206,7 +206,7 @@ class CrossingRules:
         return Rule(
             max((entry.qos for entry in inward), default=None),
             max((entry.qos for entry in outward), default=None),
-            is_kept=any(entry.keep_s for entry in outward),
+            has_keep=any(entry.keep_s for entry in outward),
             is_retained=not inward and any(entry.retain for entry in outward),
         )
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
-    from flockmq_broker.server.clients.sessions.kept_past import KeptPast
+    from flockmq_broker.server.clients.sessions.history_coverage import HistoryCoverage
     from flockmq_broker.server.clients.sessions.migration_interface import MigrationHooks
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Targets
@@ -78,8 +78,8 @@ class Backlogs:
         match: Callable[[str, int], tuple[Targets[object], bytes]],
         flush: Callable[[Session], None],
     ) -> None:
-        self.kept: KeptPast | None = None
-        """The past messages; None if none are kept."""
+        self.history_coverage: HistoryCoverage | None = None
+        """Which past messages the log has for late subscribers; None without `[store] keep`."""
         self.hides: Callable[[Session, str], bool] = lambda *_: False
         """Returns whether a session must not get the fleet's messages on a topic."""
         self._log = log
@@ -122,9 +122,9 @@ class Backlogs:
             ValueError: The filter is invalid, none of its topics is kept, or the session has too many replays.
         """
         seconds, inner = past_seconds(topic_filter), live_filter(topic_filter)
-        if self.kept is None:
+        if self.history_coverage is None:
             raise ValueError("this device keeps no past messages; set `keep` in [store]")
-        if not self.kept.has_some_of(inner):
+        if not self.history_coverage.has_some_of(inner):
             raise ValueError("`keep_topics` in [store] has none of these topics")
         if len(session.pasts) >= PASTS_MAX:
             raise ValueError(
@@ -132,8 +132,10 @@ class Backlogs:
             )
         self._log.follow_clock()
         entries = self._log.entries
-        since_ms = entries.clock.now_ms() - int(min(seconds, self.kept.reader.keep_s) * 1000)
-        gaps = self.kept.describe_gaps(inner, seconds)
+        since_ms = entries.clock.now_ms() - int(
+            min(seconds, self.history_coverage.reader.keep_s) * 1000
+        )
+        gaps = self.history_coverage.describe_gaps(inner, seconds)
         return PastReplay(inner, options, since_ms, entries.end, gaps)
 
     def is_subscribed(self, session: Session, topic: str) -> bool:

@@ -46,7 +46,7 @@ def test_port_is_open_only_without_any_limit(limit):
         ("up/slow", Rule(0, None)),
         ("up/fast", Rule(1, None)),
         ("down/plain", Rule(None, 0)),
-        ("down/kept", Rule(None, 2, is_kept=True)),
+        ("down/kept", Rule(None, 2, has_keep=True)),
         ("down/value", Rule(None, 1, is_retained=True)),
         ("both", Rule(1, 1)),
         ("other", CLOSED),

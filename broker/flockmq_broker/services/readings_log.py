@@ -1,6 +1,6 @@
 """Logs the readings of this device's sensors with `keep`, and serves them to gateways that have missed them.
 
-"Kept" readings are delivered reliably. They are logged in the same commit as their bundles, with the bundles' numbers.
+These readings are delivered reliably. They are logged in the same commit as their bundles, with the bundles' numbers.
 A gateway knows which bundles it has missed, and requests them with a binary call (`outbound/gaps.py`) if the mesh no
 longer has them.
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.server.clients.sessions.kept_past import KeptPast
+from flockmq_broker.server.clients.sessions.history_coverage import HistoryCoverage
 from flockmq_broker.storage.delivery_log import clock
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from tests.broker.storage.delivery_log.logs import Stored
@@ -24,7 +24,7 @@ def pass_hours(monkeypatch):
 
 
 def keep(stored, filters, hours=24):
-    past = KeptPast(stored.log, stored.log.open(ReaderKind.PAST, "", hours * HOUR), filters)
+    past = HistoryCoverage(stored.log, stored.log.open(ReaderKind.PAST, "", hours * HOUR), filters)
     stored.commit()
     return past
 

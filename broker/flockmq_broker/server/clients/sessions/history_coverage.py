@@ -35,8 +35,8 @@ class _Notes(msgspec.Struct, array_like=True):
     cause: str = ""
 
 
-class KeptPast:
-    """The past messages of one device.
+class HistoryCoverage:
+    """Says for which topics, and since when, this device's log has all past messages.
 
     Args:
         log: The delivery log.
@@ -62,7 +62,7 @@ class KeptPast:
 
     def has_some_of(self, topic_filter: str) -> bool:
         """Return whether the messages of any topic that matches a filter are kept."""
-        return any(overlap(topic_filter, kept_filter) for kept_filter in self._notes.since_ms)
+        return any(overlap(topic_filter, logged_filter) for logged_filter in self._notes.since_ms)
 
     def describe_gaps(self, topic_filter: str, seconds: float) -> str:
         """Say why the last `seconds` of a filter's past are incomplete; return an empty text if they are complete."""
@@ -111,8 +111,10 @@ def _first_notes(log: DeliveryLog, reader: LogReader, filters: list[str]) -> _No
 
 
 def _times_for(topic_filter: str, since_ms: dict[str, int]) -> list[int]:
-    """Return the times of the kept filters that have all topics of a filter."""
-    return [at_ms for kept_filter, at_ms in since_ms.items() if covers(kept_filter, topic_filter)]
+    """Return the times of the logged filters that have all topics of a filter."""
+    return [
+        at_ms for logged_filter, at_ms in since_ms.items() if covers(logged_filter, topic_filter)
+    ]
 
 
 def _rounded(age_ms: int) -> str:
