@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 import numpy as np
 
 from flockmq_agent.inference.engine.runtimes.protobuf import (
+    contents_of,
     fields_of,
     integers_of,
-    parts_of,
     text_of,
 )
 
@@ -80,11 +80,11 @@ def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[
         name: [(name, at) for at in range(length)] for name, length in inputs.items()
     }
     try:
-        for graph in parts_of(memoryview(model), GRAPH):
+        for graph in contents_of(memoryview(model), GRAPH):
             constants = {
-                text_of(tensor, TENSOR_NAME): tensor for tensor in parts_of(graph, INITIALIZER)
+                text_of(tensor, TENSOR_NAME): tensor for tensor in contents_of(graph, INITIALIZER)
             }
-            for node in parts_of(graph, NODE):
+            for node in contents_of(graph, NODE):
                 _trace_node(node, constants, rows, by_input)
     except (ValueError, LookupError):  # corrupt, or a construct that only the runtime understands
         pass
@@ -130,7 +130,7 @@ def _trace_node(
     by_input: dict[str, list[ColumnCategories]],
 ) -> None:
     """Trace input columns through one graph node. Raises ValueError, LookupError."""
-    node_inputs = [bytes(value).decode() for value in parts_of(node, NODE_INPUT)]
+    node_inputs = [bytes(value).decode() for value in contents_of(node, NODE_INPUT)]
     if not any(name in rows for name in node_inputs):
         return
     kind, output = text_of(node, NODE_TYPE), text_of(node, NODE_OUTPUT)
@@ -152,16 +152,18 @@ def _encoder_categories(node: memoryview, kind: str) -> ColumnCategories:
     """Return the categories of an encoder node."""
     attributes = {
         text_of(attribute, ATTRIBUTE_NAME): attribute
-        for attribute in parts_of(node, NODE_ATTRIBUTE)
+        for attribute in contents_of(node, NODE_ATTRIBUTE)
     }
     categories: list[Category] = []
     for name in ENCODERS[kind]:
         for attribute in _named(attributes, name):
-            categories += [bytes(text).decode() for text in parts_of(attribute, ATTRIBUTE_STRINGS)]
+            categories += [
+                bytes(text).decode() for text in contents_of(attribute, ATTRIBUTE_STRINGS)
+            ]
             categories += integers_of(attribute, ATTRIBUTE_INTS)
             categories += _floats(attribute, "<f4", ATTRIBUTE_FLOATS)
-            for tensor in parts_of(attribute, ATTRIBUTE_TENSOR):
-                categories += [bytes(text).decode() for text in parts_of(tensor, TENSOR_STRINGS)]
+            for tensor in contents_of(attribute, ATTRIBUTE_TENSOR):
+                categories += [bytes(text).decode() for text in contents_of(tensor, TENSOR_STRINGS)]
                 categories += _values(tensor)
     if kind == "OneHotEncoder":  # by default this encoder maps unknown categories to zeros
         zeros = [
@@ -203,13 +205,13 @@ def _values(tensor: memoryview) -> list[Category]:
 
 def _floats(data: memoryview, dtype: str, *numbers: int) -> list[float]:
     """Return the values of a repeated float field, packed or not, rounded to float32."""
-    whole = b"".join(part for number in numbers for part in parts_of(data, number))
+    whole = b"".join(part for number in numbers for part in contents_of(data, number))
     return [float(value) for value in np.frombuffer(whole, dtype).astype(np.float32)]
 
 
 def _integers(tensor: memoryview) -> list[int]:
     """Return the values of an int64 tensor."""
-    raw = next(parts_of(tensor, TENSOR_RAW), None)
+    raw = next(contents_of(tensor, TENSOR_RAW), None)
     if raw is not None:
         return [int(value) for value in np.frombuffer(raw, "<i8")]
     return integers_of(tensor, TENSOR_INT64)

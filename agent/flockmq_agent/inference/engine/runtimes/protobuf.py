@@ -59,7 +59,7 @@ def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
             raise ValueError("not an integer")
 
 
-def parts_of(data: memoryview, number: int) -> Iterator[memoryview]:
+def contents_of(data: memoryview, number: int) -> Iterator[memoryview]:
     """Yield the content of each field with this number that holds a string, bytes or a message."""
     for field in fields_of(data):
         if field.number == number and isinstance(field.value, memoryview):
@@ -68,7 +68,7 @@ def parts_of(data: memoryview, number: int) -> Iterator[memoryview]:
 
 def text_of(data: memoryview, number: int) -> str:
     """Return the first string field with this number; empty if there is none."""
-    return next((bytes(value).decode(errors="replace") for value in parts_of(data, number)), "")
+    return next((bytes(value).decode(errors="replace") for value in contents_of(data, number)), "")
 
 
 def integers_of(data: memoryview, number: int) -> list[int]:

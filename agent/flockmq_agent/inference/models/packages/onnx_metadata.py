@@ -11,8 +11,8 @@ import numpy as np
 
 from flockmq_agent.inference.engine.runtimes.protobuf import (
     bytes_field,
+    contents_of,
     fields_of,
-    parts_of,
     text_of,
     varint,
 )
@@ -48,14 +48,14 @@ def facts_of(data: bytes) -> OnnxFacts:
     outputs: dict[str, tuple[int, ...]] = {}
     metadata: dict[str, str] = {}
     try:
-        for entry in parts_of(memoryview(data), METADATA):
+        for entry in contents_of(memoryview(data), METADATA):
             metadata[text_of(entry, 1)] = text_of(entry, 2)
-        for graph in parts_of(memoryview(data), GRAPH):
-            weights = {text_of(tensor, TENSOR_NAME) for tensor in parts_of(graph, INITIALIZER)}
-            outputs |= {text_of(tensor, 1): _shape(tensor) for tensor in parts_of(graph, OUTPUT)}
+        for graph in contents_of(memoryview(data), GRAPH):
+            weights = {text_of(tensor, TENSOR_NAME) for tensor in contents_of(graph, INITIALIZER)}
+            outputs |= {text_of(tensor, 1): _shape(tensor) for tensor in contents_of(graph, OUTPUT)}
             inputs |= {
                 name: _shape(tensor)
-                for tensor in parts_of(graph, INPUT)
+                for tensor in contents_of(graph, INPUT)
                 if (name := text_of(tensor, 1)) not in weights
             }
     except (ValueError, IndexError):
@@ -178,8 +178,8 @@ def _replaced(data: memoryview, number: int, change: Callable[[memoryview], byte
 
 def _shape(value: memoryview) -> tuple[int, ...]:
     for number in TO_SHAPE:
-        value = next(parts_of(value, number), memoryview(b""))
+        value = next(contents_of(value, number), memoryview(b""))
     return tuple(
         next((f.value for f in fields_of(dim) if f.number == 1 and isinstance(f.value, int)), 0)
-        for dim in parts_of(value, 1)
+        for dim in contents_of(value, 1)
     )

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 # Numbers of the fields that lead to a tensor, by message; from onnx.proto.
-PARTS: Final = {
+SUBMESSAGES: Final = {
     "model": {7: "graph", 20: "training", 25: "function"},
     "training": {1: "graph", 2: "graph"},
     "function": {7: "node"},
@@ -114,7 +114,7 @@ def _embed(data: memoryview, kind: str, weights: _Weights) -> bytes | None:
         return _embed_tensor(data, weights)
     parts, changed = [], False
     for field in fields_of(data):
-        child = PARTS[kind].get(field.number)
+        child = SUBMESSAGES[kind].get(field.number)
         whole: memoryview | bytes = field.whole
         if child is not None and isinstance(field.value, memoryview):
             embedded = _embed(field.value, child, weights)

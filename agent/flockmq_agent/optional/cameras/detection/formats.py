@@ -108,17 +108,17 @@ class FormatTraits(NamedTuple):
     """Whether the channel order is BGR rather than RGB."""
     may_name_nothing: bool = False
     """Whether the last column of the scores means "no object" unless the labels have a name for it."""
-    parts: tuple[str, ...] = ()
+    output_names: tuple[str, ...] = ()
     """Names of the outputs if there are several, boxes first. They are concatenated in this order, since devices share
     only models with one output."""
-    other_parts: tuple[str, ...] = ()
-    """Alternative names for `parts`, used by other exporters."""
+    other_output_names: tuple[str, ...] = ()
+    """Alternative names for `output_names`, used by other exporters."""
 
     def split(self, outputs: Arrays) -> Arrays:
         """Return a model's outputs under their own names, splitting them if they were concatenated."""
-        if JOINED not in outputs or not self.parts:
+        if JOINED not in outputs or not self.output_names:
             return outputs
-        whole, (boxes, *others) = outputs[JOINED], self.parts
+        whole, (boxes, *others) = outputs[JOINED], self.output_names
         if len(others) == 1:
             return {boxes: whole[..., :4], others[0]: whole[..., 4:]}
         return {boxes: whole[..., :4]} | {
@@ -351,7 +351,7 @@ FORMATS: Final = {
         _queries_of("logits", "pred_boxes"),
         _decode_detr,
         *IMAGENET,
-        parts=HUB_PARTS,
+        output_names=HUB_PARTS,
     ),
     Format.RFDETR: FormatTraits(
         ImageFit.STRETCHED_SHARP,
@@ -359,14 +359,14 @@ FORMATS: Final = {
         _decode_rfdetr,
         *IMAGENET,
         may_name_nothing=True,
-        parts=("dets", "labels"),
-        other_parts=HUB_PARTS,
+        output_names=("dets", "labels"),
+        other_output_names=HUB_PARTS,
     ),
     Format.RTDETR: FormatTraits(
         ImageFit.STRETCHED_AS_PILLOW,
         _queries_of("logits", "pred_boxes", nothing=0),
         _decode_rtdetr,
-        parts=HUB_PARTS,
+        output_names=HUB_PARTS,
     ),
     Format.RTDETR_YOLO: FormatTraits(
         ImageFit.STRETCHED_SHARP, _rtdetr_yolo_classes, _decode_rtdetr_yolo
@@ -375,7 +375,7 @@ FORMATS: Final = {
         ImageFit.STRETCHED_AS_PILLOW,
         _dfine_classes,
         _decode_dfine,
-        parts=("boxes", "labels", "scores"),
+        output_names=("boxes", "labels", "scores"),
     ),
 }
 """All formats but `ssd`, whose outputs `detection_outputs.py` decodes."""

@@ -190,7 +190,7 @@ class DetectionModel:
         assert self._traits is not None, "the caller checked it"
         arrays = self._traits.split(outputs)
         if self._traits.may_name_nothing:
-            scores = self._traits.parts[-1]
+            scores = self._traits.output_names[-1]
             if arrays[scores].shape[-1] - 1 not in self._names:
                 if self._names and arrays[scores][..., -1].max() > 0:
                     self._warn_once(

@@ -164,11 +164,11 @@ def as_detector(data: bytes, format_: Format, size: tuple[int, int] | None) -> b
         ImageSizeError: `size` is missing, or differs from the size in the file.
     """
     outputs, traits = facts_of(data).outputs, FORMATS[format_]
-    for parts in filter(None, (traits.parts, traits.other_parts)):
-        if outputs.keys() >= set(parts):
-            data = with_joined_outputs(data, parts, JOINED)
+    for output_names in filter(None, (traits.output_names, traits.other_output_names)):
+        if outputs.keys() >= set(output_names):
+            data = with_joined_outputs(data, output_names, JOINED)
             break
-    if len(outputs) > 1 and not traits.parts and (name := main_output(outputs)):
+    if len(outputs) > 1 and not traits.output_names and (name := main_output(outputs)):
         data = with_only_output(data, name)
     return with_image_size(data, size, in_cells=not traits.placing.distorts)
 

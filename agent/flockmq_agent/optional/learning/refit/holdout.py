@@ -20,8 +20,8 @@ from flockmq_agent.optional.learning.refit.limits import HELD_BACK_MIN
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-PARTS: Final = 5
-"""The examples are divided into this many parts, of which one is held back for the test."""
+FOLDS: Final = 5
+"""The examples are divided into this many folds, of which one is held back for the test."""
 IN_ROW_MAX: Final = 10
 """Maximum answers or files in a row that stay together: two seconds of a camera at its default rate."""
 FILES_PER_THING: Final = 2
@@ -73,7 +73,7 @@ def hold_back(examples: Sequence[Candidate]) -> Holdout:
         ),
     ]
     if len(things) < HELD_BACK_MIN:  # as with one lesson for each class
-        return Holdout(frozenset(range(PARTS - 1, len(examples), PARTS)), 0.0)
+        return Holdout(frozenset(range(FOLDS - 1, len(examples), FOLDS)), 0.0)
     positions = frozenset(at for thing in things for at in thing)
     # Kish's effective sample size, for examples of one thing that are all right or all wrong.
     return Holdout(positions, len(positions) ** 2 / sum(len(thing) ** 2 for thing in things))
@@ -89,8 +89,8 @@ def _every_fifth(
     fitted, held_back = Counter[int](), Counter[int]()
     for seen, thing in enumerate(things):
         best = examples[thing[0]].best
-        is_due = PARTS * held_back.total() <= seen
-        if is_due and fitted[best] >= fitted_first + (PARTS - 1) * held_back[best]:
+        is_due = FOLDS * held_back.total() <= seen
+        if is_due and fitted[best] >= fitted_first + (FOLDS - 1) * held_back[best]:
             held_back[best] += 1
             yield thing
         else:
@@ -108,11 +108,11 @@ def _fifth_of_each_class(
     for at in files:
         by_class[examples[at].best].append(at)
     for rank, own in enumerate(by_class.values()):
-        parts = math.ceil(len(own) / (PARTS * IN_ROW_MAX))
-        for part in _pieces(own, math.ceil(len(own) / parts)):
-            count = round(len(part) / PARTS)
-            start = (len(part) - count) * (rank % PARTS) // (PARTS - 1)
-            yield part[start : start + count]
+        blocks = math.ceil(len(own) / (FOLDS * IN_ROW_MAX))
+        for block in _pieces(own, math.ceil(len(own) / blocks)):
+            count = round(len(block) / FOLDS)
+            start = (len(block) - count) * (rank % FOLDS) // (FOLDS - 1)
+            yield block[start : start + count]
 
 
 def _pieces(row: list[int], length: int) -> list[list[int]]:

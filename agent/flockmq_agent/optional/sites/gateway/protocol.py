@@ -324,7 +324,7 @@ class Gateway:
         elif site == self._site and rest == "summary":
             self._on_own_summary(payload, now_ns)
         elif site == self._site and rest == "part":
-            self._on_part(payload, now_ns)
+            self._on_partial_summary(payload, now_ns)
         elif site == self._site:
             if payload and rest.partition("/")[0] in SIGNED and self.claims.active:
                 self._commands.append(AdmitSigned(message))
@@ -377,13 +377,19 @@ class Gateway:
                 self._summary = None  # send this partition's summary soon
             self._silent_until_ns = now_ns + AWAY_MS * MS
 
-    def _on_part(self, payload: bytes, now_ns: int) -> None:
+    def _on_partial_summary(self, payload: bytes, now_ns: int) -> None:
         """Store the partial summary from the other partition of a split mesh."""
-        part = decode_summary(payload)
-        if part is None or part.by == self._device or not self._view.knows(part.by):
+        partial_summary = decode_summary(payload)
+        if (
+            partial_summary is None
+            or partial_summary.by == self._device
+            or not self._view.knows(partial_summary.by)
+        ):
             return
-        if part.by not in self.claims.others(now_ns):  # a reachable gateway is about to hand over
-            self._other_partition = part, now_ns + AWAY_MS * MS
+        if partial_summary.by not in self.claims.others(
+            now_ns
+        ):  # a reachable gateway is about to hand over
+            self._other_partition = partial_summary, now_ns + AWAY_MS * MS
 
     def on_mesh(self, topic: str, payload: bytes, now_ns: int, clock: int = 0) -> None:
         """Handle a message from this site's mesh. `clock` is the hybrid clock of a retained value, else 0."""

@@ -13,8 +13,8 @@ import numpy as np
 
 from flockmq_agent.inference.engine.runtimes.protobuf import (
     bytes_field,
+    contents_of,
     integers_of,
-    parts_of,
     text_of,
 )
 from flockmq_agent.optional.learning.refit.layers.linear import (
@@ -90,23 +90,23 @@ class _Graph:
     """The main graph of a file. Its arrays are views of `data`."""
 
     def __init__(self, data: bytearray) -> None:
-        graph = next(parts_of(memoryview(data), GRAPH))
-        self.outputs = [text_of(output, VALUE_NAME) for output in parts_of(graph, OUTPUT)]
+        graph = next(contents_of(memoryview(data), GRAPH))
+        self.outputs = [text_of(output, VALUE_NAME) for output in contents_of(graph, OUTPUT)]
         self._constants = {
-            text_of(tensor, TENSOR_NAME): tensor for tensor in parts_of(graph, INITIALIZER)
+            text_of(tensor, TENSOR_NAME): tensor for tensor in contents_of(graph, INITIALIZER)
         }
         self._producers: dict[str, _Node] = {}
         self._readers = Counter[str]()
-        for encoded in parts_of(graph, NODE):
+        for encoded in contents_of(graph, NODE):
             node = _Node(
                 text_of(encoded, NODE_TYPE),
                 _names(encoded, NODE_INPUT),
-                {text_of(one, ATTRIBUTE_NAME): one for one in parts_of(encoded, NODE_ATTRIBUTE)},
+                {text_of(one, ATTRIBUTE_NAME): one for one in contents_of(encoded, NODE_ATTRIBUTE)},
             )
             self._readers.update(node.inputs)
             self._producers |= dict.fromkeys(_names(encoded, NODE_OUTPUT), node)
             if node.kind == "Constant" and "value" in node.attributes:
-                value = next(parts_of(node.attributes["value"], ATTRIBUTE_TENSOR))
+                value = next(contents_of(node.attributes["value"], ATTRIBUTE_TENSOR))
                 self._constants[text_of(encoded, NODE_OUTPUT)] = value
 
     def source_of(self, tensor: str) -> _Node:
@@ -157,7 +157,7 @@ class _Graph:
         dtype = TYPES.get(sum(integers_of(tensor, TENSOR_TYPE)))
         if dtype is None:
             raise NoLinearLayerError("its last layer has numbers of an unusual type")
-        raw = [*parts_of(tensor, TENSOR_RAW), *parts_of(tensor, TENSOR_FLOATS)]
+        raw = [*contents_of(tensor, TENSOR_RAW), *contents_of(tensor, TENSOR_FLOATS)]
         if len(raw) == 1:
             values = np.frombuffer(raw[0], dtype)
         else:
@@ -168,7 +168,7 @@ class _Graph:
 
 def _names(node: memoryview, number: int) -> list[str]:
     """Return the names of a node's inputs or outputs, without omitted optional ones."""
-    return [bytes(name).decode(errors="replace") for name in parts_of(node, number) if name]
+    return [bytes(name).decode(errors="replace") for name in contents_of(node, number) if name]
 
 
 def _is_set(node: _Node, name: str) -> bool:
@@ -178,5 +178,5 @@ def _is_set(node: _Node, name: str) -> bool:
 def _factor(node: _Node, name: str) -> float:
     if name not in node.attributes:
         return 1.0
-    stored = b"".join(parts_of(node.attributes[name], ATTRIBUTE_FLOAT))
+    stored = b"".join(contents_of(node.attributes[name], ATTRIBUTE_FLOAT))
     return float(np.frombuffer(stored, "<f4").sum())
