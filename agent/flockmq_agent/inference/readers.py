@@ -27,7 +27,7 @@ MODEL_INPUT: Final = "an input of [model]"
 """What messages call a reader in `[model.inputs]`."""
 
 
-class _Place(NamedTuple):
+class _Selection(NamedTuple):
     """The part of a model's outputs that a rule, command or input refers to."""
 
     output: str = ""
@@ -96,9 +96,9 @@ class Readers:
     def by_class(self, outputs: Sequence[TensorInfo]) -> Iterator[tuple[str, str]]:
         """Yield (reader, class) for each rule, command or input that reads a single class, by name or by position."""
         for reader in self._readers:
-            place = _find(reader, outputs)
-            if place is not None and (reader.class_name or len(place.classes) == 1):
-                yield reader.who, reader.class_name or place.classes[0]
+            selection = _find(reader, outputs)
+            if selection is not None and (reader.class_name or len(selection.classes) == 1):
+                yield reader.who, reader.class_name or selection.classes[0]
 
     def describe_silenced(self, before: Sequence[TensorInfo], after: Sequence[TensorInfo]) -> str:
         """Describe the first rule, command or input that a change of the outputs would break; empty if none."""
@@ -154,11 +154,11 @@ def describe_lack(
         ]
     elif field.startswith("outputs.") and _may_be_unlisted(field, outputs):
         return ""
-    place = _find(reader, outputs)
-    if place is None:
+    selection = _find(reader, outputs)
+    if selection is None:
         return _offer(reader, outputs)
     labels = [name for output in outputs for name in output.labels]
-    is_text = any(output.is_text and output.name == place.output for output in outputs)
+    is_text = any(output.is_text and output.name == selection.output for output in outputs)
     if is_text and labels and equals is not None and str(equals) not in labels:
         return _suggest(str(equals), labels)
     return ""
@@ -167,9 +167,11 @@ def describe_lack(
 def _may_be_unlisted(field: str, outputs: Sequence[TensorInfo]) -> bool:
     """Return whether a field uses a name that the manifests of earlier releases lack: an output's, or a label."""
     row, _, last = field.rpartition(".")
-    place = None if last.isdecimal() else _find(_Reader("", row), outputs)
+    selection = None if last.isdecimal() else _find(_Reader("", row), outputs)
     has_labels = any(output.labels for output in outputs)
-    is_label = place is not None and place.open_axes == 1 and len(outputs) > 1 and not has_labels
+    is_label = (
+        selection is not None and selection.open_axes == 1 and len(outputs) > 1 and not has_labels
+    )
     return is_label or not outputs[0].name
 
 
@@ -198,38 +200,38 @@ def _all_classes(outputs: Sequence[TensorInfo]) -> list[str]:
     return [name for output in outputs for name in output.classes or output.labels]
 
 
-def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Place | None:
+def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Selection | None:
     """Return the part of these outputs that a rule, command or input reads; None if they lack it."""
     if reader.is_command:
         name, _, position = reader.field.rpartition(".")
         named = [output for output in outputs if name in {"", output.name}]
-        return _at_position(position, named) or _Place()
+        return _at_position(position, named) or _Selection()
     head, _, rest = reader.field.partition(".")
     if head in {"best", "classes"}:
         class_name = reader.class_name
         is_there = any(
             class_name in output.classes if class_name else output.classes for output in outputs
         )
-        return _Place() if is_there else None
+        return _Selection() if is_there else None
     if head == "forecast":
         if not rest:
-            return _Place(classes=_all_classes(outputs)[:OUTPUTS_MAX])
+            return _Selection(classes=_all_classes(outputs)[:OUTPUTS_MAX])
         return _at_position(rest, outputs) if rest.isdecimal() and int(rest) < OUTPUTS_MAX else None
     if head != "outputs" or not rest:
-        return _Place() if head in Inference.__struct_fields__ else None
+        return _Selection() if head in Inference.__struct_fields__ else None
     for tensor in published_tensors(outputs)[0]:
         if f"{rest}.".startswith(f"{tensor.name}.") and (
-            place := _in_output(rest[len(tensor.name) + 1 :], tensor)
+            selection := _in_output(rest[len(tensor.name) + 1 :], tensor)
         ):
             is_class_number = not tensor.is_float and "int" in tensor.dtype
             if is_class_number and isinstance(reader.equals, int):
                 names = [name for output in outputs for name in output.classes]
-                return place._replace(classes=names[reader.equals : reader.equals + 1])
-            return place
+                return selection._replace(classes=names[reader.equals : reader.equals + 1])
+            return selection
     return None
 
 
-def _at_position(position: str, outputs: Sequence[TensorInfo]) -> _Place | None:
+def _at_position(position: str, outputs: Sequence[TensorInfo]) -> _Selection | None:
     """Return the output and the class at an index of the flattened outputs; None if the index is invalid."""
     if not position.isdecimal():
         return None
@@ -240,22 +242,22 @@ def _at_position(position: str, outputs: Sequence[TensorInfo]) -> _Place | None:
             tensor.classes or tensor.labels,
         )
         if at < size:
-            return _Place(tensor.name, [names[at % len(names)]] if names else ())
+            return _Selection(tensor.name, [names[at % len(names)]] if names else ())
         at -= size
     return None
 
 
-def _in_output(steps: str, tensor: TensorInfo) -> _Place | None:
+def _in_output(steps: str, tensor: TensorInfo) -> _Selection | None:
     """Return the part of an output that dotted indices such as `0.2` select; None if they are invalid."""
     classes, shape = tensor.classes, tensor.shape or (1,)
     for axis, length in enumerate(shape):
         if not steps:
-            return _Place(tensor.name, classes, len(shape) - axis)
+            return _Selection(tensor.name, classes, len(shape) - axis)
         if tensor.labels and axis == len(shape) - 1:
-            return _Place(tensor.name) if steps in tensor.labels else None
+            return _Selection(tensor.name) if steps in tensor.labels else None
         step, _, steps = steps.partition(".")
         if not step.isdecimal() or (int(step) >= length and axis not in tensor.open):
             return None
         if length == len(classes):
             classes = classes[int(step) : int(step) + 1]
-    return None if steps else _Place(tensor.name, classes)
+    return None if steps else _Selection(tensor.name, classes)

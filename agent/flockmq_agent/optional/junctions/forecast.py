@@ -49,9 +49,10 @@ class TrafficFeatures:
 
     def __init__(self, upstream: list[str | None]) -> None:
         self._upstream = [name for name in upstream if name is not None]
-        places = [name.split("/") for name in self._upstream if name.count("/") == 1]
+        remote_junctions = [name.split("/") for name in self._upstream if name.count("/") == 1]
         self.topics_of_other_sites = [
-            sensor_topic(site=site, device=device, name=SENSOR_NAME) for site, device in places
+            sensor_topic(site=site, device=device, name=SENSOR_NAME)
+            for site, device in remote_junctions
         ]
         """Topics of upstream junctions at remote sites, which the road network names like `north/j-6-1`."""
         self._window = FeatureWindow(upstream)

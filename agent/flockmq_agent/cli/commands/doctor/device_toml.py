@@ -155,13 +155,15 @@ def _check_edge_tpu_use(report: DeviceReport) -> Iterator[Finding]:
     """Say where the running device's models run, if this machine has an Edge TPU."""
     if not find_accelerators():
         return
-    places = {title: sensor.runs_on for title, sensor in report.titled_sensors() if sensor.runs_on}
+    runtimes = {
+        title: sensor.runs_on for title, sensor in report.titled_sensors() if sensor.runs_on
+    }
     if report.runtime:
         why_not = f", no Edge TPU: {report.edge_tpu}" if report.edge_tpu else ""
-        places["this device"] = report.runtime + why_not
-    for name, place in places.items():
-        state: Literal["ok", "warn"] = "warn" if LIBRARY_REMEDY in place else "ok"
-        yield Finding(state, printable(f"the model of {name} runs on {place}"))
+        runtimes["this device"] = report.runtime + why_not
+    for name, runtime in runtimes.items():
+        state: Literal["ok", "warn"] = "warn" if LIBRARY_REMEDY in runtime else "ok"
+        yield Finding(state, printable(f"the model of {name} runs on {runtime}"))
 
 
 def _check_offloading(together: OffloadingStatus) -> Iterator[Finding]:

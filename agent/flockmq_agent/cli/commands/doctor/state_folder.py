@@ -71,8 +71,8 @@ def _mount_of(folder: Path) -> tuple[str, str]:
         return "", ""
     mounts = {}
     for line in lines:  # a later mount hides an earlier one at the same place
-        _, place, file_system, options, *_ = (
+        _, mount_point, file_system, options, *_ = (
             field.replace(r"\040", " ") for field in line.split(" ")
         )
-        mounts[Path(place)] = file_system, options
+        mounts[Path(mount_point)] = file_system, options
     return next((mounts[path] for path in (folder, *folder.parents) if path in mounts), ("", ""))

@@ -318,10 +318,10 @@ def _run(
             arrays = dict(zip(names, split_flattened(features, whole.inputs), strict=True))
             joined = [arrays.pop(tensor.name) for tensor in stages[-1].inputs[1:]]
             (values,) = arrays.values()
-            for place, stage in enumerate(stages):
-                if place:
-                    low, high = ranges[place]
-                    ranges[place] = min(low, float(values.min())), max(high, float(values.max()))
+            for index, stage in enumerate(stages):
+                if index:
+                    low, high = ranges[index]
+                    ranges[index] = min(low, float(values.min())), max(high, float(values.max()))
                 if features is inputs[0]:
                     taken.append(values)
                 if joined and stage is stages[-1]:

@@ -204,10 +204,10 @@ def check_publishable(draft: Draft) -> None:
     try:
         encode_manifest(manifest)
     except InvalidManifestError as error:
-        reason, is_field, place = str(error).partition(" - at ")
+        reason, is_field, location = str(error).partition(" - at ")
         if not is_field:
             raise ModelUnusable(f"this version cannot be published: {error}") from None
-        key = place.strip("`").rpartition(".")[2]
+        key = location.strip("`").rpartition(".")[2]
         what = f"--{key}" if key in _TYPED else f"{key} of the model"
         raise ModelUnusable(f"{what} {_in_words(reason)}") from None
 

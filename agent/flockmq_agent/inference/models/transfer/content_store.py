@@ -228,18 +228,18 @@ class ContentStore:
         """
         with self._lock:
             contents = [content for name, content in self._contents.items() if self.holds(name)]
-        places = {
+        locations = {
             digest: (content.sha256, index)
             for content in contents
             for index, digest in enumerate(content.digests())
         }
         shared = 0
         for index, digest in enumerate(partial.content.digests()):
-            if digest not in places:
+            if digest not in locations:
                 continue
             if not partial.have >> index & 1:
                 try:
-                    data = self.chunk(*places[digest])
+                    data = self.chunk(*locations[digest])
                 except DiskFailed:
                     continue
                 if data is None or len(data) != partial.content.span(index)[1]:

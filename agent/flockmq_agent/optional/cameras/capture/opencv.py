@@ -212,8 +212,8 @@ def _diagnose_open_failure(source: Source) -> str:
     try:
         if source.kind is SourceKind.ADDRESS:
             parts = urlsplit(source.shown)
-            place = parts.hostname, parts.port or PORTS[parts.scheme]
-            socket.create_connection(place, CONNECT_S).close()
+            endpoint = parts.hostname, parts.port or PORTS[parts.scheme]
+            socket.create_connection(endpoint, CONNECT_S).close()
         else:
             Path(source.shown).open("rb").close()
     except OSError as error:

@@ -19,7 +19,7 @@ class OutputMismatchError(ValueError):
     """A model has no such number. The text names those that it has."""
 
 
-class OutputPlace(NamedTuple):
+class OutputPosition(NamedTuple):
     """Where a number is in the results of one model."""
 
     name: str
@@ -35,8 +35,8 @@ class OutputPlace(NamedTuple):
         return float(array.item(at)) if at < array.size else math.nan
 
 
-def find_output(output: str, tensors: Sequence[TensorInfo]) -> OutputPlace:
-    """Return the place of `name`, `name.index` or `name.class`. A model's only output needs no name.
+def find_output(output: str, tensors: Sequence[TensorInfo]) -> OutputPosition:
+    """Return the position of `name`, `name.index` or `name.class`. A model's only output needs no name.
 
     Raises:
         OutputMismatchError: `output` does not name exactly one number of these tensors.
@@ -49,7 +49,7 @@ def find_output(output: str, tensors: Sequence[TensorInfo]) -> OutputPlace:
             selectors.insert(0, output[len(tensor.name) + 1 :])
         for selector in selectors:
             if (position := _position(selector, tensor)) is not None:
-                return OutputPlace(tensor.name, position, before + position)
+                return OutputPosition(tensor.name, position, before + position)
         before += math.prod(tensor.shape)
     asked = (
         f'the model has no output "{output}" that is a single number'

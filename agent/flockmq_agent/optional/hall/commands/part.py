@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.optional.hall.commands.outputs import OutputPlace
+    from flockmq_agent.optional.hall.commands.outputs import OutputPosition
     from flockmq_agent.optional.hall.commands.pauser import Pauser
     from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_broker.api.node import HeldWill
@@ -95,7 +95,7 @@ class CommandsPart(Part):
             command.on_publish.append(partial(_note_problems, problems))
             command.on_publish.append(partial(self._tell_history, command, pauser))
         self._of_model = [command for command in self._commands if not command.config.curve]
-        self._places: dict[str, tuple[Sequence[TensorInfo], OutputPlace]] = {}
+        self._positions: dict[str, tuple[Sequence[TensorInfo], OutputPosition]] = {}
         """By `output`: the outputs of the model that gave the last result, and where the number is in them."""
         if self._of_model:
             model = context.parts.require(RunsModel)
@@ -205,16 +205,16 @@ class CommandsPart(Part):
         )
         for command in self._of_model:
             try:
-                value = self._place_of(command.config.output, result.tensors).read(result)
+                value = self._position_of(command.config.output, result.tensors).read(result)
             except OutputMismatchError as error:
                 command.on_failure(str(error))
             else:
                 command.on_value(value, origin)
 
-    def _place_of(self, output: str, tensors: Sequence[TensorInfo]) -> OutputPlace:
-        if output not in self._places or self._places[output][0] is not tensors:
-            self._places[output] = tensors, find_output(output, tensors)
-        return self._places[output][1]
+    def _position_of(self, output: str, tensors: Sequence[TensorInfo]) -> OutputPosition:
+        if output not in self._positions or self._positions[output][0] is not tensors:
+            self._positions[output] = tensors, find_output(output, tensors)
+        return self._positions[output][1]
 
     def _on_failure(self, failure: NoResultEvent) -> None:
         for command in self._of_model:
