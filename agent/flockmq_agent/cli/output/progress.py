@@ -92,15 +92,15 @@ class _Line:
         from rich.text import Text  # noqa: PLC0415 - most commands end before they need rich
 
         text, fraction = self._describe()
-        passed_s = time.monotonic() - self._began_s
+        elapsed_s = time.monotonic() - self._began_s
         row: list[RenderableType] = [Text(printable(text))]
         if fraction is None:
-            row.append(f"{passed_s:.0f} s")
+            row.append(f"{elapsed_s:.0f} s")
         else:
             row.append(ProgressBar(total=1.0, completed=fraction, width=BAR_COLUMNS))
             row.append(f"{fraction:.0%}")
             if fraction:
-                row.append(f"{passed_s * (1 - fraction) / fraction:.0f} s left")
+                row.append(f"{elapsed_s * (1 - fraction) / fraction:.0f} s left")
         line = Table.grid(padding=(0, 1))
         for _ in row:
             line.add_column(no_wrap=True)

@@ -32,17 +32,17 @@ class MotionGate:
     def __init__(self, rest_ns: int) -> None:
         self._rest_ns = rest_ns
         self._cells: npt.NDArray[np.int16] | None = None
-        """The cells of the last frame that passed."""
-        self._passed_ns = 0
+        """The cells of the last frame that was admitted."""
+        self._admitted_ns = 0
 
     def passes(self, frame: Frame, *, is_needed: bool) -> bool:
         """Return whether the model must examine a frame. With `is_needed`, it must even if nothing has moved."""
         if not self._rest_ns:
             return True
         cells, before = _cells_of(frame.picture), self._cells
-        is_due = is_needed or frame.captured_ns - self._passed_ns >= self._rest_ns
+        is_due = is_needed or frame.captured_ns - self._admitted_ns >= self._rest_ns
         if is_due or before is None or _differ(cells, before):
-            self._cells, self._passed_ns = cells, frame.captured_ns
+            self._cells, self._admitted_ns = cells, frame.captured_ns
             return True
         return False
 

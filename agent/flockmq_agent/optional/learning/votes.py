@@ -143,11 +143,11 @@ def weighted_median(vectors: Sequence[Vector], votes: Sequence[float]) -> Vector
     values = np.stack(vectors)
     order = np.argsort(values, axis=0)
     ordered = np.take_along_axis(values, order, axis=0)
-    passed = np.cumsum(np.asarray(votes)[order], axis=0)
-    half = passed[-1] / 2
+    cumulative = np.cumsum(np.asarray(votes)[order], axis=0)
+    half = cumulative[-1] / 2
     margin = half * 1e-9
-    low = np.argmax(passed >= half - margin, axis=0)
-    high = np.argmax(passed > half + margin, axis=0)
+    low = np.argmax(cumulative >= half - margin, axis=0)
+    high = np.argmax(cumulative > half + margin, axis=0)
     columns = np.arange(values.shape[1])
     middle: Vector = (ordered[low, columns] + ordered[high, columns]) / 2
     return middle.astype(np.float32)

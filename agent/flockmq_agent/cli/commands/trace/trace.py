@@ -156,8 +156,8 @@ class _Tracer:
             result.state = TraceState.UNSUPPORTED
             return
         result.state, result.answer = TraceState.ANSWERED, reply.result
-        passed_ms = (time.monotonic() - asked_s) * 1000 - reply.result.took_ms
-        result.ms = round(max(0.0, passed_ms / 2), 1)
+        elapsed_ms = (time.monotonic() - asked_s) * 1000 - reply.result.took_ms
+        result.ms = round(max(0.0, elapsed_ms / 2), 1)
         for neighbour in reply.result.links:
             if neighbour not in self._results or self._results[neighbour].state in {
                 TraceState.DOWN,

@@ -272,8 +272,8 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             f"version again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
     run_cases(draft.cases, backend, what)
-    passed = f"; cases passed: {len(draft.cases)}" if draft.cases else ""
-    return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed{passed}"
+    cases_note = f"; cases passed: {len(draft.cases)}" if draft.cases else ""
+    return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed{cases_note}"
 
 
 def difference(draft: Draft, backend: Backend) -> float:

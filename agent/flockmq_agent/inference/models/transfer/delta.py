@@ -169,13 +169,13 @@ def _change_sorted(target: Bytes, sorting: LayerOrder, gaps: _Stream, difference
 
 def _change(target: Bytes, gaps: _Stream, differences: _Stream) -> int:
     """Add the differences in place. Return how many there were."""
-    passed = changes = 0
+    offset = changes = 0
     while packed := gaps.read(DELTA_STEP_BYTES):
         steps = np.frombuffer(packed, np.uint8)
         changed = steps != _FAR
-        at = passed + np.cumsum(steps.astype(np.int64) + changed) - 1
-        passed = int(at[-1]) + 1
-        if passed > len(target):
+        at = offset + np.cumsum(steps.astype(np.int64) + changed) - 1
+        offset = int(at[-1]) + 1
+        if offset > len(target):
             raise DeltaRefusedError("a position is out of range")
         count = int(changed.sum())
         added = differences.read(count)

@@ -83,7 +83,7 @@ class KnownView:
         self._changed: Flags = np.zeros(TILES, bool)
         """A tile keeps its state while a detected object is in it."""
 
-    def compare(self, view: View, background: Grid, passed_s: float) -> None:
+    def compare(self, view: View, background: Grid, elapsed_s: float) -> None:
         """Judge the view in a frame's background, and learn from its unchanged tiles."""
         weights = without_captions(background)
         self.fault = shift_of(view.edges * weights, self.first.edges * weights)
@@ -95,7 +95,7 @@ class KnownView:
         is_free = np.isfinite(view.colours[0])
         differs = _differs(view, self.first) & _differs(view, self.usual)
         self._changed = np.where(is_free, differs, self._changed)
-        fractions = (is_free & ~differs) * np.float32(min(passed_s, 1.0) / FOLLOW_S)
+        fractions = (is_free & ~differs) * np.float32(min(elapsed_s, 1.0) / FOLLOW_S)
         edges, colours = self.usual
         self.usual = View(
             edges + _as_cells(fractions) * (view.edges - edges),

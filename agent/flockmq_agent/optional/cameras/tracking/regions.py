@@ -65,7 +65,7 @@ class _ObjectState:
     """By zone: consecutive frames in which the object's position contradicted `within`."""
     within: frozenset[str] = frozenset()
     """The zones that the object counts as being in."""
-    passed: dict[str, tuple[int, int]] = field(default_factory=dict)
+    unconfirmed: dict[str, tuple[int, int]] = field(default_factory=dict)
     """By line: the net direction of an unconfirmed crossing, and the number of frames on the other side since then."""
     leaving: dict[str, int] = field(default_factory=dict)
     """By line: the crossing (1 for in, -1 for out) to count if the object is not seen again."""
@@ -155,16 +155,16 @@ def _update_crossing(
     state: _ObjectState, name: str, line: Sequence[Point], track: TrackedObject, foot: Point
 ) -> int:
     """Advance an object to its next position. Return 1 or -1 if it has now crossed the line, else 0."""
-    before, frames = state.passed.pop(name, (0, 0))
+    before, frames = state.unconfirmed.pop(name, (0, 0))
     state.leaving.pop(name, None)
-    passed = before + sum(_through(state.foot, foot, a, b) for a, b in pairwise(line))
-    if not passed:
+    net_direction = before + sum(_through(state.foot, foot, a, b) for a, b in pairwise(line))
+    if not net_direction:
         if before:
             state.returned.add(name)
         return 0
     top, left, bottom, right = track.box
     distance, is_right = _nearest(foot, line, (right - left, bottom - top))
-    if is_right != (passed > 0):
+    if is_right != (net_direction > 0):
         return 0  # the object went back around the end of the line
     direction = 1 if is_right else -1
     is_away = distance >= AWAY_MIN and track.confirmed
@@ -172,7 +172,7 @@ def _update_crossing(
         return direction
     if is_away and name not in state.returned:
         state.leaving[name] = direction
-    state.passed[name] = (passed, frames + 1)
+    state.unconfirmed[name] = (net_direction, frames + 1)
     return 0
 
 

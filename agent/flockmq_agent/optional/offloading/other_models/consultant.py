@@ -78,7 +78,7 @@ class Consultant:
         ranked, now_s = self._runner.ranked(name, size_bytes), time.monotonic()
         left_ms = max(0.0, (query.due_s - now_s) * 1000)
         if not ranked or ranked[0].expected_ms > left_ms:
-            self._selector.on_passed_over(name, ranked, left_ms, now_s)
+            self._selector.on_skipped(name, ranked, left_ms, now_s)
             raise JobRefusedError("late", f"no device is expected to answer for {name} in time")
         question, job = self._question(query, name, "teacher")
         return self._translate(query, name, question, await self._runner.run_remotely(job))
@@ -86,7 +86,7 @@ class Consultant:
     async def ask_expert(self, query: OffloadQuery, name: str) -> OtherAnswer:
         """Ask an expert, on this or another device."""
         if not self._runner.ranked(name, 0):
-            self._selector.on_passed_over(name, (), 0.0, time.monotonic())
+            self._selector.on_skipped(name, (), 0.0, time.monotonic())
         question, job = self._question(query, name, "expert")
         return self._translate(query, name, question, await self._runner.run(job))
 

@@ -211,7 +211,7 @@ class RemoteWorkerSelector:
         pause_s = min(BAN_MAX_S, BAN_FIRST_S * 2.0 ** min(stats.failures - 1, 16))
         stats.banned_until_s, stats.reason = now_s + pause_s, reason
 
-    def on_passed_over(
+    def on_skipped(
         self, name: str, too_slow: Sequence[RemoteWorker], left_ms: float, now_s: float
     ) -> None:
         """Record that a model was not asked, since its workers are suspended, or `too_slow` for the time left."""

@@ -426,8 +426,8 @@ class Gateway:
 
     def _write_summary(self, now_ns: int) -> None:
         is_silent = now_ns < self._silent_until_ns
-        passed_ms = (now_ns - self._summary_ns) // MS
-        if self._summary is not None and passed_ms < SUMMARY_PAUSE_MS:
+        elapsed_ms = (now_ns - self._summary_ns) // MS
+        if self._summary is not None and elapsed_ms < SUMMARY_PAUSE_MS:
             return
         summary = self._view.summary()
         if (
@@ -438,7 +438,7 @@ class Gateway:
             summary = summary.merged_with(self._other_partition[0])
         if (
             self._summary is None
-            or passed_ms >= SUMMARY_EVERY_MS
+            or elapsed_ms >= SUMMARY_EVERY_MS
             or _significant_fields(summary) != _significant_fields(self._summary)
         ):
             self._summary, self._summary_ns = summary, now_ns

@@ -88,7 +88,7 @@ class _DeviceFeed:
         self._world: WorldView | None = None
         self._world_s = 0.0
         """Monotonic time at which the last world arrived."""
-        self._passed_ms = 1_000.0
+        self._elapsed_ms = 1_000.0
         """Interval between the last two worlds."""
         self._is_asking = False
 
@@ -120,7 +120,7 @@ class _DeviceFeed:
         now_s = time.monotonic()
         self._is_asking = False
         if self._world is not None:
-            self._passed_ms = (now_s - self._world_s) * 1_000
+            self._elapsed_ms = (now_s - self._world_s) * 1_000
         self._world, self._world_s = read_world(self._target, payload), now_s
 
     def overview(self) -> FleetOverview:
@@ -132,6 +132,6 @@ class _DeviceFeed:
             self._world,
             self._topics,
             messages_per_s=round((last - first) / (last_s - first_s)) if last_s > first_s else 0,
-            passed_ms=self._passed_ms,
+            elapsed_ms=self._elapsed_ms,
             topics_problem=self.topics_problem,
         )

@@ -48,7 +48,7 @@ class TopicRates:
 
     def busiest(self, now_s: float) -> tuple[TopicRow, ...]:
         """Return the busiest topics, and begin the next interval."""
-        passed_s = max(
+        elapsed_s = max(
             now_s - self._intervals[0][0], 1.0
         )  # a shorter window would inflate single messages
         total: dict[str, list[int]] = {}
@@ -60,6 +60,8 @@ class TopicRates:
         self._intervals.append((now_s, {}))
         busiest = sorted(total, key=lambda topic: (-total[topic][0], topic))[:ROWS_MAX]
         return tuple(
-            TopicRow(topic, round(total[topic][0] / passed_s, 1), round(total[topic][1] / passed_s))
+            TopicRow(
+                topic, round(total[topic][0] / elapsed_s, 1), round(total[topic][1] / elapsed_s)
+            )
             for topic in busiest
         )

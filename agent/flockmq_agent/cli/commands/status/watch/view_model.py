@@ -91,7 +91,7 @@ def build_overview(
     topics: tuple[TopicRow, ...],
     *,
     messages_per_s: int = 0,
-    passed_ms: float = 1_000,
+    elapsed_ms: float = 1_000,
     topics_problem: str = "",
 ) -> FleetOverview:
     """Build the overview of the fleet.
@@ -101,7 +101,7 @@ def build_overview(
         world: The device's world; None if it publishes none, like a device of release 0.1.0.
         topics: The busiest topics.
         messages_per_s: Rate of messages delivered to the device.
-        passed_ms: Time since the last overview. Latencies are computed over this interval.
+        elapsed_ms: Time since the last overview. Latencies are computed over this interval.
         topics_problem: Why topics are not counted.
     """
     devices = {} if world is None else world.devices
@@ -109,7 +109,7 @@ def build_overview(
         inference.latency_ms
         for device in devices.values()
         for inference in device.inferences.values()
-        if inference.age_ms < passed_ms
+        if inference.age_ms < elapsed_ms
     )
     rtts_ms = (link.rtt_ms for link in report.links if link.established)
     _, *latencies = second_of(0, decisions_ms, rtts_ms)
