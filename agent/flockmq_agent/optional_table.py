@@ -167,7 +167,7 @@ FEATURES: Final = (
             OptionalCommand("hall", "cli.plan.app", "fleet", is_group=True),
         ),
         hooks={
-            "doctor checks": "cli.guards:check_guards",
+            "doctor checks": "cli.safety_settings:check_safety_settings",
             "flockmq demo hall": "demo.command:demo",
             "hall demo options": "demo.command:HallOptions",
         },

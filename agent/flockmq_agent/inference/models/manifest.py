@@ -15,7 +15,8 @@ other number types, or text), `inputs` and `outputs` are empty, and `tensors` de
 to load the model instead, they would stop the rollout.
 
 A version may declare its **usage** (`engine/usage.py`). Releases up to 0.7.0 would ignore that and run the model
-wrongly, so the encoding of such a version begins its variants with `GUARD`. They refuse it as unreadable, and quote it.
+wrongly, so the encoding of such a version begins its variants with `RELEASE_MARKER`. They refuse it as unreadable, and
+quote it.
 
 Contradictions are refused: two variants of a kind, a sample whose input does not fit the model, a delta for a file that
 no variant has, or a stage whose input differs from the preceding stage's output. Every field has a limit, so a reader
@@ -89,7 +90,7 @@ FEEDBACK_NOT_SHARED: Final = "a model whose outputs are fed back runs only in [m
 
 _WIDE_INTEGERS: Final = "int16", "int32", "int64"
 
-GUARD: Final = {"kind": "this version needs flockmq 0.8.0"}
+RELEASE_MARKER: Final = {"kind": "this version needs flockmq 0.8.0"}
 
 
 class InvalidManifestError(ValueError):
@@ -568,22 +569,22 @@ def _values(tensors: Sequence[Tensor | TensorForm]) -> int:
 _read: Final = msgspec.json.Decoder(Manifest).decode
 
 
-def guarded(draft: Draft) -> Any:
+def with_release_marker(draft: Draft) -> Any:
     """Return a version for encoding, in a form that earlier releases refuse if they would run it wrongly."""
     if not draft.declared:
         return draft
     fields = msgspec.to_builtins(draft)
-    return fields | {"variants": [GUARD, *fields["variants"]]}
+    return fields | {"variants": [RELEASE_MARKER, *fields["variants"]]}
 
 
-def unguarded(data: bytes) -> bytes:
-    """Return the JSON of a version without `GUARD`. Raises ValueError."""
-    if GUARD["kind"].encode() not in data:
+def without_release_marker(data: bytes) -> bytes:
+    """Return the JSON of a version without `RELEASE_MARKER`. Raises ValueError."""
+    if RELEASE_MARKER["kind"].encode() not in data:
         return data
     fields = msgspec.json.decode(data, type=dict[str, Any])
     variants = msgspec.convert(fields.get("variants"), list[Any])
     return msgspec.json.encode(
-        fields | {"variants": [variant for variant in variants if variant != GUARD]}
+        fields | {"variants": [variant for variant in variants if variant != RELEASE_MARKER]}
     )
 
 
@@ -599,7 +600,7 @@ def read_manifest(data: bytes) -> Manifest:
         )
     try:
         data.decode()  # msgspec does not check the text of fields that it skips
-        return _read(unguarded(data))
+        return _read(without_release_marker(data))
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise InvalidManifestError(one_line(error)[:200]) from None
 
@@ -610,6 +611,6 @@ def encode_manifest(manifest: Manifest) -> bytes:
     Raises:
         InvalidManifestError: The manifest is too large, or a field is outside its limits.
     """
-    data = msgspec.json.encode(guarded(manifest))
+    data = msgspec.json.encode(with_release_marker(manifest))
     read_manifest(data)
     return data

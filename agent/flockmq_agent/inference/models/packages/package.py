@@ -25,9 +25,9 @@ from flockmq_agent.inference.models.manifest import (
     Draft,
     InvalidManifestError,
     encode_manifest,
-    guarded,
     manifest_from_draft,
-    unguarded,
+    with_release_marker,
+    without_release_marker,
 )
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import NewFile, read_text, write_files
@@ -104,7 +104,7 @@ def read_package(directory: Path) -> Package:
     try:
         text = read_text(path, "the package", bytes_max=2 * MANIFEST_BYTES_MAX)
         listed = msgspec.json.decode(text, type=_PackageFile)
-        draft = msgspec.json.decode(unguarded(bytes(listed.draft)), type=Draft)
+        draft = msgspec.json.decode(without_release_marker(bytes(listed.draft)), type=Draft)
     except OSError as error:
         raise ModelMissing(
             f"{path} cannot be read: {error.strerror}; create a package with `flockmq model pack`"
@@ -170,7 +170,7 @@ def write_package(
     }
     labels_name = msgspec.UNSET if labels is None else f"{draft.name}.labels"
     check_publishable(draft)
-    encoded = msgspec.Raw(msgspec.json.encode(guarded(draft)))
+    encoded = msgspec.Raw(msgspec.json.encode(with_release_marker(draft)))
     listed = msgspec.json.encode(
         _PackageFile(names, encoded, delta_names, stage_names, labels_name)
     )

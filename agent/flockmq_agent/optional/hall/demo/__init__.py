@@ -6,7 +6,7 @@
     hardware    the sensors and drives, as MQTT clients of their devices
     referee     the invariants, checked by the true state of the hall
     timeline    the recent scans, reports and lags, for the referee
-    policy      the robots' guards, and what each version of the model allows
+    policy      the robots' safety settings, and what each version of the model allows
     simulation  the people, the robots' motion, and the close calls
     sight       what a sensor sees between the shelves
     layout      the hall's dimensions

@@ -1,4 +1,4 @@
-"""What the robots are meant to do: their guards, and the speed that each version of the model allows near a person.
+"""The robots' safety settings, and the speed that each version of the model allows near a person.
 
 The robots' settings repeat the constants. `tools/hall_files.py` turns each policy into a model.
 """

@@ -8,7 +8,7 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.optional.hall.cli.guards import check_guards
+from flockmq_agent.optional.hall.cli.safety_settings import check_safety_settings
 from sim.judge.geometry import Box
 from sim.loop.robot_file import FILE
 from sim.loop.settings import WATCHED_DEG
@@ -126,7 +126,7 @@ async def test_robot_with_a_sensor_at_its_bumper_drives_as_the_guide_and_doctor_
     assert WATCHED_DEG.get(view_deg, advised) == advised
     robot = Vehicle("r1", heading=0.6, wish_mps=1.5)
     robot.tables["floor"]["observers"]["lidar"] |= {"view_deg": view_deg, "mount": [0.4, 0, 0]}
-    advice = "".join(each.advice for each in check_guards(load(robot.tables)))
+    advice = "".join(each.advice for each in check_safety_settings(load(robot.tables)))
     assert f"view_deg = {advised} in watched" in advice if advised < 120 else not advice
     robot.tables["command"][0]["watched"]["view_deg"] = advised
     async with LocalFleet() as fleet:

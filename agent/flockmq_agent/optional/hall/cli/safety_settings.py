@@ -1,6 +1,6 @@
-"""Recommends the safety settings ("guards") that a robot's device.toml lacks, from its sensors to its motor commands.
+"""Recommends the safety settings that a robot's device.toml lacks, from its sensors to its motor commands.
 
-Each guard needs a choice by the user, and files of earlier releases have none. So all findings are warnings.
+Each setting needs a choice by the user, and files of earlier releases have none. So all findings are warnings.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.ground import Need
 
 
-def check_guards(config: Config) -> Iterator[Finding]:
-    """Yield a warning for each guard that would suit a device, and that it lacks."""
+def check_safety_settings(config: Config) -> Iterator[Finding]:
+    """Yield a warning for each safety setting that would suit a device, and that it lacks."""
     floor, needs = config.floor, _floor_needs(config)
     moves = floor is not None and bool(floor.pose_reading)
     for command in config.command:

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.optional.hall.cli.guards import check_guards
+from flockmq_agent.optional.hall.cli.safety_settings import check_safety_settings
 from flockmq_agent.optional.hall.demo.fleet import FILES
 from sim.loop.robot_file import FILE
 from tests.support.paths import DATA
@@ -65,7 +65,7 @@ def test_missing_guard_is_a_warning(tmp_path, changes, warnings):
     for old, new in changes.items():
         text = text.replace(old, new)
     for finding, warning in zip(
-        check_guards(load(device_toml(tmp_path, text))), warnings, strict=True
+        check_safety_settings(load(device_toml(tmp_path, text))), warnings, strict=True
     ):
         assert warning in finding.what
 
@@ -77,13 +77,13 @@ def test_doctor_shows_the_recommendation_and_does_not_fail(tmp_path):
 
 
 def test_file_of_a_release_gets_only_warnings_and_the_demo_none_once_it_has_its_hall(tmp_path):
-    findings = check_guards(load(DATA / "release-0.5.0" / "device.toml"))
+    findings = check_safety_settings(load(DATA / "release-0.5.0" / "device.toml"))
     assert {each.state for each in findings} == {"warn"}
     robot = replace(load(FILES / "robot-1.toml"), state=str(tmp_path))
-    (finding,) = check_guards(robot)
+    (finding,) = check_safety_settings(robot)
     assert "flockmq hall set" in finding.advice
     (tmp_path / "settings.json").write_text('{"past": {"flockmq-hall-hall": []}}')
-    assert list(check_guards(robot)) == []
+    assert list(check_safety_settings(robot)) == []
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_file_of_a_release_gets_only_warnings_and_the_demo_none_once_it_has_its_
 def test_what_the_own_sensors_leave_out_is_named_with_its_key(tmp_path, old, new, what, advice):
     text = FILE.read_text().replace(old, new).replace("[floor]", f"[floor]\n{SOLID}")
     (file := tmp_path / "device.toml").write_text(text)
-    (finding,) = check_guards(load(file))
+    (finding,) = check_safety_settings(load(file))
     assert what in finding.what
     assert advice in finding.advice
 
@@ -121,5 +121,5 @@ def test_rover_needs_a_body_only_if_it_reads_all_kinds(tmp_path, path, warnings)
     text = (
         f'[floor]\npose = "pose"\n[model]\nname = "drive"\ninputs.x = "floor/map/{path}.distance_m"'
     )
-    findings = check_guards(load(device_toml(tmp_path, text)))
+    findings = check_safety_settings(load(device_toml(tmp_path, text)))
     assert ["no body" in finding.what for finding in findings] == [True] * warnings
