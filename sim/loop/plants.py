@@ -54,7 +54,7 @@ PLANTS: Final = {
     ),
     "stays-unproven": PlantedBug(
         "after a burst of lapses, the evidence never counts as steady again",
-        "stutter", decide, "STEADY_NS", lambda _: 10**15, seed=16,
+        "stutter", decide, "STABLE_NS", lambda _: 10**15, seed=16,
     ),
     "believes-misses": PlantedBug(
         "whoever is missed for a second has left",

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.core.parts.events import DecisionEvent, NoResultEvent, ResultEvent
 from flockmq_agent.inference.engine.tensors.picture_tensor import Original
-from flockmq_agent.inference.local.built_in_inputs import STEADY_S
+from flockmq_agent.inference.local.built_in_inputs import SHARED_STATE_INTERVAL_S
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
 from tests.agent.inference.local.rig import MS, PATH, TOPIC, Rig, fields, model, settle
@@ -34,7 +34,7 @@ async def test_only_new_values_of_its_paths_run_the_model():
         rig.deliver(newer)
         assert await rig.results() == [2]
         rig.deliver(older, rig.reading(3, name="other"))
-        await asyncio.sleep(2 * STEADY_S)
+        await asyncio.sleep(2 * SHARED_STATE_INTERVAL_S)
         assert (len(rig.published), rig.status.unanswered, rig.status.dropped) == (1, 0, {})
 
 
@@ -70,20 +70,20 @@ async def test_model_of_only_state_runs_steadily_unless_it_would_add_the_same_in
     async with Rig(fields("count/passed"), None) as rig:
         assert rig.follower.describe_misfit(model(streams=streams)) == ""
         rig.activate(model(streams=streams))
-        await asyncio.sleep(2.5 * STEADY_S)
+        await asyncio.sleep(2.5 * SHARED_STATE_INTERVAL_S)
         assert len(rig.published) == (0 if streams else 2)
         rig.activate(model(streams=not streams), "2")
         rig.deliver(count("a", {"1": (5, 0)}))
         assert await rig.results() == [5]
         rig.published.clear()
-        await asyncio.sleep(2 * STEADY_S)
+        await asyncio.sleep(2 * SHARED_STATE_INTERVAL_S)
         assert len(rig.published) == (2 if streams else 0)
 
 
 @pytest.mark.parametrize(("path", "value"), [("set/tasks/size", 0), ("alive/devices/size", 1)])
 async def test_model_of_only_fleet_values_runs_without_any_message(path, value):
     async with Rig(fields(path)) as rig:
-        await asyncio.sleep(1.5 * STEADY_S)
+        await asyncio.sleep(1.5 * SHARED_STATE_INTERVAL_S)
     assert [each["forecast"] for each in rig.published] == [[value]]
 
 

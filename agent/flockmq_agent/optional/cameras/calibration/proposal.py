@@ -26,7 +26,7 @@ MATCHES_MIN: Final = 40
 """The least matches: about four for each parameter."""
 SPREAD_M_MIN: Final = 0.4
 """The least standard deviation of the path across its main direction: twice the error of a position."""
-UNSTEADY_MIN: Final = 0.1
+NON_RIGID_MIN: Final = 0.1
 """The least fraction of the squared velocities that no rigid motion explains. Noise gives about half as much."""
 HEIGHT_OFF_MAX: Final = 0.2
 """By which fraction the objects may differ from their kind's height: adults are between 1.4 and 2.0 m."""
@@ -43,7 +43,7 @@ UNRELATED: Final = (
     "what the camera sees does not move like anything that the others report; "
     "keep walking, with turns, on ground that both it and another observer see"
 )
-STEADY: Final = (
+RIGID_MOTION: Final = (
     "the path always goes the same way round, which hides the delay; walk with turns and stops"
 )
 STRAIGHT: Final = "the path is nearly a straight line; walk a wide figure of eight"
@@ -91,8 +91,8 @@ def propose(traffic: Traffic, options: Options, aspect: float) -> Proposal | str
         return UNRELATED
     if np.linalg.eigvalsh(np.cov(places[matched].T))[0] < SPREAD_M_MIN**2:
         return STRAIGHT
-    if _is_steady(places[matched], velocities[matched]):
-        return STEADY
+    if _is_rigid(places[matched], velocities[matched]):
+        return RIGID_MOTION
     if (
         guess.delay_s > max(DELAYS_S) + DELAY_ERROR_S
     ):  # a still longer one may fit better, with another heading
@@ -113,11 +113,11 @@ def _is_upside_down(camera: Camera) -> bool:
     return bool(camera.position[2] <= 0 or camera.axes[1, 2] > 0.5)
 
 
-def _is_steady(places: Array, velocities: Array) -> bool:
+def _is_rigid(places: Array, velocities: Array) -> bool:
     """Return whether objects move like one rigid body, so that a delay looks like a turn."""
     arms, changes = ((vectors - vectors.mean(axis=0)) @ (1, 1j) for vectors in (places, velocities))
     rest = changes - arms * np.vdot(arms, changes) / np.vdot(arms, arms)
-    return bool(rest.var() < UNSTEADY_MIN * (velocities**2).sum(axis=1).mean())
+    return bool(rest.var() < NON_RIGID_MIN * (velocities**2).sum(axis=1).mean())
 
 
 def _proposal(guess: Guess, covariance: Array, path: Array, options: Options) -> Proposal | str:

@@ -25,7 +25,7 @@ START_NS_MAX: Final = 5_000_000_000
 BURST: Final = 3
 BURST_NS: Final = 5_000_000_000
 """This many lapses within this time jerk a drive. A robot that roams between access points has fewer."""
-STEADY_NS: Final = 1_500_000_000
+STABLE_NS: Final = 1_500_000_000
 """How long the evidence must be unbroken after such a burst: longer than the period of the slowest usual source."""
 STEP_NS: Final = 100_000_000
 """The time between two steps of a rising value. A longer pause allows no larger step."""
@@ -64,7 +64,7 @@ class Memory(NamedTuple):
     """Since when no evidence has been missing; infinite while some is."""
     lapses_ns: tuple[int, ...] = ()
     """When the last `BURST` deadlines passed."""
-    steady_ns: int = 0
+    stable_ns: int = 0
     """Until when the fallback holds after a burst of lapses."""
     released_ns: float = -math.inf
 
@@ -154,7 +154,7 @@ def decide(
     why = slowed_by = ""
     if known_value is None or not memory.is_proven:
         target, why = memory.fallback, deadline.why
-    elif now_ns < memory.steady_ns:
+    elif now_ns < memory.stable_ns:
         target, why = (
             memory.fallback,
             "its inputs have repeatedly been late or missing, and are not steady yet",
@@ -214,7 +214,7 @@ def _of_start(settings: Settings, memory: Memory, result: Result) -> Deadline:
 def _note_proof(
     settings: Settings, memory: Memory, result: Result, now_ns: int, *, is_proven: bool
 ) -> Memory:
-    """Note whether the deadline is ahead. After a burst of lapses, the evidence must first be steady."""
+    """Note whether the deadline is ahead. After a burst of lapses, the evidence must first be stable."""
     if is_proven == memory.is_proven:
         return memory
     lapses_ns = memory.lapses_ns
@@ -223,7 +223,7 @@ def _note_proof(
     is_burst = len(lapses_ns) == BURST and lapses_ns[-1] - lapses_ns[0] <= BURST_NS
     # Any other model may run on events, and its command may be meant to be a pulse.
     if is_burst and (settings.safe or result.has_floor_inputs):
-        memory = memory._replace(steady_ns=now_ns + STEADY_NS)
+        memory = memory._replace(stable_ns=now_ns + STABLE_NS)
     return memory._replace(is_proven=True)
 
 
