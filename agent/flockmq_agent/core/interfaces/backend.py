@@ -1,8 +1,8 @@
 """Backend interface for model runtimes, with the tensor descriptions and errors that they share.
 
 A backend has two entry points. `run` works with one array per input and output. `invoke` works with flattened tensors:
-the values of all inputs, or of all outputs, concatenated as float32. It is faster for "plain" models, which have one
-input and one output of a fixed size. A backend quantises and dequantises, unless the caller already has the input's
+the values of all inputs, or of all outputs, concatenated as float32. It is faster for single-tensor models, which have
+one input and one output of a fixed size. A backend quantises and dequantises, unless the caller already has the input's
 integers (`tensors/image_input.py`). Models are passed as verified bytes, never as a path: the process dies with SIGBUS
 if a file is overwritten while an interpreter uses it (measured).
 
@@ -194,7 +194,7 @@ class Backend(Protocol):
     outputs: tuple[TensorInfo, ...]
     """The outputs. Their shapes are known after the first inference."""
     plain: bool
-    """Whether the model is plain: one input and one output, both float32 for callers, and a fixed output size."""
+    """Whether the model has one input and one output, both float32 for callers, and a fixed output size."""
     state: StateKind = StateKind.NONE
     """Whether the model has state. `invoke` and `run` begin from the initial state; only `step` continues."""
 

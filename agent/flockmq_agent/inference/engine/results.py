@@ -46,8 +46,8 @@ class ModelInfo(NamedTuple):
     """A loaded model: the SHA-256 of its file in hex, its size and its tensors.
 
     `input` and `output` describe the flattened inputs and outputs. `kind` is the file format, and `runtime` names the
-    runtime that runs the model. A model that is not `plain` has several inputs or outputs, types other than float32, or
-    outputs of dynamic length.
+    runtime that runs the model. A model that is not single-tensor has several inputs or outputs, types other than
+    float32, or outputs of dynamic length.
     """
 
     sha256: str
@@ -58,7 +58,7 @@ class ModelInfo(NamedTuple):
     runtime: str = ""
     inputs: tuple[TensorInfo, ...] = ()
     outputs: tuple[TensorInfo, ...] = ()
-    plain: bool = True
+    is_single_tensor: bool = True
     state: StateKind = StateKind.NONE
     joined: tuple[str, ...] = ()
     """The inputs of a split model that are filled by the device that runs its last stage."""
@@ -78,7 +78,7 @@ class ModelInfo(NamedTuple):
     @property
     def takes_text(self) -> bool:
         """Whether the model has a text input, which a flattened array cannot hold."""
-        return not self.plain and any(tensor.is_text for tensor in self.inputs)
+        return not self.is_single_tensor and any(tensor.is_text for tensor in self.inputs)
 
 
 class Stream:

@@ -17,7 +17,7 @@ def declared_inputs(draft: Draft) -> tuple[TensorInfo, ...]:
             TensorInfo(form.shape, form.dtype, name=form.name, open=form.open)
             for form in draft.tensors.inputs
         )
-    # The manifest of a plain model does not say whether it takes batches, so these count as allowed.
+    # The manifest of a single-tensor model does not say whether it takes batches, so these count as allowed.
     return tuple(
         draft.inputs[0].info._replace(name=name, open=(0,)) for name, _ in draft.tensor_names[:1]
     )

@@ -9,10 +9,10 @@ does not change.
 
 A version may have **cases** (`cases.py`), which devices run in their trial. Releases up to 0.4.0 ignore them.
 
-A **plain** model has one input and one output, of float32 or 8-bit values. For other models (several inputs or outputs,
-other number types, or text), `inputs` and `outputs` are empty, and `tensors` describes them. So releases 0.1.0 and
-0.2.0, which cannot run such a model, refuse the manifest as unreadable and keep their current version. If they failed
-to load the model instead, they would stop the rollout.
+A **single-tensor** model has one input and one output, of float32 or 8-bit values. For other models (several inputs or
+outputs, other number types, or text), `inputs` and `outputs` are empty, and `tensors` describes them. So releases 0.1.0
+and 0.2.0, which cannot run such a model, refuse the manifest as unreadable and keep their current version. If they
+failed to load the model instead, they would stop the rollout.
 
 A version may declare its **usage** (`engine/usage.py`). Releases up to 0.7.0 would ignore that and run the model
 wrongly, so the encoding of such a version begins its variants with `RELEASE_MARKER`. They refuse it as unreadable, and
@@ -262,8 +262,8 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     sample: Sample
     needs: StageRequirements = StageRequirements()
     tensors: Tensors | msgspec.UnsetType = msgspec.UNSET
-    """For the last stage of a model that is not plain: `input`, then the inputs that the stage's own device fills, and
-    all outputs. `output` then describes the flattened outputs."""
+    """For the last stage of a model that is not single-tensor: `input`, then the inputs that the stage's own device
+    fills, and all outputs. `output` then describes the flattened outputs."""
 
     def __post_init__(self) -> None:
         """Refuse duplicate kinds of variant, and a sample that does not fit the stage's tensors."""
@@ -330,7 +330,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         """Refuse a draft whose variants, tensors, sample, deltas or stages are inconsistent."""
         _check_kinds(self.variants)
-        if (len(self.inputs), len(self.outputs)) != ((1, 1) if self.plain else (0, 0)):
+        if (len(self.inputs), len(self.outputs)) != ((1, 1) if self.is_single_tensor else (0, 0)):
             raise ValueError(
                 "it must either have exactly one input and one output, or list its tensors"
             )
@@ -345,7 +345,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
             _check_stages(self)
 
     @property
-    def plain(self) -> bool:
+    def is_single_tensor(self) -> bool:
         """Whether the model has one input and one output of float32 or 8 bits, as offloading requires."""
         return self.tensors is None
 
@@ -383,7 +383,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         """Why other devices and `fleet.infer` cannot ask for the whole model; empty if they can."""
         if self.usage.feedback:
             return FEEDBACK_NOT_SHARED
-        return "" if self.plain else NOT_SHARED
+        return "" if self.is_single_tensor else NOT_SHARED
 
     def runs_like(self, other: "Draft") -> bool:
         """Return whether a worker that has loaded one of the versions also runs the other."""
@@ -546,7 +546,10 @@ def _check_stages(draft: Draft) -> None:
                 f"the names of model {draft.name} and stage {name} together have more than {ID_MAX - 1} characters"
             )
     first, last = draft.stages[0], draft.stages[-1]
-    if any(stage.tensors for stage in draft.stages[:-1]) or bool(last.tensors) == draft.plain:
+    if (
+        any(stage.tensors for stage in draft.stages[:-1])
+        or bool(last.tensors) == draft.is_single_tensor
+    ):
         raise ValueError("only the last stage may list tensors, and only if the model does")
     supplied = (*(draft.inputs or (first.input,)), *(stage.output for stage in draft.stages))
     taken = (*(stage.input for stage in draft.stages), *(draft.outputs or (last.output,)))

@@ -64,11 +64,11 @@ class MeasuredValue(NamedTuple):
     @property
     def key(self) -> str:
         """The entity's key, which may contain only letters, digits, `_` and `-`."""
-        plain = re.sub(r"[^a-zA-Z0-9_-]", "_", self.field)[:NAME_CHARACTERS_MAX]
-        if plain != self.field:
+        slug = re.sub(r"[^a-zA-Z0-9_-]", "_", self.field)[:NAME_CHARACTERS_MAX]
+        if slug != self.field:
             digest = blake2b(self.field.encode(errors="replace"), digest_size=4).hexdigest()
-            plain += f"_{digest}"
-        return f"{self.of}_{id_for(self.name)}_{plain}"
+            slug += f"_{digest}"
+        return f"{self.of}_{id_for(self.name)}_{slug}"
 
 
 class KindTracker:

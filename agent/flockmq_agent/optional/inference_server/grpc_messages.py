@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from flockmq_agent.inference.engine.runtimes.protobuf import read_varint
 from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.optional.inference_server.limits import FIELDS_MAX, PLAIN_BYTES_MAX
+from flockmq_agent.optional.inference_server.limits import FIELDS_MAX, PARSED_BYTES_MAX
 
 PACKAGE: Final = "inference"
 SERVICE: Final = f"{PACKAGE}.GRPCInferenceService"
@@ -104,10 +104,10 @@ def _describe(name: str, fields: tuple[str, ...]) -> descriptor_pb2.DescriptorPr
             entry.options.map_entry = True
             described.nested_type.append(entry)
             field.type, field.type_name = _Field.TYPE_MESSAGE, f".{PACKAGE}.{name}.{entry.name}"
-        elif (plain := kind.lstrip("*?")) in _TYPES:
-            field.type = _TYPES[plain]
+        elif (type_name := kind.lstrip("*?")) in _TYPES:
+            field.type = _TYPES[type_name]
         else:
-            field.type, field.type_name = _Field.TYPE_MESSAGE, f".{PACKAGE}.{plain}"
+            field.type, field.type_name = _Field.TYPE_MESSAGE, f".{PACKAGE}.{type_name}"
         if kind[0] == "?":
             field.oneof_index = 0
     if any(text[0] == "?" for text in fields):
@@ -162,17 +162,17 @@ def _check_size(data: bytes) -> None:
         IndexError: The request ends inside a varint.
         ValueError: A field is not length-delimited, unlike all of the request's fields in the protocol.
     """
-    at = plain_bytes = fields = 0
+    at = parsed_bytes = fields = 0
     while at < len(data):
         tag, begin = read_varint(data, at)
         if tag & 7 != 2:  # wire type 2 is length-delimited: strings, bytes and messages
             raise ValueError(tag)
         length, begin = read_varint(data, begin)
         if tag >> 3 != _RAW_INPUTS:
-            plain_bytes += length
+            parsed_bytes += length
         fields += 1
-        if fields > FIELDS_MAX or plain_bytes > PLAIN_BYTES_MAX:
-            most = f"{FIELDS_MAX} fields, and {PLAIN_BYTES_MAX} bytes besides raw_input_contents"
+        if fields > FIELDS_MAX or parsed_bytes > PARSED_BYTES_MAX:
+            most = f"{FIELDS_MAX} fields, and {PARSED_BYTES_MAX} bytes besides raw_input_contents"
             raise InferenceRefusedError(
                 InferenceErrorCode.INVALID, f"a request may have at most {most}"
             )

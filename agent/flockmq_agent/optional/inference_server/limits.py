@@ -34,7 +34,7 @@ BODY_BYTES_MAX: Final = 32 * MIB + JSON_BYTES_MAX
 # gRPC
 MESSAGE_BYTES_MAX: Final = CALL_BYTES_MAX
 """Maximum message size: the largest tensor as FP32, with its description."""
-PLAIN_BYTES_MAX: Final = MIB
+PARSED_BYTES_MAX: Final = MIB
 """Maximum size of a request without its raw tensors: NUMBERS_MAX values of up to 10 bytes. Once parsed, it may take 45
 MB: 17 MB of empty inputs took 780 MB, and a second."""
 FIELDS_MAX: Final = 128

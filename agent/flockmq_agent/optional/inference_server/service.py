@@ -1,8 +1,8 @@
 """The transport-independent Open Inference service: runs the fleet's models for external programs.
 
-A program sees the current version of every model that any device shares. A plain model runs on the device with the
-lowest expected latency, and its input and output are float32, whatever types the file has. Other models, such as those
-with several inputs or outputs, run only on this device.
+A program sees the current version of every model that any device shares. A single-tensor model runs on the device with
+the lowest expected latency, and its input and output are float32, whatever types the file has. Other models, such as
+those with several inputs or outputs, run only on this device.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class OpenInference:
         manifest = self._manifest(name, version)
         if manifest.usage.feedback:
             return False
-        if not manifest.plain:
+        if not manifest.is_single_tensor:
             return self._local_model(name) is not None
         served = self._runner.served(name, own=False)
         return served is not None or bool(self._runner.ranked(name, 0))
@@ -183,7 +183,7 @@ class OpenInference:
         outputs: Sequence[str],
         timeout_s: float,
     ) -> InferenceResponse:
-        """Run a model that is not plain, which is only possible locally. Raises InferenceRefusedError."""
+        """Run a model that is not single-tensor, which is only possible locally. Raises InferenceRefusedError."""
         assert manifest.tensors is not None
         name, output_names = manifest.name, [tensor.name for tensor in manifest.tensors.outputs]
         unknown = next((output for output in outputs if output not in output_names), None)
@@ -229,7 +229,7 @@ class OpenInference:
 
 
 def _only_input(manifest: Manifest, inputs: Sequence[RequestTensor]) -> RequestTensor:
-    """Validate and return the single input of a plain model.
+    """Validate and return the single input of a single-tensor model.
 
     Raises:
         InferenceRefusedError: There is not exactly one input, or its name or shape is wrong.

@@ -85,7 +85,7 @@ class RequestTensor(NamedTuple):
     """Binary data, undecoded JSON (flat or nested), or a flat sequence of values."""
 
     def values(self, tensor: TensorInfo) -> FloatArray:
-        """Return the values for the input of a plain model, as float32.
+        """Return the values for the input of a single-tensor model, as float32.
 
         Raises:
             InferenceRefusedError: The data does not match the datatype and shape, is text, or contains NaN or infinity.

@@ -149,7 +149,7 @@ class LabelSpace:
         return cls(offset, matrix.reshape(rows, len(offset)), means)
 
     @classmethod
-    def plain(cls, features: int) -> LabelSpace:
+    def unfitted(cls, features: int) -> LabelSpace:
         """Return the space for a model without examples, in which only the direction of the features matters.
 
         More than `VALUES_MAX` features are reduced by a random projection with a fixed matrix of signs. It roughly

@@ -393,7 +393,7 @@ class Learner:
             raise ValueError(
                 f"the model gives {features} features, and the limit is {FEATURES_MAX}"
             )
-        return LabelSpace.plain(features)
+        return LabelSpace.unfitted(features)
 
     async def _evaluate(self, stored: StoredLesson, space: LabelSpace) -> list[Vector]:
         """Return the vectors of a lesson's examples, skipping examples on which the running version fails."""

@@ -538,7 +538,7 @@ class JobRunner:
         """Return the interface of the shared model that a request names; empty if there is none."""
         served = self.served(call.payload.decode(errors="replace"), own=False)
         manifest = served.manifest if served is not None else None
-        if manifest is None or not manifest.plain:
+        if manifest is None or not manifest.is_single_tensor:
             return b""
         return msgspec.json.encode(ModelInterface.of(manifest))
 

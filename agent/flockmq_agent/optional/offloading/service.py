@@ -271,12 +271,14 @@ class OffloadManager:
         if active is None:
             return None
         in_stages = self._ask is not None and self._ask.stages and active.manifest.stages
-        return active.manifest if active.manifest.plain or in_stages else None
+        return active.manifest if active.manifest.is_single_tensor or in_stages else None
 
     def _dtype(self, name: str) -> str:
         """Return the type of a published model's input; empty if there is no such model."""
         manifest = self.models.manifest(name)
-        return manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
+        return (
+            manifest.inputs[0].dtype if manifest is not None and manifest.is_single_tensor else ""
+        )
 
     def _describe(self, target: OffloadTarget) -> OffloadedModelStatus:
         """Return the remote workers for a target, and the reason if it is not offloaded."""

@@ -58,7 +58,7 @@ def test_output_may_have_another_shape_than_its_file_says(shape):
     assert "is off by 0;" in check_sample(draft, Kind.ONNX, model, "it")
 
     async def scenario(client, info):
-        assert (info.plain, info.output.shape) == (True, (1, 1))
+        assert (info.is_single_tensor, info.output.shape) == (True, (1, 1))
         for values, heat in (([0.7, 0], 21.5), ([0.2, 0], 18.0)):
             assert (await client.infer(np.float32([values]))).output.tolist() == [[heat]]
         outputs = (await infer(client, features=[[0.2, 0], [0.7, 0]])).outputs

@@ -105,7 +105,9 @@ async def test_version_is_checked_by_its_input_names_until_values_have_arrived()
         await rig.send(1)
         assert "renamed" in describe(renamed) and describe(longer).startswith("it takes (1, 2): ")
         assert describe(model((1,))) == ""
-        assert describe(model(dtype="str", plain=False)) == "", "a number can be given as text"
+        assert describe(model(dtype="str", is_single_tensor=False)) == "", (
+            "a number can be given as text"
+        )
 
 
 @pytest.mark.parametrize(("source", "fitting"), [(NEAREST, model()), (PICTURES, GREY)])

@@ -14,7 +14,7 @@ from tests.agent.inference.local.rig import MS, PATH, Features, Rig, model
 
 pytestmark = pytest.mark.virtual_time
 
-PAIR, TRIPLE, TEXT = model((1, 2)), model((1, 3)), model((1, 2), "str", plain=False)
+PAIR, TRIPLE, TEXT = model((1, 2)), model((1, 3)), model((1, 2), "str", is_single_tensor=False)
 
 
 class Following:

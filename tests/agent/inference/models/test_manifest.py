@@ -105,7 +105,7 @@ def with_tensors(**changes):
 
 def test_model_with_several_tensors_is_described():
     described = with_tensors()
-    assert not described.plain
+    assert not described.is_single_tensor
     assert read_manifest(encode_manifest(described)) == described
 
 
@@ -127,8 +127,8 @@ def test_releases_read_manifests_of_models_that_they_run_and_refuse_others(relea
             check=False,
         )
         assert done.stdout.decode() == expected, done.stderr
-        assert bool(done.returncode) is not described.plain
-        assert (b"ManifestInvalid" in done.stderr) is not described.plain
+        assert bool(done.returncode) is not described.is_single_tensor
+        assert (b"ManifestInvalid" in done.stderr) is not described.is_single_tensor
 
 
 @pytest.mark.slow

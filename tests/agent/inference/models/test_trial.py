@@ -81,7 +81,7 @@ def loaded(random, threads, compute_ms):
     info = SimpleNamespace(
         input=SimpleNamespace(shape=(1, 4)),
         output=SimpleNamespace(shape=(1, 3)),
-        plain=True,
+        is_single_tensor=True,
         state=trial.StateKind.NONE,
         inputs=(),
         outputs=(),

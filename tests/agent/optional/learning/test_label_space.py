@@ -44,7 +44,7 @@ def test_labels_are_told_apart_with_any_number_of_features(features):
     assert recognised(space, known) > 0.9
     # Those that are taught later differ in other directions than the maker's examples.
     new = examples(features, labels=4, seed=2)
-    for vectors in (space, LabelSpace.plain(features)):
+    for vectors in (space, LabelSpace.unfitted(features)):
         taught = {name: np.mean([vectors.vector(x) for x in new[name]], axis=0) for name in new}
         assert recognised(vectors, new, taught) > (0.9 if features > 2 else 0.6)
 
@@ -53,7 +53,7 @@ def test_one_feature_is_enough():
     known = {"off": np.zeros((5, 1)) + np.arange(5)[:, None] / 10, "on": np.full((5, 1), 7.0)}
     space = LabelSpace.fitted(known)
     assert recognised(space, known) == 1
-    assert LabelSpace.plain(1).vector([-3.0]) == [-1.0]
+    assert LabelSpace.unfitted(1).vector([-3.0]) == [-1.0]
 
 
 def test_units_of_features_do_not_matter():
@@ -86,7 +86,7 @@ def test_one_example_or_one_label_is_enough():
 
 
 def test_vectors_have_a_length_of_at_most_1():
-    for space in (LabelSpace.fitted(examples(8)), LabelSpace.plain(8), LabelSpace.plain(600)):
+    for space in (LabelSpace.fitted(examples(8)), LabelSpace.unfitted(8), LabelSpace.unfitted(600)):
         for scale in (0, 1e-30, 1, 1e20):
             vector = space.vector(np.full(space.features, scale))
             assert vector.dtype == np.float32
@@ -106,7 +106,7 @@ def test_vectors_have_a_length_of_at_most_1():
     ],
 )
 def test_wrong_features_are_refused(features, reason):
-    for space in (LabelSpace.fitted(examples(3)), LabelSpace.plain(3)):
+    for space in (LabelSpace.fitted(examples(3)), LabelSpace.unfitted(3)):
         with pytest.raises(ValueError, match=reason):
             space.vector(np.array(features))
 
@@ -123,7 +123,7 @@ def test_file_of_labels_survives_encoding():
 def test_same_examples_give_the_same_file():
     """Otherwise lessons of devices would not fit after the operator has packed the version again."""
     assert LabelSpace.fitted(examples(300)).encode() == LabelSpace.fitted(examples(300)).encode()
-    assert LabelSpace.plain(300).id("") == LabelSpace.plain(300).id("")
+    assert LabelSpace.unfitted(300).id("") == LabelSpace.unfitted(300).id("")
 
 
 def changed(**fields):

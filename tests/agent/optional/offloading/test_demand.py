@@ -51,7 +51,7 @@ def test_reason_is_given(ask, offers, why_not):
 def test_model_that_others_can_never_help_with_is_explained(stages, changes, why_not):
     known = {
         "name": "forecaster",
-        "plain": True,
+        "is_single_tensor": True,
         "why_not_shared": "",
         "usage": DRAFT.usage,
         "inputs": DRAFT.inputs,

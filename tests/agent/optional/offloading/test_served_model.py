@@ -53,7 +53,7 @@ class Worker:
         tensor = SimpleNamespace(shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
         variant = SimpleNamespace(content=SimpleNamespace(sha256=self.in_use.sha256))
         manifest = SimpleNamespace(
-            plain=True,
+            is_single_tensor=True,
             usage=AS_DECLARED,
             inputs=[tensor],
             outputs=[tensor],

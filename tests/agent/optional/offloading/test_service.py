@@ -30,7 +30,7 @@ TENSOR = Tensor(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0
 MANIFEST = SimpleNamespace(
     name="m",
     version="2",
-    plain=True,
+    is_single_tensor=True,
     usage=AS_DECLARED,
     why_not_shared="",
     tensors=None,

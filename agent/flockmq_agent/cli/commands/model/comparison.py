@@ -105,12 +105,12 @@ class Comparison(msgspec.Struct):
         else:
             self.periods += 1
             self.differences = self.largest(DIFFERENCES_MAX)
-        outputs = [plain_values(one.outputs), plain_values(other.outputs)]
-        inputs = plain_values(one.inputs or other.inputs)
+        outputs = [json_values(one.outputs), json_values(other.outputs)]
+        inputs = json_values(one.inputs or other.inputs)
         self.differences.append(Difference(from_s, at_s, at_s, by, inputs, outputs))
 
 
-def plain_values(arrays: Mapping[str, Array]) -> dict[str, Any]:
+def json_values(arrays: Mapping[str, Array]) -> dict[str, Any]:
     """Return arrays as nested lists, with the shortest numbers that give the same values."""
     return {
         name: (array.astype(str).astype(float) if array.dtype.kind == "f" else array).tolist()

@@ -13,7 +13,7 @@ import numpy as np
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.messages.recording import open_recording
-from flockmq_agent.cli.commands.model.comparison import Comparison, VersionSummary, plain_values
+from flockmq_agent.cli.commands.model.comparison import Comparison, VersionSummary, json_values
 from flockmq_agent.cli.commands.model.package_names import find_package
 from flockmq_agent.cli.commands.model.recorded_device import RecordedDevice
 from flockmq_agent.cli.output.progress import progress
@@ -165,10 +165,10 @@ def _line_of(moment: Moment) -> bytes:
     line = {
         "at_s": moment.at_s,
         "at_ms": moment.at_ms,
-        "inputs": plain_values(
+        "inputs": json_values(
             next((decision.inputs for decision in moment.decisions if decision.inputs), {})
         ),
-        "outputs": [plain_values(decision.outputs) for decision in moment.decisions],
+        "outputs": [json_values(decision.outputs) for decision in moment.decisions],
         "problems": [decision.problem for decision in moment.decisions],
     }
     return msgspec.json.encode(line) + b"\n"

@@ -1,11 +1,11 @@
 """The ONNX backend: ONNX Runtime on the CPU, or on a GPU if the installed build supports one.
 
-Each model has one session. For a plain model, which includes quantised (QDQ) networks, the input and output are bound
-to fixed arrays once, so the runtime allocates nothing during an inference (83 us instead of 105 us for a network of 600
-kB, measured). They are bound after the first inference, and only if the result has the shape that the file declares:
-CatBoost declares (N) for (N, 1), and PyTorch declares the batch size of its example input. Other models may have inputs
-and outputs of any numeric type, or text. Classifiers exported by scikit-learn return their probabilities as a list of
-maps from class to number; the list becomes an array with the classes as `labels`.
+Each model has one session. For a single-tensor model, which includes quantised (QDQ) networks, the input and output are
+bound to fixed arrays once, so the runtime allocates nothing during an inference (83 us instead of 105 us for a network
+of 600 kB, measured). They are bound after the first inference, and only if the result has the shape that the file
+declares: CatBoost declares (N) for (N, 1), and PyTorch declares the batch size of its example input. Other models may
+have inputs and outputs of any numeric type, or text. Classifiers exported by scikit-learn return their probabilities as
+a list of maps from class to number; the list becomes an array with the classes as `labels`.
 
 Errors while loading become ModelRejected, and errors while running InvokeFailed; the runtime's own exceptions share no
 base class except Exception. Corrupt files often run without an error (30 of 30 with one bit flipped, measured), so the
@@ -144,7 +144,7 @@ class OnnxBackend(Backend):
             _describe_tensors("input", raw_inputs),
             _describe_tensors("output", raw_outputs),
         )
-        self.plain = _is_plain(raw_inputs, raw_outputs)
+        self.plain = _is_single_tensor(raw_inputs, raw_outputs)
         self._has_run = False
         self._binding: Any = None
         self._categories = self._known_categories(model)
@@ -306,7 +306,7 @@ def _sample(column: ColumnCategories, *, is_text: bool) -> str | float | None:
     return min((number for number in numbers if abs(number) <= EXACT_MAX), default=None)
 
 
-def _is_plain(inputs: Sequence[Any], outputs: Sequence[Any]) -> bool:
+def _is_single_tensor(inputs: Sequence[Any], outputs: Sequence[Any]) -> bool:
     """Return whether a model has one float32 input and one float32 output, with only the batch size dynamic."""
     if len(inputs) != 1 or len(outputs) != 1 or {inputs[0].type, outputs[0].type} != {FLOAT}:
         return False

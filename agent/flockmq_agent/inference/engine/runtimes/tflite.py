@@ -134,7 +134,7 @@ class TfliteBackend(Backend):
             self.outputs = (
                 TensorInfo((*rows, detection_outputs.COLUMNS), "float32", name="output"),
             )
-        self.plain = _is_plain(self.inputs, self.outputs)
+        self.plain = _is_single_tensor(self.inputs, self.outputs)
         self._shapes = [tensor.shape for tensor in self.inputs]
         """The current shapes of the inputs."""
         self._resized = False
@@ -276,7 +276,7 @@ def _state_of(interpreter: Any) -> StateKind:
     return StateKind.CLEARED if operators & SEQUENCE_OPERATORS else StateKind.NONE
 
 
-def _is_plain(inputs: Sequence[TensorInfo], outputs: Sequence[TensorInfo]) -> bool:
+def _is_single_tensor(inputs: Sequence[TensorInfo], outputs: Sequence[TensorInfo]) -> bool:
     """Return whether a model has one input and one output, float32 or 8-bit, with only the batch size dynamic."""
     tensors = (*inputs, *outputs)
     return len(inputs) == len(outputs) == 1 and all(

@@ -53,7 +53,7 @@ def match_tensors(compiled: ModelInfo, reference: ModelInfo) -> CompiledOrder:
         _match("takes", compiled.inputs, reference.inputs),
         _match("gives", compiled.outputs, reference.outputs),
     )
-    if reference.plain and not compiled.plain:
+    if reference.is_single_tensor and not compiled.is_single_tensor:
         raise InterfaceMismatchError(
             "its file for the Edge TPU has dynamic dimensions; compile it with fixed shapes"
         )

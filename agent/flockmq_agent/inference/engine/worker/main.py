@@ -159,7 +159,7 @@ class ModelWorker:
             )
 
     def invoke(self, request: WorkerMessage) -> WorkerMessage:
-        """Run the model on the shared input, and write the output: one plain tensor, or a header and arrays."""
+        """Run the model on the shared input, and write the output: a single tensor, or a header and arrays."""
         if self._backend is None:
             return WorkerMessage(Verb.FAILED, request.number, 0, b"no model is loaded")
         header_size = b""

@@ -30,10 +30,10 @@ pending, and the number of a FORK request identifies the worker from then on.
 
 There is no stop message: workers and the fork server exit when their socket closes, however the device ended.
 
-The shared memory is an anonymous file (memfd). For a plain model, the input is at its start, followed by the output,
-both float32; an image's pixels are bytes, and leave most of the input area unused. When the worker loads the model, it
-enlarges the file and reserves its pages, so a lack of memory causes NO_ROOM and not SIGBUS at a later write. For other
-models, and for batches, the memory holds an array header and the arrays instead (shared_arrays.py).
+The shared memory is an anonymous file (memfd). For a single-tensor model, the input is at its start, followed by the
+output, both float32; an image's pixels are bytes, and leave most of the input area unused. When the worker loads the
+model, it enlarges the file and reserves its pages, so a lack of memory causes NO_ROOM and not SIGBUS at a later write.
+For other models, and for batches, the memory holds an array header and the arrays instead (shared_arrays.py).
 
 Both the device and the worker import this module, so it imports little.
 """
@@ -121,7 +121,7 @@ class LoadedModel(NamedTuple):
     """A worker's description of the model that it has loaded."""
 
     runtime: str
-    plain: bool
+    is_single_tensor: bool
     inputs: tuple[TensorInfo, ...]
     outputs: tuple[TensorInfo, ...]
     state: StateKind = StateKind.NONE
@@ -139,13 +139,13 @@ def pack_loaded(model: LoadedModel) -> bytes:
 def unpack_loaded(packed: bytes) -> LoadedModel:
     """Decode a model's description, which is untrusted: the model may control the worker. Raises ValueError."""
     try:
-        runtime, plain, *tensors, state = json.loads(packed)
+        runtime, is_single_tensor, *tensors, state = json.loads(packed)
         inputs, outputs = (tuple(map(_read_tensor, side)) for side in tensors)
     except (TypeError, RecursionError) as problem:
         raise ValueError(str(problem)) from None
-    if not inputs or not outputs or (plain and len(inputs) + len(outputs) != 2):
+    if not inputs or not outputs or (is_single_tensor and len(inputs) + len(outputs) != 2):
         raise ValueError(f"{len(inputs)} inputs and {len(outputs)} outputs")
-    return LoadedModel(str(runtime), bool(plain), inputs, outputs, StateKind(state))
+    return LoadedModel(str(runtime), bool(is_single_tensor), inputs, outputs, StateKind(state))
 
 
 def _read_tensor(raw: Any) -> TensorInfo:

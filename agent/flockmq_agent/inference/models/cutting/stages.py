@@ -165,7 +165,7 @@ def cut(
         )
     if draft.usage.has_wide_integers:
         raise ModelUnusable(f"{what} is quantised with more than 8 bits, so it cannot be cut")
-    if others and not draft.plain:
+    if others and not draft.is_single_tensor:
         raise ModelUnusable(
             "a model with several inputs or outputs can be cut in only one file format; pack one file"
         )
@@ -197,7 +197,7 @@ def cut(
             sample=_sample(described, backend, span, values),
             needs=plan.needs,
             tensors=tensors_of(backend)
-            if backend is loaded[-1] and not draft.plain
+            if backend is loaded[-1] and not draft.is_single_tensor
             else msgspec.UNSET,
         )
         for plan, (taken, output_name), backend, piece, span, values in zip(

@@ -86,7 +86,7 @@ def describe_detector(
     """
     labels = read_label_file(options.labels) if options.labels else labels_in(files[0][1])
     model = DetectionModel(Format(options.format), labels, ClassSelection(), Pixels(127.5, 127.5))
-    if not draft.plain:
+    if not draft.is_single_tensor:
         raise ModelUnusable(f"{files[0][0]} has no fixed output; export it with fixed shapes")
     try:
         output = next(

@@ -202,7 +202,7 @@ class SharedDetector(Detector):
         manifest = self.models.manifest(self._name)
         if manifest is None:
             raise NoModel(f"no version of {self._name} is published")
-        if not manifest.plain:
+        if not manifest.is_single_tensor:
             raise NoModel(
                 f"{self._name} has several inputs or outputs; pack it again with --format, such as --format detr"
             )

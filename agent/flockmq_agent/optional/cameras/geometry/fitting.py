@@ -40,7 +40,7 @@ UNREAL_COST: Final = 12.0
 """How much better a plain homography must fit than a real camera. Chance rarely gains that much."""
 STEPS_MAX: Final = 40
 """Maximum steps of one fit. Most need fewer than ten."""
-_PLAIN: Final = Intrinsics((1.0, 1.0))
+_PINHOLE: Final = Intrinsics((1.0, 1.0))
 
 
 class Fit(NamedTuple):
@@ -76,7 +76,7 @@ def may_be_squeezed(aspect: float) -> bool:
     return aspect < 0.95 * max(SENSOR_ASPECTS)
 
 
-def homography(points: Array, lens: Intrinsics = _PLAIN) -> Array:
+def homography(points: Array, lens: Intrinsics = _PINHOLE) -> Array:
     """Return the matrix that takes x, y and 1 of the pairs' places to positive multiples of their rays."""
     middle = points[:, 2:].mean(axis=0)
     spread = (points[:, 2:] - middle).std()
@@ -91,7 +91,7 @@ def homography(points: Array, lens: Intrinsics = _PLAIN) -> Array:
 
 def is_mirrored(points: Array, lens: Intrinsics | None) -> bool:
     """Return whether the floor's y axis is clockwise from its x axis, as if the camera were below the ground."""
-    return bool(np.linalg.det(homography(points, lens or _PLAIN)) > 0)
+    return bool(np.linalg.det(homography(points, lens or _PINHOLE)) > 0)
 
 
 def real_camera(points: Array, lens: Intrinsics | None, aspect: float | None = None) -> Fit:

@@ -51,7 +51,7 @@ class DetectorFrame(JobAdapter):
 
     async def for_this_device(self, job: InferenceJob, manifest: Manifest) -> InferenceJob:
         """See `JobAdapter.for_this_device`."""
-        return self._adapt(job, ModelInterface.of(manifest) if manifest.plain else None)
+        return self._adapt(job, ModelInterface.of(manifest) if manifest.is_single_tensor else None)
 
     def interface_of(self, answered: str) -> ModelInterface:
         """Return the interface of the version that has answered.

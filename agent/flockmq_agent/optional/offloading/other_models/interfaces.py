@@ -50,7 +50,7 @@ class HelperInterfaces:
         """
         offer = worker.offer
         manifest = self._published.manifest(offer.name)
-        if manifest is not None and manifest.plain:
+        if manifest is not None and manifest.is_single_tensor:
             published = offer.name, manifest.version, manifest.variants[0].content.sha256
             self._remember(published, ModelInterface.of(manifest))
         key, source = (offer.name, offer.version, offer.id), (worker.device, offer.name)

@@ -86,7 +86,7 @@ class Question(JobAdapter):
 
     async def for_this_device(self, job: InferenceJob, manifest: Manifest) -> InferenceJob:
         """See `JobAdapter.for_this_device`."""
-        if not manifest.plain:
+        if not manifest.is_single_tensor:
             raise ModelMisfitError(manifest.why_not_shared)
         return await self._adapt(job, ModelInterface.of(manifest), None)
 

@@ -48,7 +48,7 @@ def offload_targets(
         return [OffloadTarget(manifest.name, "", why_not=manifest.why_not_shared)]
     if manifest is not None and manifest.usage.state is StateKind.KEPT:
         return [OffloadTarget(manifest.name, "", why_not="only this device has the model's state")]
-    dtype = manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
+    dtype = manifest.inputs[0].dtype if manifest is not None and manifest.is_single_tensor else ""
     if ask.teacher is not None:
         return [OffloadTarget(ask.teacher, ask.teacher, dtype=dtype)]
     if ask.experts:

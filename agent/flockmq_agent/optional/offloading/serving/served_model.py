@@ -174,7 +174,7 @@ class ServedModel:
             return "no version is running"
         if not self.shared:
             return "it is not in models of [share]"
-        if not (manifest.plain or self.stage):
+        if not (manifest.is_single_tensor or self.stage):
             return NOT_SHARED
         needs = needs_of(manifest)
         if needs.sensor:
@@ -206,7 +206,11 @@ class ServedModel:
 
     def _takes_jpeg(self, manifest: Manifest) -> bool:
         """Return whether callers may send pictures as JPEG, and start loading the codec if they would."""
-        if self.stage or not manifest.plain or ModelInterface.of(manifest).layout is None:
+        if (
+            self.stage
+            or not manifest.is_single_tensor
+            or ModelInterface.of(manifest).layout is None
+        ):
             return False
         if self._has_codec is None:
             self._has_codec = asyncio.get_running_loop().run_in_executor(None, load_codec)
@@ -311,7 +315,7 @@ class ServedModel:
         manifest = self.manifest
         if manifest is None:
             raise JobRefusedError("unknown", f"{self._device} runs no version of {self.name} now")
-        if manifest.plain:
+        if manifest.is_single_tensor:
             taken, model_output, infer = manifest.inputs[0], manifest.outputs[0], self._infer
         elif self.stage:
             taken, model_output, infer = (

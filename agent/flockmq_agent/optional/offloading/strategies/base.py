@@ -83,7 +83,9 @@ class OffloadQuery:
     def job(self, *stages: str, model: str = "") -> InferenceJob:
         """Return a job for the given stages, or for the current version of another model."""
         manifest = self.manifest
-        form = WireTensorInfo.of(manifest.inputs[0] if manifest.plain else manifest.stages[0].input)
+        form = WireTensorInfo.of(
+            manifest.inputs[0] if manifest.is_single_tensor else manifest.stages[0].input
+        )
         packed = PackedTensor(form, values=self.values)
         job = InferenceJob(packed, self.due_s, self.captured_s, stages, model, purpose=self.purpose)
         return job._replace(output_shape=self.info.output.shape) if stages else job
@@ -99,7 +101,7 @@ class OffloadQuery:
         published = self.purpose is not None and last.device == self.purpose.at
         provenance = Provenance(last.device, last.version, job_result.kind, published)
         ran_ns = int(sum(step.ran_ms for step in job_result.steps) * 1e6)
-        arrays = None if self.info.plain else split_outputs(output, self.info.outputs)
+        arrays = None if self.info.is_single_tensor else split_outputs(output, self.info.outputs)
         return InferenceResult(output, ran_ns, self.info, provenance, arrays)
 
 

@@ -21,7 +21,7 @@ INTERFACE_SERVICE: Final = "infer-interface"
 
 
 class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The parts of a plain model's manifest that give its input and its output a meaning."""
+    """The parts of a single-tensor model's manifest that give its input and its output a meaning."""
 
     version: Version
     input: Tensor
@@ -32,7 +32,7 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @classmethod
     def of(cls, manifest: Manifest) -> Self:
-        """Return the interface of a plain model."""
+        """Return the interface of a single-tensor model."""
         (taken,), (output,), usage = manifest.inputs, manifest.outputs, manifest.usage
         return cls(manifest.version, taken, output, usage.pixels, usage.classes, manifest.detection)
 
