@@ -35,7 +35,7 @@ class Gateway:
             )
             position = len(self.entries) + 1
             entry = LogEntry(position, NOW_MS, b"", "t", b"%d" % number, qos, "x", clock, retained)
-            self.runs.stamp([entry])
+            self.runs.annotate([entry])
             self.entries.append(entry)
 
     def send(self):
@@ -134,7 +134,7 @@ def test_value_that_comes_as_history_begins_no_range(pair):
     active.get(8, retained=True)
     active.runs.on_event(DeliveryEvent("x", 1, [None], rebuild=True))
     old = LogEntry(2, NOW_MS, b"", "t", b"2", 1, "x", NOW_MS + 2 << LOGICAL_BITS, retained=True)
-    active.runs.stamp([old])
+    active.runs.annotate([old])
     active.entries.append(old)
     active.get(9, retained=True)
     active.send()

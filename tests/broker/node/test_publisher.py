@@ -22,7 +22,7 @@ class Sessions:
     def __init__(self):
         self.trie = SimpleNamespace(count=1)
         self.shares = SimpleNamespace(has_new_division=False)
-        self.router = SimpleNamespace(stamp_users=0)
+        self.router = SimpleNamespace(global_id_users=0)
         self.routed = []
 
     def route(self, topic, payload, qos, **_):
@@ -30,7 +30,7 @@ class Sessions:
 
 
 class Mesh:
-    """Gives stamps, and has room for everything."""
+    """Gives global ids, and has room for everything."""
 
     def __init__(self):
         self.retained = SimpleNamespace(has_room=lambda *_: True)
@@ -196,7 +196,7 @@ async def test_new_subscriber_of_a_sample_waits_for_the_next_value(is_sample, ha
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
-    ("topic", "qos", "stamp_users", "is_routed"),
+    ("topic", "qos", "global_id_users", "is_routed"),
     [
         ("t", 1, 0, True),
         ("t", 0, 1, True),
@@ -205,11 +205,11 @@ async def test_new_subscriber_of_a_sample_waits_for_the_next_value(is_sample, ha
         ("flock/v1/s/reply/b/a/x", 0, 0, False),
     ],
 )
-def test_only_a_message_that_needs_neither_commit_nor_stamp_nor_route_is_delivered_at_once(
-    topic, qos, stamp_users, is_routed
+def test_only_a_message_that_needs_neither_commit_nor_global_id_nor_route_is_delivered_at_once(
+    topic, qos, global_id_users, is_routed
 ):
     sessions, local = publisher()
-    sessions.router.stamp_users = stamp_users
+    sessions.router.global_id_users = global_id_users
     local.publish(topic, b"1", qos, retained=False)
     assert (bool(sessions.routed), local.has_published) == (is_routed, True)
 

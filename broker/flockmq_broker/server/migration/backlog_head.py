@@ -13,7 +13,7 @@ from flockmq_broker.storage.delivery_log.entry import LogEntry
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
     from flockmq_broker.server.migration.owned_session import OwnedSession
-    from flockmq_broker.storage.delivery_log.entry import Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 
 class HeadMessage(NamedTuple):
@@ -22,7 +22,7 @@ class HeadMessage(NamedTuple):
     packet_id: int
     """0 if the message has not been sent."""
     message: SessionMessage
-    stamp: Stamp | None
+    global_id: GlobalId | None
 
     def as_entry(self) -> LogEntry:
         """Return the message as a log entry without an origin, whose clock is the packet id."""
@@ -35,17 +35,19 @@ class HeadMessage(NamedTuple):
         entry = LogEntry(
             0, 0, b"", topic, content[start:], qos, "", self.packet_id, retained, 0, properties
         )
-        entry.stamp = self.stamp
+        entry.global_id = self.global_id
         return entry
 
 
 def backlog_head(owned: OwnedSession) -> list[HeadMessage]:
     """Return a session's messages in flight, and then its queued ones."""
-    session, stamps = owned.session, owned.tracker.stamps.by_serial
+    session, global_ids = owned.session, owned.tracker.global_ids.by_serial
     in_flight = [
-        HeadMessage(packet_id, message, stamps.get(session.window.serials[packet_id]))
+        HeadMessage(packet_id, message, global_ids.get(session.window.serials[packet_id]))
         for packet_id, message in session.window.unfinished()
         if message is not None
     ]
-    queued = [HeadMessage(0, message, stamps.get(serial)) for serial, message in session.unsent()]
+    queued = [
+        HeadMessage(0, message, global_ids.get(serial)) for serial, message in session.unsent()
+    ]
     return in_flight + queued

@@ -177,7 +177,7 @@ class OwnedSession:
     def revision(self) -> int:
         """A hash that changes whenever the session gets something that a copy of it would not collect by itself."""
         tracker = self.tracker
-        state = self.connection_id, self.version, tracker.history.merges, tracker.unstamped
+        state = self.connection_id, self.version, tracker.history.merges, tracker.without_id_count
         return text_hash(repr(state)) & NUMBER_MAX
 
     @property
@@ -251,7 +251,7 @@ class OwnedSession:
         """Advance the `done` watermark, given that all messages up to `vector` have been routed to the session."""
         session, reader = self.session, self.session.reader
         oldest = session.oldest_serial
-        self.tracker.stamps.drop_finished()
+        self.tracker.global_ids.drop_finished()
         # The replica also collects the messages that a client with No Local has published itself.
         if session.window.last_id != self._last_id or self._was_busy or session.skips_own:
             self.replica_status = max(self.replica_status, ReplicaStatus.WAITING)
@@ -273,6 +273,6 @@ class OwnedSession:
         elif done := self._in_queue.take_upto(oldest or self._router.journal.next_serial()):
             self.done = done.vector
         if self._unlogged is not None and (
-            exact := self.tracker.stamps.done_within(self._unlogged)
+            exact := self.tracker.global_ids.done_within(self._unlogged)
         ):
             self.done = exact

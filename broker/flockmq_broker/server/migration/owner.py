@@ -19,7 +19,7 @@ from flockmq_broker.server.migration.host import wait_until
 from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import DRAIN_S, EXACT_MESSAGES_MAX, HAND_OVER_S
 from flockmq_broker.server.migration.merging.history import SessionHistory
-from flockmq_broker.server.migration.merging.queued_stamps import take_stored_stamps
+from flockmq_broker.server.migration.merging.queued_global_ids import take_stored_global_ids
 from flockmq_broker.server.migration.owned_session import (
     OwnedSession,
     SessionIdentity,
@@ -83,12 +83,12 @@ class SessionOwner:
         """Resume the stored sessions. An earlier release may have removed some of them in the meantime."""
         host = self._host
         histories = dict(host.take_stored("history", SessionHistory))
-        stamps = take_stored_stamps(host)
+        global_ids = take_stored_global_ids(host)
         for name, stored in host.take_stored("session", SessionIdentity):
             if (session := host.router.sessions.get(name)) is not None:
                 history = histories.get(name) or SessionHistory(is_partial=True)
                 self._add(owned := OwnedSession(host, session, stored, history))
-                owned.tracker.stamps.restore(stamps)
+                owned.tracker.global_ids.restore(global_ids)
                 if session.reader is not None and session.reader.lost:
                     owned.tracker.on_lost()
             else:
@@ -165,7 +165,7 @@ class SessionOwner:
     def close(self) -> None:
         """Store what is only in memory, before the device stops."""
         for owned in self.sessions.values():
-            owned.tracker.stamps.save()
+            owned.tracker.global_ids.save()
 
     def _are_handed_over(self) -> bool:
         return self._directory.replica_holder not in self._host.linked or all(
@@ -244,8 +244,8 @@ class SessionOwner:
     def on_expired(self, session: Session) -> None:
         """Record that a session has expired, before it is removed."""
         owned = self.sessions.get(session.client_id)
-        # The loss is final if messages lack a stamp, or if the other sessions may lack one of the filters.
-        if owned is not None and not (owned.tracker.unstamped or owned.name.ahead_ms):
+        # The loss is final if messages lack a global id, or if the other sessions may lack one of the filters.
+        if owned is not None and not (owned.tracker.without_id_count or owned.name.ahead_ms):
             self._expiries.add(session.client_id, owned.row, session.unacknowledged)
 
     def on_removed(self, session: Session) -> None:

@@ -90,7 +90,7 @@ class FilterTap(MessageTap):
         self._take = take
         self._filters = sorted(collected_filters(filters))
         self._is_closed = False
-        router.stamp_users += 1
+        router.global_id_users += 1
         for topic_filter in self._filters:
             router.trie.add(topic_filter, self, 1)
         router.reader_filters += len(self._filters)
@@ -111,4 +111,4 @@ class FilterTap(MessageTap):
         for topic_filter in self._filters:
             self._router.trie.remove(topic_filter, self)
         self._router.reader_filters -= len(self._filters)
-        self._router.stamp_users -= 1
+        self._router.global_id_users -= 1

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.server.migration.checkpoints import VersionVector  # noqa: TC001 - msgspec reads it
 from flockmq_broker.server.migration.merging.history import SessionHistory, StreamGap  # noqa: TC001 - msgspec reads it
-from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp  # noqa: TC001 - msgspec reads it
+from flockmq_broker.storage.delivery_log.entry import GlobalId, LogEntry  # noqa: TC001 - msgspec reads it
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 Seconds: TypeAlias = Annotated[int, Meta(ge=0, le=NEVER_S)]
@@ -100,7 +100,7 @@ class SessionProgress(Struct, array_like=True):
     """Index into the report's `vectors`. The client has acknowledged everything up to that vector."""
     merges: Number = 0
     """See `SessionHistory.merges`. A replica from before a merge is fetched again."""
-    last_done: Stamp | None = None
+    last_done: GlobalId | None = None
     """The newest message that the client has acknowledged together with all before it; None if that is no news."""
     subscription_tags: dict[int, int] | None = None
     """See `SessionHistory.subscription_tags`; None if they are unchanged. A repeated SUBSCRIBE changes only these."""

@@ -61,7 +61,7 @@ class RunTracker:
             run = ALONE if header is None else self._run_of(header, len(event.messages))
             self._arrived = event.incarnation, run
 
-    def stamp(self, entries: list[LogEntry]) -> None:
+    def annotate(self, entries: list[LogEntry]) -> None:
         """Fill in incarnation and run of messages that were routed since the last event."""
         own = self._incarnation(), self._own_run
         for entry in entries:

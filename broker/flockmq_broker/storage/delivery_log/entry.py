@@ -21,9 +21,9 @@ OVERHEAD_BYTES: Final = 48
 _EXPIRED: Final = with_expiry(1)
 """The properties of a placeholder, by which release 0.4.0 finds that it has expired."""
 
-Stamp = tuple[str, int, int, int, int]
-"""A message's place in the mesh, which is the same on all devices: origin, lane, the incarnation and sequence number of
-its bundle, and its hybrid clock."""
+GlobalId = tuple[str, int, int, int, int]
+"""Identifies a message on all devices: its origin, its lane, the incarnation and sequence number of its bundle, and its
+hybrid clock. A version vector therefore says whether it covers the message."""
 
 
 class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
@@ -54,8 +54,9 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """On gateways: see `continuity.py`."""
     bundle: int = 0
     """For reliable readings at their source: the sequence number of their bundle."""
-    stamp: Stamp | None = None
-    """Set only on devices with sessions that can migrate, or with their replicas."""
+    global_id: GlobalId | None = None
+    """The message's identity on all devices, by which a session that has migrated recognises a message that it already
+    has. It is set only on devices with sessions that can migrate, or with their replicas."""
     expired_ms: int = 0
     """The wall time at which it has expired. Set when the entry is read, unless its payload was dropped."""
 

@@ -186,7 +186,7 @@ class DeliveryLog:
         for entry in group:
             entry.at_ms = now_ms
         if self.runs is not None:
-            self.runs.stamp(group)
+            self.runs.annotate(group)
         if not entries.has_room:
             for entry, reader in product(group, readers):
                 if not reader.offer_unlogged(entry):

@@ -229,7 +229,7 @@ async def test_tracker_sees_each_message_in_flight_or_queued_and_can_withhold_on
         on_queued=lambda *each: queued.append(each),
     )
     for payload in b"0", b"1", b"2":
-        router.route("t", payload, 1, stamp=payload)
+        router.route("t", payload, 1, global_id=payload)
     assert client.take() == [b"1"]
     session = client.session
     assert queued == [(session.oldest_serial, b"1"), (session.unsent()[0][0], b"2")]

@@ -171,7 +171,7 @@ async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(
 async def test_large_message_with_a_missed_piece_outlasts_a_merge(
     site, monkeypatch, sequence, comes_late
 ):
-    """A piece that comes late gives the message another stamp. Bundle 2 is the first piece."""
+    """A piece that comes late gives the message another global id. Bundle 2 is the first piece."""
     await site.boot("abcd")
     client = await site.subscribed("a")
     await client.leave()

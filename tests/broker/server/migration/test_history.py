@@ -17,7 +17,7 @@ steps = st.lists(
 
 
 def lived(story):
-    """Return the history after a story, all messages with their stamps, and those that the session has collected."""
+    """Return the history after a story, all messages with their global ids, and those that were collected."""
     history, vector, filters, messages, collected = SessionHistory(), {}, frozenset(), [], []
     for kind, value, topic in story:
         if kind == "filter":

@@ -139,7 +139,7 @@ async def test_expiry_across_a_split_is_no_loss_if_the_session_has_continued(
 async def test_backlog_from_before_an_upgrade_is_merged(site, monkeypatch, release):
     await site.boot("ab")
     client = site.client()
-    with monkeypatch.context() as earlier:  # an earlier release stores no stamps and no history
+    with monkeypatch.context() as earlier:  # an earlier release stores no global ids and no history
         earlier.setattr(SessionOwner, "on_connected", lambda *_, **__: None)
         await client.connect("a")
         await client.subscribe("t", 1)
@@ -312,7 +312,10 @@ async def test_nothing_is_left_of_sessions_that_have_moved_and_expired(site):
         old.abort()
     await asyncio.sleep(60)
     for name in "abc":
-        assert (site[name].clients.router.stamp_users, site[name].clients.log.readers) == (0, {})
+        assert (site[name].clients.router.global_id_users, site[name].clients.log.readers) == (
+            0,
+            {},
+        )
         assert not site[name].migration._merger._running
 
 

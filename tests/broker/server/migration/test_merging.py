@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.migration.limits import REPEATS_S
-from flockmq_broker.server.migration.merging.queued_stamps import SAVE_S
+from flockmq_broker.server.migration.merging.queued_global_ids import SAVE_S
 from flockmq_broker.server.migration.transfer.fetch import SessionFetch
 from tests.broker.server.migration.site import numbers
 from tests.broker.server.migration.stories import second_session, upgraded
@@ -275,7 +275,7 @@ async def test_packet_ids_of_the_other_side_of_a_split_swallow_no_message(site):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["stop", "kill"])
-async def test_queued_messages_keep_their_stamps_over_a_restart(site, end):
+async def test_queued_messages_keep_their_global_ids_over_a_restart(site, end):
     await site.boot("abc")
     client = await site.subscribed("a")
     client.vanish()
@@ -370,7 +370,7 @@ async def test_messages_that_arrive_during_a_slow_migration_are_not_taken_again(
     assert (client.got, site.holders()) == ([b"late", b"meanwhile"], ["b"])
 
 
-async def test_acknowledgement_is_stored_by_the_time_that_a_stamp_would_be(site):
+async def test_acknowledgement_is_stored_by_the_time_that_a_global_id_would_be(site):
     await site.boot("abc")
     client = await site.subscribed("a")
     await site.publish("a", [b"0"])

@@ -1,4 +1,4 @@
-"""A merge leaves out a message without a stamp only if the session has certainly collected it."""
+"""A merge leaves out a message without a global id only if the session has certainly collected it."""
 
 import pytest
 
@@ -35,7 +35,7 @@ def at(sequence):
         "device is behind",
     ],
 )
-def test_message_without_a_stamp_is_taken_if_in_doubt(own, other, arrived, is_taken):
+def test_message_without_a_global_id_is_taken_if_in_doubt(own, other, arrived, is_taken):
     selection = MergeSelection(
         SessionHistory((own,)),
         SessionHistory((other,)),

@@ -25,7 +25,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.storage.delivery_log.entry import Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 _IDENTIFIER: Final = bytes((properties.SUBSCRIPTION_ID,))
 
@@ -89,7 +89,7 @@ class RoutedMessage:
         options: tuple[int, ...],
         *,
         is_own: bool,
-        stamp: Stamp | None = None,
+        global_id: GlobalId | None = None,
     ) -> None:
         """Deliver the message to a session.
 
@@ -98,7 +98,7 @@ class RoutedMessage:
             granted: The highest QoS of its matching subscriptions.
             options: The options of all its matching subscriptions; empty if none has more than a QoS.
             is_own: Whether the session's own client published the message.
-            stamp: The message's place in the mesh, if that is known.
+            global_id: The message's identity on all devices, if that is known.
         """
         flags, identifiers = 0, b""
         if session.is_bridge and not options:
@@ -120,7 +120,7 @@ class RoutedMessage:
             return
         if qos:
             kind |= WAS_RETAINED * self._retained
-            session.deliver_qos12(kind | self._expires, self._topic_field, content, stamp)
+            session.deliver_qos12(kind | self._expires, self._topic_field, content, global_id)
         else:
             frame = self._frame(flags, content, mqtt5=session.mqtt5)
             session.deliver_qos0(frame, self._expires)

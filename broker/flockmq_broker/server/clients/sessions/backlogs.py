@@ -254,7 +254,7 @@ class Backlogs:
             message = RoutedMessage(
                 field, entry.payload, entry.qos, retained=entry.retained, passed_on=entry.properties
             )
-            message.deliver(session, granted, options, is_own=False, stamp=entry.stamp)
+            message.deliver(session, granted, options, is_own=False, global_id=entry.global_id)
 
     def _subscription(self, session: Session, topic: str) -> tuple[bytes, int, tuple[int, ...]]:
         """Return the encoded topic, and the QoS and options with which a session receives it."""
@@ -292,8 +292,8 @@ class Backlogs:
 def _is_repeat(session: Session, entry: LogEntry) -> bool:
     return (
         session.tracker is not None
-        and entry.stamp is not None
-        and session.tracker.is_acknowledged(entry.topic, entry.payload, entry.stamp)
+        and entry.global_id is not None
+        and session.tracker.is_acknowledged(entry.topic, entry.payload, entry.global_id)
     )
 
 
@@ -306,7 +306,7 @@ def _queue_again(session: Session, entry: LogEntry) -> None:
         flags, content = with_properties(flags, content, entry.properties, ())
     field = string_field(entry.topic)
     if session.takes(flags, field, content):
-        session.deliver_qos12(flags, field, content, entry.stamp)
+        session.deliver_qos12(flags, field, content, entry.global_id)
 
 
 def _past_message(entry: LogEntry, options: int, *, mqtt5: bool) -> SessionMessage:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-    from flockmq_broker.storage.delivery_log.entry import Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 
 class DeliveryTracker(ABC):
@@ -16,12 +16,12 @@ class DeliveryTracker(ABC):
 
     @abstractmethod
     def admits(
-        self, topic: str, payload: bytes, stamp: Stamp, source: MessageSource | None
+        self, topic: str, payload: bytes, global_id: GlobalId, source: MessageSource | None
     ) -> bool:
         """Return whether the session gets a message from the mesh: not if it has had it on another device."""
 
     @abstractmethod
-    def is_acknowledged(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
+    def is_acknowledged(self, topic: str, payload: bytes, global_id: GlobalId) -> bool:
         """Return whether the client has had a message of its backlog on another device, so that it is skipped."""
 
     @abstractmethod
@@ -37,5 +37,5 @@ class DeliveryTracker(ABC):
         """Note a SUBSCRIBE to a filter, even if the session had that filter already."""
 
     @abstractmethod
-    def on_queued(self, serial: int, stamp: Stamp | None) -> None:
+    def on_queued(self, serial: int, global_id: GlobalId | None) -> None:
         """Record the journal serial of a message that has entered the session's queue or window."""

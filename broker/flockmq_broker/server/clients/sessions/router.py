@@ -72,7 +72,7 @@ from flockmq_broker.server.limits import TURN_SLICE_S, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.time_slices import TimeSlices
 from flockmq_broker.storage.delivery_log.early_expiry import Correction
-from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
+from flockmq_broker.storage.delivery_log.entry import GlobalId, LogEntry
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.delivery_log.reader import LogReader
@@ -167,7 +167,7 @@ class Router:
         )
         self.records = SessionRecords(self.log.entries)
         self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
-        self.stamp_users = 0  # trackers and taps; while there are any, messages must carry stamps
+        self.global_id_users = 0  # trackers and taps, for which messages must carry global ids
         self.last_remark = ""  # the last problem with a filter that was logged
         self._copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
@@ -197,7 +197,7 @@ class Router:
         named: int = 0,
         via: int = 0,
         is_history: bool = False,
-        stamp: Stamp | None = None,
+        global_id: GlobalId | None = None,
         to: "Targets[Any] | None" = None,
     ) -> None:
         """Deliver a live message to the sessions that subscribed.
@@ -205,7 +205,7 @@ class Router:
         RETAIN is 0 (3.3.1.3), except for bridges: they receive the flag as it was published, and none of their own
         messages. MQTT 5 subscriptions can request the same. For `named`, see `Trie.match`. `via` identifies the bridge
         through which the message came in. Work queues get no history, since those jobs were done on other devices.
-        The `stamp` is for the sessions' `DeliveryTracker`. `to` replaces the topic's subscribers.
+        The `global_id` is for the sessions' `DeliveryTracker`. `to` replaces the topic's subscribers.
         """
         # 1. Find the subscribers. The rules of amqtt's port may narrow them.
         targets, field = self.trie.match(topic, named)
@@ -245,9 +245,9 @@ class Router:
                 continue
             # A removed session's last filters may be left, and a migrated one may have brought the message along.
             if session.is_removed or (
-                stamp is not None
+                global_id is not None
                 and session.tracker is not None
-                and not session.tracker.admits(topic, payload, stamp, source)
+                and not session.tracker.admits(topic, payload, global_id, source)
             ):
                 continue
             # The log keeps the order behind a backlog, and needs only one copy for many absent clients.
@@ -269,14 +269,14 @@ class Router:
                         field, payload, qos, retained=retained, passed_on=properties
                     )
                 is_own = session.skips_own and self.publisher.is_own(session, source)
-                message.deliver(session, granted, options, is_own=is_own, stamp=stamp)
+                message.deliver(session, granted, options, is_own=is_own, global_id=global_id)
             elif qos and granted:  # the session adds a packet id
                 flags = min(qos, granted) << 1 | expires | WAS_RETAINED * retained
                 if session.mqtt5:
                     content = block + payload if properties else payload
-                    session.deliver_qos12(flags | flags5, field, content, stamp)
+                    session.deliver_qos12(flags | flags5, field, content, global_id)
                 else:
-                    session.deliver_qos12(flags, field, payload, stamp)
+                    session.deliver_qos12(flags, field, payload, global_id)
             elif session.mqtt5:
                 if frame5 is None:
                     frame5 = publish_frame(0, field, payload, block=block)
@@ -292,7 +292,7 @@ class Router:
             entry = LogEntry(
                 0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties
             )
-            entry.stamp = stamp
+            entry.global_id = global_id
             self._log(readers, taps, entry, source)
         if qos and (copies := len(targets) - len(readers) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)

@@ -71,7 +71,7 @@ from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.delivery_tracker import DeliveryTracker
-    from flockmq_broker.storage.delivery_log.entry import Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
 logger = get_logger(__name__)
@@ -246,7 +246,7 @@ class Session:
             self._qos0_queue.add(frame, expires)
 
     def deliver_qos12(
-        self, flags: int, topic_field: bytes, payload: bytes, stamp: "Stamp | None" = None
+        self, flags: int, topic_field: bytes, payload: bytes, global_id: "GlobalId | None" = None
     ) -> None:
         """Deliver a message at the QoS in its flags, 1 or 2."""
         if (
@@ -257,23 +257,23 @@ class Session:
             and self.window.has_room
             and self.access is None
         ):
-            self.send_now(flags, topic_field, payload, stamp)
+            self.send_now(flags, topic_field, payload, global_id)
             return
         self.queue.add(flags, topic_field, payload)
         if self.tracker is not None:
-            self.tracker.on_queued(self._waiting[-1][3], stamp)
+            self.tracker.on_queued(self._waiting[-1][3], global_id)
         if self.queue.is_full:
             self.uses_log = True
         if not self._is_lagging and self.reader is None and self.queue.backlog() > 1:
             self._set_lagging(lagging=True)
 
     def send_now(
-        self, flags: int, topic_field: bytes, payload: bytes, stamp: "Stamp | None" = None
+        self, flags: int, topic_field: bytes, payload: bytes, global_id: "GlobalId | None" = None
     ) -> None:
         """Put a QoS 1 or 2 message in flight. The window must have room, and the client must be allowed to read it."""
         self._ready.append(self.window.send(flags, topic_field, payload))
         if self.tracker is not None:
-            self.tracker.on_queued(self.window.serials[self.window.last_id], stamp)
+            self.tracker.on_queued(self.window.serials[self.window.last_id], global_id)
 
     @property
     def takes_shared(self) -> bool:

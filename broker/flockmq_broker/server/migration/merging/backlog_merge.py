@@ -144,12 +144,12 @@ class BacklogMerge:
             await self._settle()
             vector = self._host.vector()
             # A session may have queued messages that are older than its history, as from a replica of release 0.4.0.
-            queued = set(self._held.tracker.stamps.by_serial.values())
+            queued = set(self._held.tracker.global_ids.by_serial.values())
             for entry in entries:
                 value = self._host.mesh.retained.get(entry.topic)
                 is_current = value is not None and value.payload == entry.payload
                 is_needed = self._selection.takes(entry, vector, is_current=is_current)
-                if is_taken := is_needed and entry.stamp not in queued:
+                if is_taken := is_needed and entry.global_id not in queued:
                     other.page.append(entry)
                 if value is not None:
                     self._note_value(entry, is_taken=is_taken, is_current=is_current)
@@ -232,4 +232,4 @@ class BacklogMerge:
 
 def _clock(entry: LogEntry) -> int:
     """Return the hybrid clock of a message; 0 if it is unknown."""
-    return entry.stamp[4] if entry.stamp is not None else entry.clock * bool(entry.origin)
+    return entry.global_id[4] if entry.global_id is not None else entry.clock * bool(entry.origin)

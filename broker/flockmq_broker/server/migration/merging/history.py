@@ -23,7 +23,7 @@ from flockmq_broker.topics.topic_names import topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_broker.storage.delivery_log.entry import Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 SPANS_MAX: Final = 12
 """Spans in each list of a history. A session gets one for each burst of subscriptions, and a few with each merge."""
@@ -40,10 +40,10 @@ def matches_any(filters: frozenset[str], topic: str) -> bool:
     return any(topic_matcher(topic_filter)(topic) for topic_filter in filters)
 
 
-def exclude(vector: VersionVector, stamp: Stamp) -> None:
+def exclude(vector: VersionVector, global_id: GlobalId) -> None:
     """Lower a version vector so that it ends before a message's bundle."""
-    if (stream := stamp[:2]) in vector:
-        vector[stream] = min(vector[stream], (stamp[2], stamp[3] - 1))
+    if (stream := global_id[:2]) in vector:
+        vector[stream] = min(vector[stream], (global_id[2], global_id[3] - 1))
 
 
 def overlaps(gap: StreamGap, other: StreamGap) -> bool:
@@ -67,9 +67,11 @@ def subtract(gaps: Iterable[StreamGap], others: Iterable[StreamGap]) -> tuple[St
     return tuple(left)
 
 
-def is_in_gaps(stamp: Stamp, gaps: Iterable[StreamGap]) -> bool:
+def is_in_gaps(global_id: GlobalId, gaps: Iterable[StreamGap]) -> bool:
     """Return whether a message is in one of these gaps."""
-    return any(stream == stamp[:2] and after < stamp[2:4] <= upto for stream, after, upto in gaps)
+    return any(
+        stream == global_id[:2] and after < global_id[2:4] <= upto for stream, after, upto in gaps
+    )
 
 
 class Span(Struct, array_like=True, frozen=True):
@@ -82,13 +84,13 @@ class Span(Struct, array_like=True, frozen=True):
     gaps: Annotated[tuple[StreamGap, ...], Meta(max_length=GAPS_MAX)] = ()
     """The messages in between that the session has missed."""
 
-    def has(self, topic: str, stamp: Stamp) -> bool:
+    def has(self, topic: str, global_id: GlobalId) -> bool:
         """Return whether a message is in the span."""
-        stream, at = stamp[:2], stamp[2:4]
+        stream, at = global_id[:2], global_id[2:4]
         return (
             (self.upto is None or at <= self.upto.get(stream, START))
             and at > self.after.get(stream, START)
-            and not (self.gaps and is_in_gaps(stamp, self.gaps))
+            and not (self.gaps and is_in_gaps(global_id, self.gaps))
             and matches_any(self.filters, topic)
         )
 
@@ -147,17 +149,17 @@ class SessionHistory(Struct, array_like=True):
         tuple[tuple[str, int], ...], Meta(max_length=MERGED_REVISIONS_MAX)
     ] = ()
     """The device and revision of each session or replica that this session has recently absorbed, so that a repeated
-    merge does not take messages without a stamp twice."""
+    merge does not take messages without a global id twice."""
 
-    def has_collected(self, topic: str, stamp: Stamp) -> bool:
+    def has_collected(self, topic: str, global_id: GlobalId) -> bool:
         """Return whether a message is in the session, is done, or will be collected when it arrives."""
-        return any(span.has(topic, stamp) for span in self.collected)
+        return any(span.has(topic, global_id) for span in self.collected)
 
-    def has_imported(self, topic: str, stamp: Stamp) -> bool:
+    def has_imported(self, topic: str, global_id: GlobalId) -> bool:
         """Return whether a message that arrives now was collected on another device already."""
         spans = self.collected  # closed spans come first, and most sessions have none
         return bool(spans and spans[0].upto is not None) and any(
-            span.upto is not None and span.has(topic, stamp) for span in spans
+            span.upto is not None and span.has(topic, global_id) for span in spans
         )
 
     def imported_filters(self, gap: StreamGap) -> frozenset[str]:
@@ -173,10 +175,10 @@ class SessionHistory(Struct, array_like=True):
             for topic_filter in span.filters
         )
 
-    def is_acknowledged(self, topic: str, stamp: Stamp) -> bool:
+    def is_acknowledged(self, topic: str, global_id: GlobalId) -> bool:
         """Return whether the client has acknowledged a message on another device."""
         spans = self.acknowledged
-        return bool(spans) and any(span.has(topic, stamp) for span in spans)
+        return bool(spans) and any(span.has(topic, global_id) for span in spans)
 
     def follow(self, filters: frozenset[str], vector: VersionVector, *, extends: bool) -> None:
         """Record that the session collects for exactly these filters, from a version vector on.

@@ -3,7 +3,7 @@
 A message is taken unless the session has collected it, too. The client has acknowledged what the other session has
 collected and no longer has: in each stream, everything before the first and after the last message that waits.
 
-A message may have no stamp, as after a kill or an upgrade. It is left out if the session has collected all
+A message may have no global id, as after a kill or an upgrade. It is left out if the session has collected all
 that the other one has, as after a migration. The session's own copy of it may still wait, and is then recognised by its
 topic and payload, so that it does not count as acknowledged. This module reads no clock and does no I/O.
 """
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.merging.history import SessionHistory
-    from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId, LogEntry
 
-UNSTAMPED_MAX: Final = 20_000
-"""How many messages without a stamp a merge recognises by their content, in 2 MB. A kill leaves at most a session's
-window and queue without stamps."""
+WITHOUT_ID_MAX: Final = 20_000
+"""How many messages without a global id a merge recognises by their content, in 2 MB. A kill leaves at most a session's
+window and queue without global ids."""
 
 
 class MergeSelection:
@@ -38,7 +38,7 @@ class MergeSelection:
         ended: The other session's filters that the client has unsubscribed from.
         is_same_lineage: Whether the two sessions have a common beginning.
         is_repeated: Whether this revision of the other session was merged before, but could not be released. Its
-            messages without a stamp are then left out, since the earlier merge has taken them.
+            messages without a global id are then left out, since the earlier merge has taken them.
     """
 
     def __init__(
@@ -62,8 +62,8 @@ class MergeSelection:
         """By stream: the bundles from the other session's first waiting message to its last, as (after, up to)."""
         self._is_exact = True
         """False if a message that was left out has no known place in `_waiting`."""
-        self._unstamped: set[int] = set()
-        """The content hashes of the messages without a stamp that were left out as already collected."""
+        self._hashes_without_id: set[int] = set()
+        """The content hashes of the messages without a global id that were left out as already collected."""
         self._enclosed: dict[str, bool] = {}
 
     def takes(self, entry: LogEntry, vector: VersionVector, *, is_current: bool) -> bool:
@@ -74,9 +74,9 @@ class MergeSelection:
             vector: This device's version vector.
             is_current: Whether the message's payload is its topic's retained value on this device.
         """
-        topic, stamp = entry.topic, entry.stamp
-        if stamp is not None:
-            is_needed = self._is_needed(entry, stamp, vector)
+        topic, global_id = entry.topic, entry.global_id
+        if global_id is not None:
+            is_needed = self._is_needed(entry, global_id, vector)
         elif self._is_repeated:
             is_needed = self._is_exact = False
         elif self._is_unknown:
@@ -87,23 +87,23 @@ class MergeSelection:
         else:
             is_needed = not (covers(vector, self._cut) and self._is_enclosed(topic))
             if not is_needed:
-                self._note_unstamped(entry)
+                self._note_without_id(entry)
         is_wanted = matches_any(self._filters, topic) or not matches_any(self._ended, topic)
         return is_needed and is_wanted
 
     @property
     def needs_own_backlog(self) -> bool:
         """Whether `protect_own_copy` must see every message that waits in the session before `commit`."""
-        return self._is_exact and bool(self._unstamped)
+        return self._is_exact and bool(self._hashes_without_id)
 
     def protect_own_copy(self, entry: LogEntry) -> None:
-        """Do not count a message as acknowledged if it equals one without a stamp in the other session."""
-        if _content_hash(entry) not in self._unstamped:
+        """Do not count a message as acknowledged if it equals one without a global id in the other session."""
+        if _content_hash(entry) not in self._hashes_without_id:
             return
-        if entry.stamp is None:
+        if entry.global_id is None:
             self._is_exact = False
         else:
-            self._note_waiting(entry, entry.stamp)
+            self._note_waiting(entry, entry.global_id)
 
     def commit(self, own: SessionHistory, *, has_lost: bool, is_repair: bool) -> None:
         """Add the other history to the session's own.
@@ -121,28 +121,28 @@ class MergeSelection:
                 spans = tuple(span.without((stream, after, upto)) for span in spans)
             own.add_acknowledged(spans)
 
-    def _is_needed(self, entry: LogEntry, stamp: Stamp, vector: VersionVector) -> bool:
+    def _is_needed(self, entry: LogEntry, global_id: GlobalId, vector: VersionVector) -> bool:
         topic = entry.topic
-        if self._other.is_acknowledged(topic, stamp):
+        if self._other.is_acknowledged(topic, global_id):
             return False
-        self._note_waiting(entry, stamp)
-        stream, at = stamp[:2], stamp[2:4]
+        self._note_waiting(entry, global_id)
+        stream, at = global_id[:2], global_id[2:4]
         # A message that has not arrived here may never come, so it is taken unless an earlier merge has brought it.
         if stream in vector and at <= vector[stream]:
-            return not self._own.has_collected(topic, stamp)
-        return not self._own.has_imported(topic, stamp)
+            return not self._own.has_collected(topic, global_id)
+        return not self._own.has_imported(topic, global_id)
 
-    def _note_waiting(self, entry: LogEntry, stamp: Stamp) -> None:
-        stream, at = stamp[:2], stamp[2:4]
-        # A large message is stamped with the piece that completed it, which may be another one on each device.
+    def _note_waiting(self, entry: LogEntry, global_id: GlobalId) -> None:
+        stream, at = global_id[:2], global_id[2:4]
+        # The global id of a large message names the piece that completed it, which may differ between devices.
         margin = PIECES_MAX * is_large(entry.payload)
         before, last = (at[0], max(0, at[1] - 1 - margin)), (at[0], at[1] + margin)
         after, upto = self._waiting.get(stream, (before, last))
         self._waiting[stream] = min(after, before), max(upto, last)
 
-    def _note_unstamped(self, entry: LogEntry) -> None:
-        if len(self._unstamped) < UNSTAMPED_MAX:
-            self._unstamped.add(_content_hash(entry))
+    def _note_without_id(self, entry: LogEntry) -> None:
+        if len(self._hashes_without_id) < WITHOUT_ID_MAX:
+            self._hashes_without_id.add(_content_hash(entry))
         else:
             self._is_exact = False
 

@@ -16,7 +16,7 @@ from flockmq_broker.server.migration.limits import (
     PAUSE_S_MAX,
 )
 from flockmq_broker.server.migration.merging.history import GAPS_MAX, subtract
-from flockmq_broker.server.migration.merging.queued_stamps import QueuedStamps
+from flockmq_broker.server.migration.merging.queued_global_ids import QueuedGlobalIds
 from flockmq_broker.server.migration.tap import collected_filters
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.merging.history import SessionHistory, StreamGap
-    from flockmq_broker.storage.delivery_log.entry import Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 _BURST_S: Final = 1.0
 """Subscriptions that follow each other within this time use at most two spans of the history. The span that they share
@@ -33,13 +33,13 @@ begins with the last of them, so a merge may repeat the messages in between."""
 
 
 class SessionTracker(DeliveryTracker):
-    """The history and the message stamps of one session. It is attached to the session until `close`."""
+    """The history and the messages' global ids of one session. It is attached to the session until `close`."""
 
     def __init__(self, host: MigrationHost, session: Session, history: SessionHistory) -> None:
         self.history = history
-        self.stamps = QueuedStamps(host, session)
-        self.unstamped = 0
-        """The number of messages without a stamp so far, such as jobs at QoS 2. No other session collects these."""
+        self.global_ids = QueuedGlobalIds(host, session)
+        self.without_id_count = 0
+        """The number of messages without a global id so far, such as jobs at QoS 2. No other session collects these."""
         self.connected_clock = 0
         """The hybrid clock at which the client last connected."""
         self._host, self._session = host, session
@@ -54,15 +54,15 @@ class SessionTracker(DeliveryTracker):
         """Whether the current burst of subscriptions has begun its second span."""
         self._is_store_due = False
         session.tracker = self
-        host.router.stamp_users += 1
+        host.router.global_id_users += 1
         self._follow_filters()
 
     def close(self) -> None:
         """Detach from the session, and delete the stored history."""
         self.resume()
-        self.stamps.close()
+        self.global_ids.close()
         self._session.tracker = None
-        self._host.router.stamp_users -= 1
+        self._host.router.global_id_users -= 1
         self._host.store("history", self._session.client_id, None)
 
     def store(self) -> None:
@@ -124,15 +124,15 @@ class SessionTracker(DeliveryTracker):
 
     def drop_acknowledged(self) -> None:
         """Drop the queued messages that the client has had on another device. The log skips its own when it is read."""
-        stamps = self.stamps.by_serial
+        global_ids = self.global_ids.by_serial
 
         def is_wanted(message: QueuedMessage) -> bool:
             flags, topic_field, content, serial = message
-            if (stamp := stamps.get(serial)) is None:
+            if (global_id := global_ids.get(serial)) is None:
                 return True
             payload = content[take_block(content, 0)[1] :] if flags & HAS_PROPERTIES else content
-            if is_repeat := self.is_acknowledged(topic_field[2:].decode(), payload, stamp):
-                del stamps[serial]
+            if is_repeat := self.is_acknowledged(topic_field[2:].decode(), payload, global_id):
+                del global_ids[serial]
             return not is_repeat
 
         self._session.queue.keep(is_wanted)
@@ -140,37 +140,37 @@ class SessionTracker(DeliveryTracker):
     # Called by the broker: see `DeliveryTracker`.
 
     def admits(
-        self, topic: str, payload: bytes, stamp: Stamp, source: MessageSource | None
+        self, topic: str, payload: bytes, global_id: GlobalId, source: MessageSource | None
     ) -> bool:
         """Return whether the session gets a message from the mesh: not if it has had it on another device."""
         history, self._is_quiet = self.history, False
-        if history.has_imported(topic, stamp) or history.is_acknowledged(topic, stamp):
-            return self._is_current_value(topic, payload, stamp)
+        if history.has_imported(topic, global_id) or history.is_acknowledged(topic, global_id):
+            return self._is_current_value(topic, payload, global_id)
         if source is not None and source[2]:
-            self._on_late(stamp)
+            self._on_late(global_id)
         return True
 
-    def is_acknowledged(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
+    def is_acknowledged(self, topic: str, payload: bytes, global_id: GlobalId) -> bool:
         """Return whether the client has had a message of its backlog on another device, so that it is skipped."""
-        is_repeat = self.history.is_acknowledged(topic, stamp)
-        return is_repeat and not self._is_current_value(topic, payload, stamp)
+        is_repeat = self.history.is_acknowledged(topic, global_id)
+        return is_repeat and not self._is_current_value(topic, payload, global_id)
 
     def has_imported(self, gap: StreamGap) -> bool:
         """Return whether the session has all its messages in a range of a stream from other devices."""
         filters = collected_filters(self._session.subscriptions)
         return bool(filters) and filters <= self.history.imported_filters(gap)
 
-    def _is_current_value(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
+    def _is_current_value(self, topic: str, payload: bytes, global_id: GlobalId) -> bool:
         """Return whether a message is its topic's retained value. It is repeated, in case an older one came since."""
         value = self._host.mesh.retained.get(topic)
-        return value is not None and (value.clock, value.payload) == (stamp[4], payload)
+        return value is not None and (value.clock, value.payload) == (global_id[4], payload)
 
-    def _on_late(self, stamp: Stamp) -> None:
+    def _on_late(self, global_id: GlobalId) -> None:
         """Pause while repair brings messages that are older than the connection.
 
         The client may have had these on the other side of a network partition, which the merge is about to show.
         """
-        if self._session.output is None or stamp[4] > self.connected_clock:
+        if self._session.output is None or global_id[4] > self.connected_clock:
             return
         now_s = time.monotonic()
         if now_s > self._repaired_s + PAUSE_S_MAX:
@@ -190,12 +190,12 @@ class SessionTracker(DeliveryTracker):
         self.history.is_partial = False
         self._follow_filters()
 
-    def on_queued(self, serial: int, stamp: Stamp | None) -> None:
-        """Record the stamp of a message that has entered the session's queue or window."""
-        if stamp is None:
-            self.unstamped += 1
+    def on_queued(self, serial: int, global_id: GlobalId | None) -> None:
+        """Record the global id of a message that has entered the session's queue or window."""
+        if global_id is None:
+            self.without_id_count += 1
         else:
-            self.stamps.add(serial, stamp)
+            self.global_ids.add(serial, global_id)
 
     # Pauses.
 

@@ -205,7 +205,7 @@ class ProgressReporter:
                 owned.replica_status = max(owned.replica_status, ReplicaStatus.MISSING)
                 owned.reported = {}
             has_news = owned.replica_status is ReplicaStatus.WAITING and (
-                owned.done != owned.reported or owned.tracker.stamps.last_done is not None
+                owned.done != owned.reported or owned.tracker.global_ids.last_done is not None
             )
             is_missing = (
                 owned.replica_status >= ReplicaStatus.MISSING and owned.retry_after_s <= now_s
@@ -219,9 +219,9 @@ class ProgressReporter:
                 report.vectors.append(dict(owned.done.items() - owned.reported.items()))
             session = owned.session.client_id
             state = owned.version, owned.standing, owned.wants_exact, vector_indexes[pair]
-            progress = owned.tracker.history.merges, owned.tracker.stamps.last_done, tags
+            progress = owned.tracker.history.merges, owned.tracker.global_ids.last_done, tags
             report.sessions.append(SessionProgress(session, name.key, name.line, *state, *progress))
-            owned.is_changed, owned.tracker.stamps.last_done = False, None
+            owned.is_changed, owned.tracker.global_ids.last_done = False, None
             due.append((owned, owned.done))
         if not due:
             return

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.merging.history import StreamGap
-    from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
+    from flockmq_broker.storage.delivery_log.entry import GlobalId, LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
@@ -86,7 +86,7 @@ class SessionReplica:
         self.reader = host.log.open(ReaderKind.COPY, record.title)
         self.done: VersionVector = {}
         """The version vector up to which the client has acknowledged everything."""
-        self.last_done: Stamp | None = None
+        self.last_done: GlobalId | None = None
         """A message that the client has acknowledged together with all before it, until it is searched for."""
         self.ends_s: float | None = None
         """Monotonic time at which the session expires; None while its client is connected."""
@@ -210,17 +210,17 @@ class SessionReplica:
 
     async def _drop_up_to_last_done(self) -> None:
         """Follow the client through the fetched backlog, which has no checkpoints."""
-        stamp, self.last_done = self.last_done, None
+        global_id, self.last_done = self.last_done, None
         position, end = self.reader.position, self.record.ordered_end
         scanned: list[LogEntry] = []
-        while stamp is not None and position < end and len(scanned) < SCANNED_MAX:
+        while global_id is not None and position < end and len(scanned) < SCANNED_MAX:
             batch = await self.reader.read(position, PAGE_MESSAGES)
             if self.is_closed or self.transfers or not batch.entries:
                 return
             position = batch.position
             for entry in takewhile(lambda entry: entry.position < end, batch.entries):
                 scanned.append(entry)
-                if entry.stamp == stamp:
+                if entry.global_id == global_id:
                     self.reader.advance(scanned)
                     self._host.router.ingress.request_flush()
                     return

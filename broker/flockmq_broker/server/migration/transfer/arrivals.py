@@ -154,7 +154,7 @@ class Arrivals:
         owned.doubtful_ids = doubtful
         for entry in fetched.in_flight:
             if entry.clock in session.window.serials:
-                owned.tracker.on_queued(session.window.serials[entry.clock], entry.stamp)
+                owned.tracker.on_queued(session.window.serials[entry.clock], entry.global_id)
         is_ready = False
         try:
             if source.device != host.device:

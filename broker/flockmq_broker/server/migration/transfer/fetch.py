@@ -182,7 +182,9 @@ class SessionFetch:
             entry
             for entry in self._staged
             if message_hash(entry) not in seen
-            and not (entry.stamp and any(span.has(entry.topic, entry.stamp) for span in spans))
+            and not (
+                entry.global_id and any(span.has(entry.topic, entry.global_id) for span in spans)
+            )
             and not self._is_superseded(entry, snapshot)
         ]
 

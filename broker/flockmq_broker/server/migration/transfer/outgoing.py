@@ -139,7 +139,9 @@ class SessionTransfer:
             self._source.migrated_as = self._destination, self._revision, time.monotonic()
         if (terms := self._request.merge) is not None and terms.gaps:
             entries = [
-                entry for entry in entries if entry.stamp and is_in_gaps(entry.stamp, terms.gaps)
+                entry
+                for entry in entries
+                if entry.global_id and is_in_gaps(entry.global_id, terms.gaps)
             ]
         transferable = [  # messages between amqtt's clients may be too large for the mesh
             entry

@@ -1,4 +1,4 @@
-"""A merge loses no message whose stamp is missing, as after a power cut, and repeats as few as it can."""
+"""A merge loses no message whose global id is missing, as after a power cut, and repeats as few as it can."""
 
 import asyncio
 
@@ -15,13 +15,13 @@ pytestmark = pytest.mark.virtual_time
 RETAIN_AS_PUBLISHED = 8
 
 
-def lose_stamps(node):
-    node.migration.owner.sessions["c"].tracker.stamps.by_serial.clear()
+def lose_global_ids(node):
+    node.migration.owner.sessions["c"].tracker.global_ids.by_serial.clear()
 
 
 @pytest.mark.parametrize("is_connected", [True, False])
 @pytest.mark.parametrize("payload", [b"missed", b"4"])
-async def test_message_without_a_stamp_does_not_hide_what_was_acknowledged(
+async def test_message_without_a_global_id_does_not_hide_what_was_acknowledged(
     site, is_connected, payload
 ):
     """An acknowledged message with an equal payload cannot be told from the waiting one, so it is repeated."""
@@ -33,7 +33,7 @@ async def test_message_without_a_stamp_does_not_hide_what_was_acknowledged(
     client.ignores = {packets.PUBLISH}
     await site.publish("a", [payload])
     await client.leave()
-    lose_stamps(site["a"])
+    lose_global_ids(site["a"])
     client.ignores, client.got = set(), []
     assert await client.connect("b")
     await client.leave()
@@ -51,7 +51,7 @@ async def test_message_without_a_stamp_does_not_hide_what_was_acknowledged(
 @pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_merge_that_is_repeated_takes_messages_without_a_stamp_once(
+async def test_merge_that_is_repeated_takes_messages_without_a_global_id_once(
     site, monkeypatch, restarts
 ):
     await site.boot("abc")
@@ -61,7 +61,7 @@ async def test_merge_that_is_repeated_takes_messages_without_a_stamp_once(
     await client.connect("a")
     await site.publish("a", [b"0"])
     await client.leave()
-    lose_stamps(site["a"])
+    lose_global_ids(site["a"])
     client.ignores, client.got = set(), []
     device = await second_session(site, client)
 
@@ -84,7 +84,7 @@ async def leave_with_two_retained_messages(site, client):
     client.ignores = {packets.PUBLISH}
     await site.publish("a", [b"old", b"new"], each_s=0.1, retained=True)
     await client.leave()
-    lose_stamps(site["a"])
+    lose_global_ids(site["a"])
     client.ignores, client.got = set(), []
 
 
@@ -106,7 +106,7 @@ async def test_own_copy_of_a_superseded_retained_message_is_not_dropped(site):
 
 
 @pytest.mark.slow
-async def test_current_value_without_a_stamp_does_not_hide_what_was_acknowledged(site):
+async def test_current_value_without_a_global_id_does_not_hide_what_was_acknowledged(site):
     await site.boot("ab")
     client = await site.subscribed("a", 1 | RETAIN_AS_PUBLISHED, expiry_s=1000)
     await client.subscribe("u", 1)
@@ -116,7 +116,9 @@ async def test_current_value_without_a_stamp_does_not_hide_what_was_acknowledged
     await site.publish("a", [b"value"], retained=True)
     await site.publish("a", numbers(0, 3), "u", each_s=0.1)
     client.ignores = {packets.PUBLISH}
-    await client.subscribe("t", 1 | RETAIN_AS_PUBLISHED)  # brings the value again, without a stamp
+    await client.subscribe(
+        "t", 1 | RETAIN_AS_PUBLISHED
+    )  # brings the value again, without a global id
     await client.leave()
     await site.publish("a", [b"missed"], "u")
     client.ignores, client.got = set(), []
@@ -155,7 +157,7 @@ async def test_kill_just_after_the_backlog_was_rewritten_loses_nothing(site, mon
     await site.publish("a", [b"unstamped"])
     await client.subscribe("u", 1)
     await client.leave()
-    lose_stamps(site["a"])
+    lose_global_ids(site["a"])
     await site.publish("a", [b"taken"], "u")
     client.ignores, client.got = set(), []
     assert await client.connect(second)

@@ -1,7 +1,7 @@
-"""The stamps of the messages in a session's queue and window, which have no room for them.
+"""The global ids of the messages in a session's queue and window, which have no room for them.
 
-A stamp is stored if its message is still unfinished after SAVE_S, so none is stored for a client that keeps up. A
-message whose stamp is lost with its device may be repeated after a merge.
+A global id is stored if its message is still unfinished after SAVE_S, so none is stored for a client that keeps up. A
+message whose global id is lost with its device may be repeated after a merge.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.server.migration.limits import EXACT_MESSAGES_MAX
 from flockmq_broker.server.migration.merging.history import exclude
-from flockmq_broker.storage.delivery_log.entry import Stamp
+from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
@@ -25,22 +25,22 @@ SAVE_S: Final = 0.1
 """Longer than a client on a local network takes to acknowledge a message."""
 
 
-def take_stored_stamps(host: MigrationHost) -> dict[int, Stamp]:
-    """Return the stamps of all sessions by journal serial, and delete them. `restore` stores them again."""
-    stamps: dict[int, Stamp] = {}
-    for name, batch in host.take_stored("stamps", dict[int, Stamp]):
-        stamps |= batch
+def take_stored_global_ids(host: MigrationHost) -> dict[int, GlobalId]:
+    """Return the global ids of all sessions by journal serial, and delete them. `restore` stores them again."""
+    global_ids: dict[int, GlobalId] = {}
+    for name, batch in host.take_stored("stamps", dict[int, GlobalId]):
+        global_ids |= batch
         host.store("stamps", name, None)
-    return stamps
+    return global_ids
 
 
-class QueuedStamps:
-    """The stamps of one session's unfinished messages."""
+class QueuedGlobalIds:
+    """The global ids of one session's unfinished messages."""
 
     def __init__(self, host: MigrationHost, session: Session) -> None:
-        self.by_serial: dict[int, Stamp] = {}
-        """The stamps by journal serial, in order."""
-        self.last_done: Stamp | None = None
+        self.by_serial: dict[int, GlobalId] = {}
+        """The global ids by journal serial, in order."""
+        self.last_done: GlobalId | None = None
         """The newest message that the client has acknowledged together with all before it."""
         self._host, self._session = host, session
         self._batches: deque[int] = deque()
@@ -48,8 +48,8 @@ class QueuedStamps:
         self._saved_serial = 0
         self._timer: asyncio.TimerHandle | None = None
 
-    def restore(self, stored: dict[int, Stamp]) -> None:
-        """Take the stamps of the session's messages from those that were stored."""
+    def restore(self, stored: dict[int, GlobalId]) -> None:
+        """Take the global ids of the session's messages from those that were stored."""
         session = self._session
         serials = [
             *session.window.serials.values(),
@@ -58,30 +58,30 @@ class QueuedStamps:
         self.by_serial = {serial: stored[serial] for serial in sorted(serials) if serial in stored}
         self.save()
 
-    def add(self, serial: int, stamp: Stamp) -> None:
-        """Record the stamp of the newest message."""
-        self.by_serial[serial] = stamp
+    def add(self, serial: int, global_id: GlobalId) -> None:
+        """Record the global id of the newest message."""
+        self.by_serial[serial] = global_id
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(SAVE_S, self.save)
 
     def save(self) -> None:
-        """Store the new stamps whose messages are unfinished, and the acknowledgements of the others."""
+        """Store the new global ids whose messages are unfinished, and the acknowledgements of the others."""
         self._cancel_timer()
         self._host.router.ingress.request_flush()
         self.drop_finished()
-        stamps = self.by_serial
-        if new := list(takewhile(self._saved_serial.__lt__, reversed(stamps))):
+        global_ids = self.by_serial
+        if new := list(takewhile(self._saved_serial.__lt__, reversed(global_ids))):
             self._saved_serial = new[0]
             self._batches.append(new[0])
-            self._host.store("stamps", str(new[0]), {serial: stamps[serial] for serial in new})
+            self._host.store("stamps", str(new[0]), {serial: global_ids[serial] for serial in new})
 
     def close(self) -> None:
-        """Delete the stored stamps."""
+        """Delete the stored global ids."""
         self._cancel_timer()
         self._delete_before(math.inf)
 
     def drop_finished(self) -> None:
-        """Drop the stamps of acknowledged messages, and advance `last_done`."""
+        """Drop the global ids of acknowledged messages, and advance `last_done`."""
         session = self._session
         in_flight, queue = set(session.window.serials.values()), session.queue.messages
         first_queued, oldest = queue[0][3] if queue else math.inf, session.oldest_serial or math.inf
@@ -95,14 +95,14 @@ class QueuedStamps:
     def done_within(self, vector: VersionVector) -> VersionVector | None:
         """Return the part of a vector before the first unfinished message of each stream, after `drop_finished`.
 
-        Returns None if nothing waits, too much does, or a message has no stamp.
+        Returns None if nothing waits, too much does, or a message has no global id.
         """
         unfinished = len(self._session.window.serials) + len(self._session.queue.messages)
         if not 0 < len(self.by_serial) == unfinished <= EXACT_MESSAGES_MAX:
             return None
         done = dict(vector)
-        for stamp in self.by_serial.values():
-            exclude(done, stamp)
+        for global_id in self.by_serial.values():
+            exclude(done, global_id)
         return done
 
     def _delete_before(self, serial: float) -> None:
