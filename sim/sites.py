@@ -18,7 +18,7 @@ from flockmq_agent.optional.sites.gateway.protocol import (
     DeviceDelivery,
     Gateway,
     Publish,
-    PublishClaim,
+    PublishAnnouncement,
     Subscribe,
     Synchronise,
     Unsubscribe,
@@ -428,10 +428,10 @@ class SimulatedGateway:
             self.gateway.on_mesh(topic, payload, self._clock.now_ns, clock)
             self._act()
 
-    def on_claim(self, sender: str, payload: bytes) -> None:
+    def on_announcement(self, sender: str, payload: bytes) -> None:
         """Handle a claim from another gateway."""
-        if self.is_alive and not self._waits(partial(self.on_claim, sender, payload)):
-            self.gateway.on_claim(sender, payload, self._clock.now_ns)
+        if self.is_alive and not self._waits(partial(self.on_announcement, sender, payload)):
+            self.gateway.on_announcement(sender, payload, self._clock.now_ns)
             self._act()
 
     def _act(self) -> None:
@@ -444,7 +444,7 @@ class SimulatedGateway:
     def _do_one(self, command: Command) -> None:
         broker, after = self._broker, self._clock.after
         match command:
-            case PublishClaim(payload):
+            case PublishAnnouncement(payload):
                 self._claim(payload)
             case DeviceDelivery(device, messages):
                 self._hand(device, messages)
@@ -464,7 +464,7 @@ class SimulatedGateway:
     def _claim(self, payload: bytes) -> None:
         """Publish a claim in the mesh."""
         for other in self.site.members.values():
-            self._clock.after(MESH_MS, partial(other.on_claim, self.name, payload))
+            self._clock.after(MESH_MS, partial(other.on_announcement, self.name, payload))
 
     def _hand(self, device: str, messages: list[SiteMessage]) -> None:
         """Deliver messages to a subscribing device, and call `_handed` when it has confirmed them."""

@@ -30,7 +30,7 @@ from flockmq_agent.optional.sites.gateway.protocol import (
     DeviceDelivery,
     Gateway,
     Publish,
-    PublishClaim,
+    PublishAnnouncement,
     Subscribe,
     Synchronise,
     Unsubscribe,
@@ -114,7 +114,7 @@ class BackboneConnection:
         self._random = random
         self._address = at.address
         self._lookup = HostLookup(at.address.host, at.address.port)
-        self._claims = ClaimTopics(local_device.site, node.device, at.name)
+        self._election_topics = ClaimTopics(local_device.site, node.device, at.name)
         self._gateway = Gateway(
             node.device,
             local_device.site,
@@ -322,11 +322,11 @@ class BackboneConnection:
         for message in batch:
             if message.rebuild and not message.is_new_value:
                 continue
-            if not self._claims.include(message.topic):
+            if not self._election_topics.include(message.topic):
                 clock = message.clock if message.retained else 0
                 self._gateway.on_mesh(message.topic, message.payload, now_ns, clock)
             elif message.origin == message.topic.split("/")[4]:
-                self._gateway.on_claim(message.origin, message.payload, now_ns)
+                self._gateway.on_announcement(message.origin, message.payload, now_ns)
         self._run_commands()
 
     # Executing the gateway's commands.
@@ -355,8 +355,8 @@ class BackboneConnection:
                     data.append(packets.encode_unsubscribe(self._packet_id(), filters))
                 case DeviceDelivery(device, messages):
                     self._start(self._deliver(device, messages), f"messages for {device}")
-                case PublishClaim(payload):
-                    self._publish_claim(payload)
+                case PublishAnnouncement(payload):
+                    self._publish_announcement(payload)
                 case AdmitSigned(message):
                     self._enter(message)
                 case Synchronise():
@@ -371,9 +371,9 @@ class BackboneConnection:
     def _packet_id(self) -> int:
         return next(self._packet_ids) % PACKET_IDS + 1
 
-    def _publish_claim(self, payload: bytes) -> None:
+    def _publish_announcement(self, payload: bytes) -> None:
         try:
-            self._node.publish_nowait(self._claims.own, payload)
+            self._node.publish_nowait(self._election_topics.own, payload)
         except Refused as error:
             logger.debug("%s: a claim was not published: %s", self._node.device, error)
 

@@ -299,10 +299,10 @@ def test_gateway_that_meets_its_own_mesh_late_takes_part():
     late.knows = lambda _: False
     both = north.members.values()
     for member in both:
-        member.on_claim = lambda *_: None
+        member.on_announcement = lambda *_: None
     assert clock.run_until(lambda: late.gateway.conflicting_gateway, 20_000) is not None
     for member in both:
-        del member.on_claim
+        del member.on_announcement
     del late.knows
     assert clock.run_until(lambda: late.gateway.is_exchanging, 1_000) is not None
 

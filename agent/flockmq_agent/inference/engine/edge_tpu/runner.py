@@ -255,7 +255,7 @@ class EdgeTpuRunner:
         try:
             if client is None:
                 async with Owners.of_running_loop().opening:
-                    if version is not self._wanted or not await self._claim():
+                    if version is not self._wanted or not await self._acquire():
                         return
                     client = self._client = self._new_client()
                     await client.start()
@@ -286,7 +286,7 @@ class EdgeTpuRunner:
             logger.error("Edge TPU of %s: unexpected error", self.name, exc_info=problem)
         return reason
 
-    async def _claim(self) -> bool:
+    async def _acquire(self) -> bool:
         """Become the owner of an accelerator. Return False, and schedule the next attempt, if there is none."""
         candidates, self._yields = find_accelerators(self._wish.device), False
         if candidates and not self._has_had_one:

@@ -130,15 +130,15 @@ class ChunkSource:
         elif latency_ns > 2 * QUEUE_NS:
             self.window = max(1, self.window - 1)
 
-    def on_declined(self, now_ns: int, *, claims: bool) -> None:
+    def on_declined(self, now_ns: int, *, is_advertised: bool) -> None:
         """Record a reply that declines all requested chunks.
 
-        `claims` is True if the neighbour's bitmap contains one of these chunks.
+        `is_advertised` is True if the neighbour's bitmap contains one of these chunks.
         """
         pause_ns = PAUSE_NS << min(self._declined, 16)
         self.paused_until_ns = now_ns + min(pause_ns, PAUSE_MAX_NS)
         self._declined += 1
-        if claims and self._declined >= DECLINED_MAX:
+        if is_advertised and self._declined >= DECLINED_MAX:
             self._avoid(now_ns)
 
     def add_strike(self, now_ns: int) -> None:

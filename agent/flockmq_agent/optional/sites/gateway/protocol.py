@@ -58,7 +58,7 @@ __all__ = [
     "DeviceDelivery",
     "Gateway",
     "Publish",
-    "PublishClaim",
+    "PublishAnnouncement",
     "SiteView",
     "Subscribe",
     "Synchronise",
@@ -128,8 +128,8 @@ class Synchronise(NamedTuple):
     """Gateway command: call `Gateway.synchronised` once the broker has handled all earlier packets."""
 
 
-class PublishClaim(NamedTuple):
-    """Gateway command: publish this gateway's claim to the active role in the mesh."""
+class PublishAnnouncement(NamedTuple):
+    """Gateway command: publish this gateway's announcement for the election in the mesh."""
 
     payload: bytes
 
@@ -141,7 +141,13 @@ class AdmitSigned(NamedTuple):
 
 
 Command: TypeAlias = (
-    Subscribe | Unsubscribe | Publish | Synchronise | PublishClaim | AdmitSigned | DeviceDelivery
+    Subscribe
+    | Unsubscribe
+    | Publish
+    | Synchronise
+    | PublishAnnouncement
+    | AdmitSigned
+    | DeviceDelivery
 )
 
 
@@ -167,7 +173,7 @@ class Gateway:
         bytes_s_max: float,
         now_ns: int,
     ) -> None:
-        self.claims = GatewayElection(device, now_ns)
+        self.election = GatewayElection(device, now_ns)
         self.exporter = SiteExporter(site, view.current, bytes_s_max)
         self.importer = SiteImporter(site, device, boot)
         self.conflicting_gateway = ""
@@ -237,24 +243,26 @@ class Gateway:
         self._commands.clear()
         self.tick(now_ns)
 
-    def on_claim(self, device: str, payload: bytes, now_ns: int) -> None:
-        """Handle a claim of another gateway."""
+    def on_announcement(self, device: str, payload: bytes, now_ns: int) -> None:
+        """Handle an announcement of another gateway."""
         if (
             self.is_exchanging
             and device != self._device
-            and device not in self.claims.others(now_ns)
+            and device not in self.election.others(now_ns)
         ):
-            # The claiming gateway has just started, or a network partition has ended.
+            # The announcing gateway has just started, or a network partition has ended.
             self._resend_ns = now_ns + JOIN_MS * MS
-        self.claims.on_claim(device, payload, now_ns)
+        self.election.on_claim(device, payload, now_ns)
         self._update_role(now_ns)
 
     def tick(self, now_ns: int) -> None:
         """Run the timers. Call this ten times a second."""
         self._ticked_ns = now_ns
         self._update_role(now_ns)
-        if self.claims.is_due(now_ns):
-            self._commands.append(PublishClaim(self.claims.claim(connected=self._is_connected)))
+        if self.election.is_due(now_ns):
+            self._commands.append(
+                PublishAnnouncement(self.election.claim(connected=self._is_connected))
+            )
         if self.conflicting_gateway and (
             now_ns >= self._duplicate_until_ns or self._is_ours(self.conflicting_gateway)
         ):
@@ -276,9 +284,9 @@ class Gateway:
         return self._view.knows(device) or self._view.is_revoked(device)
 
     def _update_role(self, now_ns: int) -> None:
-        if not self.claims.update(now_ns, connected=self._is_connected):
+        if not self.election.update(now_ns, connected=self._is_connected):
             return
-        if self.claims.active:
+        if self.election.active:
             self.exporter.restart()
             self._known_revocations.clear()
             self._own_interests.clear()
@@ -290,7 +298,7 @@ class Gateway:
 
     def synchronised(self, now_ns: int) -> None:
         """Start exchanging messages: the broker has sent all retained values that concern this site."""
-        if self.claims.active and self._is_connected and not self._is_synchronised:
+        if self.election.active and self._is_connected and not self._is_synchronised:
             self._is_synchronised = True
             self._start(now_ns)
 
@@ -326,7 +334,7 @@ class Gateway:
         elif site == self._site and rest == "part":
             self._on_partial_summary(payload, now_ns)
         elif site == self._site:
-            if payload and rest.partition("/")[0] in SIGNED and self.claims.active:
+            if payload and rest.partition("/")[0] in SIGNED and self.election.active:
                 self._commands.append(AdmitSigned(message))
             return  # no other message about this site is trusted
         if classify(topic).retained:
@@ -336,7 +344,7 @@ class Gateway:
     def _on_revocations(self, message: SiteMessage) -> None:
         """Admit a revocation list from any site. The fleet authority's signature makes it trustworthy."""
         self._known_revocations.append(sha256(message.payload).digest())
-        if message.payload and self.claims.active:
+        if message.payload and self.election.active:
             self._commands.append(AdmitSigned(message))
 
     def _publish_revocations(self, topic: str, payload: bytes) -> None:
@@ -386,7 +394,7 @@ class Gateway:
             or not self._view.knows(partial_summary.by)
         ):
             return
-        if partial_summary.by not in self.claims.others(
+        if partial_summary.by not in self.election.others(
             now_ns
         ):  # a reachable gateway is about to hand over
             self._other_partition = partial_summary, now_ns + AWAY_MS * MS
@@ -465,7 +473,7 @@ class Gateway:
         """Resign the active role. Return the commands that let another gateway take over."""
         self._is_connected = self._is_synchronised = False
         self._commands.clear()
-        return [*self._withdraw(), PublishClaim(self.claims.resign())]
+        return [*self._withdraw(), PublishAnnouncement(self.election.resign())]
 
 
 def _with_clock(message: SiteMessage) -> Publish:
