@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
-    from flockmq_broker.api.node import HeldWill
+    from flockmq_broker.api.node import RegisteredWill
     from flockmq_broker.api.runtime import Payload
 
 __all__ = ["Node"]
@@ -187,7 +187,7 @@ class Node(_Base, Startable):
         RpcEndpoint(node, own_site)  # answers calls to unknown services with an error
         self._stopping: asyncio.Task[None] | None = None
         """The task that stops the node; None until `stop` is called."""
-        self._held_will: HeldWill | None = None
+        self._held_will: RegisteredWill | None = None
         """The will, once the node has started."""
 
     def __dir__(self) -> list[str]:
@@ -212,7 +212,9 @@ class Node(_Base, Startable):
             # A previous run that was killed has left its will behind.
             wills.client_returned(_PROGRAM, same_session=False)
             if self._will is not None:
-                self._held_will = wills.hold(_PROGRAM, self.device, self._will, _WILL_KEEP_ALIVE_S)
+                self._held_will = wills.register(
+                    _PROGRAM, self.device, self._will, _WILL_KEEP_ALIVE_S
+                )
         if self._credentials is not None:
             self._renewal = start_task(self._credentials.run(), f"{self.device} credentials")
 

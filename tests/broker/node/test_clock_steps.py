@@ -17,7 +17,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
     postpone_expiries,
 )
 from flockmq_broker.server.clients.sessions import persistence
-from flockmq_broker.server.clients.wills.will import HeldWill
+from flockmq_broker.server.clients.wills.will import RegisteredWill
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.losses import ReaderKind
 from flockmq_broker.storage.store.commits import Durability
@@ -229,7 +229,7 @@ async def test_time_while_the_machine_was_off_counts_with_a_real_time_clock_alon
 
 
 def test_step_does_not_change_the_delay_of_a_stored_will():
-    will = HeldWill("client", "client", Will("w", b"lost", 1, False, delay_s=60), 10, 1)
+    will = RegisteredWill("client", "client", Will("w", b"lost", 1, False, delay_s=60), 10, 1)
     name, serial, keep_alive_s, _, flags, *content = will.stored
     stored = StoredSession(
         name, False, {}, [StoredMessage(serial, keep_alive_s, flags, *content)], set()

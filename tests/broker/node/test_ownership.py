@@ -52,7 +52,7 @@ async def command(fleet, name, value=b"go", *, is_exclusive=True, left_ms=500):
         node.leased_topics.own(TOPIC, is_exclusive=is_exclusive)
         node.leased_topics.publish(TOPIC, will, 500, will)
         node.clients.wills.client_returned("@command", same_session=False)
-        node.clients.wills.hold(
+        node.clients.wills.register(
             "@command", name, Will(TOPIC, will, 0, retained=False, properties=with_expiry(1)), 1
         )
         while True:

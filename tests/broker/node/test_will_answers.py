@@ -142,7 +142,7 @@ async def test_answer_of_an_earlier_release_counts_unless_it_is_late_and_old(
     fleet = VirtualFleet(tmp_path, "ac", ["ac"])
     program, router = Program(fleet, "p", retained=False), fleet.nodes["a"].clients.router
     program.connect("a")
-    (held,) = router.wills.known()
+    (held,) = router.wills.all_wills()
     program.vanish()
     await asyncio.sleep(SILENT_S + 0.5)
     source = "old", int((time.time() - age_s) * 1000) << LOGICAL_BITS, is_late
@@ -189,7 +189,7 @@ async def test_device_that_returns_publishes_no_will_of_a_client_that_said_goodb
 async def test_will_keeps_its_id_over_a_restart(fleet):
     Program(fleet, "p").connect("a")
     await asyncio.sleep(1)
-    (held,) = fleet.nodes["a"].clients.wills.known()
+    (held,) = fleet.nodes["a"].clients.wills.all_wills()
     fleet.kill("a")
     fleet.boot("a")
-    assert [each.number for each in fleet.nodes["a"].clients.wills.known()] == [held.number]
+    assert [each.number for each in fleet.nodes["a"].clients.wills.all_wills()] == [held.number]

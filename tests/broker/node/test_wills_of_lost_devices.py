@@ -19,7 +19,7 @@ from flockmq_broker.server.clients.wills.replicas import (
     WillReplica,
     WillReplicator,
 )
-from flockmq_broker.server.clients.wills.will import HeldWill
+from flockmq_broker.server.clients.wills.will import RegisteredWill
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.links.link import Neighbour
 from tests.broker.node.fleet import Listener, chain, graph, start
@@ -191,7 +191,7 @@ async def test_board_that_has_moved_on_with_another_id_is_not_reported_as_lost(t
             async with program(c, "esp-2"):
                 await until(lambda: len(copies(b)) == 2, "its copy")
                 if not is_new:
-                    there._held["esp-2"] = there._held["esp-2"]._replace(connected=1)
+                    there._by_session["esp-2"] = there._by_session["esp-2"]._replace(connected=1)
                 cut(a, [b])
                 taken = b._broker._router.wills
                 await until(lambda: len(copies(b)) == 1 and not taken._due, "the answer")
@@ -283,7 +283,7 @@ def test_wills_and_settled_keys_of_one_turn_fit_into_frames():
     links, wills = (SimpleNamespace(receive_wills=lambda _: None), SimpleNamespace(crossing=None))
     copies = WillReplicator(wills, links, "a", Limits(), secured=False)
     held = [
-        HeldWill("s", "c", Will(topic, bytes(size_bytes), 1, retained=True), 60, 1)
+        RegisteredWill("s", "c", Will(topic, bytes(size_bytes), 1, retained=True), 60, 1)
         for topic, size_bytes in [("t", MESSAGE_BYTES_MAX - 99)] * 3 + [("\u5b9a" * 300, 1)] * 99
     ]
     messages = copies._messages(held, ["0" * 32] * KEYS_MAX * 2)
@@ -303,7 +303,7 @@ def test_neighbours_are_sent_nothing_while_another_ones_answer_is_missing():
 
     links = SimpleNamespace(receive_wills=lambda _: None, send_wills=send_wills)
     copies = WillReplicator(
-        SimpleNamespace(known=list, crossing=None), links, "a", Limits(), secured=False
+        SimpleNamespace(all_wills=list, crossing=None), links, "a", Limits(), secured=False
     )
     for peer in ("b", "silent"):
         copies.on_link(peer, up=True)

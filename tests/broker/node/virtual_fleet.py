@@ -48,7 +48,7 @@ class Program:
         session.sent_id = self.name
         topic = will_on or (self.topic if self._retained else f"{self.name}/lost")
         self.will = Will(topic, b"lost %d" % self.connections, 1, self._retained)
-        output.held = router.wills.hold(self.name, self.name, self.will, KEEP_ALIVE_S, output)
+        output.held = router.wills.register(self.name, self.name, self.will, KEEP_ALIVE_S, output)
         self._output = output
         self.publish(b"online %d" % self.connections)
 

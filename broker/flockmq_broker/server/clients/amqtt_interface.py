@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Targets
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-    from flockmq_broker.server.clients.wills.will import HeldWill
+    from flockmq_broker.server.clients.wills.will import RegisteredWill
 
 
 class InitialValue(NamedTuple):
@@ -125,11 +125,11 @@ class CrossingHooks(Protocol):
     ) -> list[InitialValue]:
         """Return the retained messages for a new subscription, given those of the fleet."""
 
-    def has_will(self, held_will: HeldWill) -> bool:
+    def has_will(self, registered_will: RegisteredWill) -> bool:
         """Return whether the rules apply to a will."""
 
-    def keeps_will(self, held_will: HeldWill) -> bool:
+    def keeps_will(self, registered_will: RegisteredWill) -> bool:
         """Return whether a will must not be replicated."""
 
-    def publish_will(self, held_will: HeldWill) -> None:
+    def publish_will(self, registered_will: RegisteredWill) -> None:
         """Publish a will to which the rules apply."""

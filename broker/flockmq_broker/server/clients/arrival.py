@@ -99,7 +99,7 @@ class Arrival:
         return SlotKind.CLIENT
 
     def has_room_for_will(self) -> bool:
-        """Return whether the client's will, if it has one, can be held."""
+        """Return whether the client's will, if it has one, can be registered."""
         if self.connect.will is None or self._router.wills.has_room(self.name, self.connect.will):
             return True
         self._connections.counters.wills_refused += 1

@@ -224,7 +224,7 @@ async def test_session_and_will_end_with_their_user(path, when):
                 await bob.closed()
                 checked = node
             assert list(checked.broker.sessions) == ["one@user:olga"]
-            assert (checked.broker.wills.known(), checked.published) == ([], [])
+            assert (checked.broker.wills.all_wills(), checked.published) == ([], [])
             (loss,) = checked.broker.log.losses
             assert (loss.name, loss.messages, loss.cause) == (
                 "one@user:bob",

@@ -118,7 +118,7 @@ async def test_will_is_dropped_if_the_client_is_connected_elsewhere() -> None:
 async def test_own_answer_from_before_a_restart_does_not_drop_a_restored_will() -> None:
     """Neighbours return what a device has sent but could not store."""
     async with running() as node, client(node, "pump", keep_alive_s=1, will=WILL):
-        (held,) = node.broker.wills.known()
+        (held,) = node.broker.wills.all_wills()
         again = await restarted(node)
         try:
             source = again.broker.router.device, 0, True

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.hall.commands.outputs import OutputPosition
     from flockmq_agent.optional.hall.commands.pauser import Pauser
     from flockmq_agent.world.values.floor_basis import FloorBasis
-    from flockmq_broker.api.node import HeldWill
+    from flockmq_broker.api.node import RegisteredWill
 
 logger = get_logger(__name__)
 
@@ -76,7 +76,7 @@ class CommandsPart(Part):
             self._node.leased_topics.own(table.topic, is_exclusive=table.safe is not None)
             if warning := curve_warning(table):
                 logger.warning("[[command]] %s: %s", table.topic, warning)
-        self._wills: list[HeldWill] = []
+        self._wills: list[RegisteredWill] = []
         self._curves = [
             CurveRunner(command, context.world)
             for command in self._commands
@@ -165,7 +165,7 @@ class CommandsPart(Part):
         wills.client_returned(session, same_session=False)
         if not topic.startswith("local/"):
             will = client_packets.Will(topic, payload, 0, retained=False, properties=with_expiry(1))
-            self._wills.append(wills.hold(session, self._node.device, will, WILL_KEEP_ALIVE_S))
+            self._wills.append(wills.register(session, self._node.device, will, WILL_KEEP_ALIVE_S))
 
     def _on_batch(self, _: BatchEvent) -> None:
         for runner in self._curves:

@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.clients.sessions.trie import Targets
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-    from flockmq_broker.server.clients.wills.will import HeldWill
+    from flockmq_broker.server.clients.wills.will import RegisteredWill
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
@@ -363,27 +363,29 @@ class Crossing(MessageTap):
 
     # Wills.
 
-    def has_will(self, held_will: HeldWill) -> bool:
+    def has_will(self, registered_will: RegisteredWill) -> bool:
         """Return whether the rules apply to a will, which may have outlasted its session."""
-        topic = held_will.will.topic
+        topic = registered_will.will.topic
         is_private = first_level(topic) == LINKS or self.is_request(topic)
-        return (is_private or held_will.session.endswith(APART_SUFFIX)) and not held_will.neighbour
+        return (
+            is_private or registered_will.session.endswith(APART_SUFFIX)
+        ) and not registered_will.neighbour
 
-    def keeps_will(self, held_will: HeldWill) -> bool:
+    def keeps_will(self, registered_will: RegisteredWill) -> bool:
         """Return whether a will must not be replicated, since neighbours would publish it in the fleet."""
         try:
             return (
-                self.has_will(held_will)
-                and self.rules.rule(held_will.will.topic).inward_qos is None
+                self.has_will(registered_will)
+                and self.rules.rule(registered_will.will.topic).inward_qos is None
             )
         except AccessUndecidedError:
             return True
 
-    def publish_will(self, held_will: HeldWill) -> None:
+    def publish_will(self, registered_will: RegisteredWill) -> None:
         """Publish a will for which `has_will` is true. Raises `Refused` if it must be retried."""
-        topic, payload, qos, retained, properties, _ = held_will.will
+        topic, payload, qos, retained, properties, _ = registered_will.will
         try:
-            self.publish(None, topic, payload, qos, retained, properties, 0, held_will.number)
+            self.publish(None, topic, payload, qos, retained, properties, 0, registered_will.number)
         except AccessUndecidedError:
             raise Refused("amqtt's plugins have not answered yet") from None
 

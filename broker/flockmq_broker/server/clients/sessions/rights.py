@@ -62,9 +62,9 @@ class SessionRights:
     def check_identities(self) -> None:
         """End the sessions and wills of removed users and revoked members, and disconnect outdated logins."""
         router = self._router
-        for held_will in router.wills.known():
-            if self._is_user_missing(held_will.session):
-                router.wills.revoke(held_will.session)
+        for registered_will in router.wills.all_wills():
+            if self._is_user_missing(registered_will.session):
+                router.wills.revoke(registered_will.session)
         for name in [name for name in self._grace if not self._is_user_missing(name)]:
             self._grace.pop(name).cancel()
         for name, session in list(router.sessions.items()):
@@ -149,11 +149,13 @@ class SessionRights:
         name, wills, limits = session.client_id, self._router.wills, self._router.limits
 
         async def check() -> None:
-            for held_will in [
-                held_will for held_will in wills.known() if held_will.session == name
+            for registered_will in [
+                registered_will
+                for registered_will in wills.all_wills()
+                if registered_will.session == name
             ]:
-                if not await access.decide(PUBLISH, held_will.will.topic):
-                    wills.discard(held_will)
+                if not await access.decide(PUBLISH, registered_will.will.topic):
+                    wills.discard(registered_will)
             await narrow_session(self._router, name, access)
             if session.access is access:
                 review_refusals(self._router, session, access)

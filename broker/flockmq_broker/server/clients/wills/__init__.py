@@ -1,1 +1,1 @@
-"""Last wills: held for connected clients, replicated to neighbours, and published when a client is lost."""
+"""Last wills: registered for connected clients, replicated to neighbours, and published when a client is lost."""

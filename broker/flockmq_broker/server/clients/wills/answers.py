@@ -13,7 +13,7 @@ from math import inf
 from typing import Final
 
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice
-from flockmq_broker.server.clients.wills.will import HeldWill
+from flockmq_broker.server.clients.wills.will import RegisteredWill
 
 FOR_GOOD: Final = 0
 """The query id of an answer that holds on every device, since the client has connected after it was last heard."""
@@ -32,12 +32,12 @@ class Answers:
         self._answered = frozenset(notice.answered)
         self._sent_s = inf if late_s is None else time.monotonic() - late_s
 
-    def cancel(self, held_will: HeldWill, query: int | None) -> bool:
+    def cancel(self, registered_will: RegisteredWill, query: int | None) -> bool:
         """Return whether the answers cancel a will. `query` is this device's pending query about it, if any."""
-        if held_will.key not in self.keys:
+        if registered_will.key not in self.keys:
             return False
         if not self._answered:
-            return query is not None and self._sent_s >= held_will.heard_s
+            return query is not None and self._sent_s >= registered_will.heard_s
         return not self._answered.isdisjoint(
-            {(held_will.number, FOR_GOOD), (held_will.number, query)}
+            {(registered_will.number, FOR_GOOD), (registered_will.number, query)}
         )

@@ -31,7 +31,7 @@ from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.wills.answers import FOR_GOOD
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, LostConnection
-from flockmq_broker.server.clients.wills.will import HeldWill
+from flockmq_broker.server.clients.wills.will import RegisteredWill
 from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import QUESTION_WILLS_MAX, Limits
 
@@ -76,7 +76,7 @@ class WillQueries:
         ingress: Ingress,
         limits: Limits,
         sessions: Mapping[str, Session],
-        wills: Mapping[str, HeldWill],
+        wills: Mapping[str, RegisteredWill],
         newcomers: Callable[[], set[int]],
         answer: Callable[[ClientNotice], None],
     ) -> None:
@@ -168,14 +168,14 @@ class WillQueries:
 
     def _is_alive_here(self, query: _Query) -> bool:
         """Return whether a query's client is connected here with the same will topic. An older connection is probed."""
-        held_will, age_ms = self._wills.get(query.key), query.lost.age_ms
-        if held_will is None:
+        registered_will, age_ms = self._wills.get(query.key), query.lost.age_ms
+        if registered_will is None:
             return False
         if age_ms is None or self.has_connected_since(query.key, query.received_s - age_ms / 1000):
             return True
         waited_s = time.monotonic() - query.received_s
         since_s = asyncio.get_running_loop().time() - waited_s
-        return held_will.output is None or held_will.output.is_heard_since(since_s)
+        return registered_will.output is None or registered_will.output.is_heard_since(since_s)
 
     def _with_other_will(self, queries: list[_Query]) -> set[str]:
         """Return the keys of the queries whose clients are connected here with another will or another id."""

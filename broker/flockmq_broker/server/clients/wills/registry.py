@@ -14,9 +14,9 @@ Neighbours keep replicas (`replicas.py`), and take over the wills of a lost devi
 publishes, and notifies the others. If the device was only cut off, it restores the retained value that the will has
 overwritten (`replaced_values.py`).
 
-Assumes: sessions have unique names, and a client's session is opened before its next will is held. On failure: a will
-is retried while the node is full. If a query or answer is lost, or a device does not know the topic, a client that has
-moved is treated as lost, as on any broker. Malformed notices are ignored.
+Assumes: sessions have unique names, and a client's session is opened before its next will is registered. On failure: a
+will is retried while the node is full. If a query or answer is lost, or a device does not know the topic, a client that
+has moved is treated as lost, as on any broker. Malformed notices are ignored.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ from flockmq_broker.server.clients.wills.answers import FOR_GOOD, Answers
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
 from flockmq_broker.server.clients.wills.presence_queries import WillQueries
 from flockmq_broker.server.clients.wills.replaced_values import ReplacedValues
-from flockmq_broker.server.clients.wills.will import HeldWill, read_stored
+from flockmq_broker.server.clients.wills.will import RegisteredWill, read_stored
 from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import QUESTION_WILLS_MAX, Limits
 from flockmq_broker.server.statistics import Counters
@@ -87,13 +87,13 @@ class Wills:
         self._journal = journal
         self._limits = limits
         self._counters = counters
-        self._held: dict[str, HeldWill] = {}  # wills of connected clients, by session
-        self._held_by_key: dict[str, HeldWill] = {}  # the same wills, by key
-        self._due: dict[str, HeldWill] = {}  # wills of clients that may be lost, by session
+        self._by_session: dict[str, RegisteredWill] = {}  # wills of connected clients, by session
+        self._by_key: dict[str, RegisteredWill] = {}  # the same wills, by key
+        self._due: dict[str, RegisteredWill] = {}  # wills of clients that may be lost, by session
         self._delays: dict[str, asyncio.TimerHandle] = {}  # running will delays, by session
-        self._to_ask: list[HeldWill] = []
+        self._to_ask: list[RegisteredWill] = []
         self._asked: dict[str, int] = {}  # the ids of the queries about due wills, by session
-        self.on_change: Callable[[str, HeldWill | None], None] = lambda *_: None
+        self.on_change: Callable[[str, RegisteredWill | None], None] = lambda *_: None
         """The callback for each local client's key and will. The will is None once it is published or discarded."""
         self.on_found: Callable[[Answers], None] = lambda _: None
         """The callback for the answers in each notice that reports clients as connected."""
@@ -109,7 +109,7 @@ class Wills:
             ingress,
             limits,
             sessions,
-            self._held_by_key,
+            self._by_key,
             self._newcomers,
             self._notify_mesh,
         )
@@ -119,21 +119,21 @@ class Wills:
 
     def has_room(self, session: str, will: Will) -> bool:
         """Return whether a client's will fits the quota, if it replaces the client's previous will."""
-        former = self._held.get(session) or self._due.get(session)
+        former = self._by_session.get(session) or self._due.get(session)
         size_bytes = self.size_bytes - (former.will.size_bytes if former else 0) + will.size_bytes
         return size_bytes <= self._limits.wills_bytes_max
 
-    def hold(
+    def register(
         self,
         session: str,
         client_id: str,
         will: Will,
         keep_alive_s: int,
         output: SessionOutput | None = None,
-    ) -> HeldWill:
-        """Hold the will of a client that has connected, until `client_lost` or `discard`."""
+    ) -> RegisteredWill:
+        """Register the will of a client that has connected, until `client_lost` or `discard`."""
         now, now_s = self._ingress.clock(), time.monotonic()
-        held_will = HeldWill(
+        registered_will = RegisteredWill(
             session,
             client_id,
             will,
@@ -145,16 +145,16 @@ class Wills:
             heard_s=now_s,
             salt=wall_ms_of(now) % FIRST_SERIAL,  # it is stored in place of a serial
         )
-        held_will = self._with_id(held_will)
-        self._held[session] = self._held_by_key[held_will.key] = held_will
+        registered_will = self._with_id(registered_will)
+        self._by_session[session] = self._by_key[registered_will.key] = registered_will
         self.size_bytes += will.size_bytes
-        self._journal.record("queue", *held_will.stored)
+        self._journal.record("queue", *registered_will.stored)
         self._watch_topic(will, 1)
-        self.on_change(held_will.key, held_will)
+        self.on_change(registered_will.key, registered_will)
         self._ingress.request_flush()
-        self._give_back(taken for taken in self._taken_over() if taken.key == held_will.key)
-        self._queries.client_connected(held_will.key)
-        return held_will
+        self._give_back(taken for taken in self._taken_over() if taken.key == registered_will.key)
+        self._queries.client_connected(registered_will.key)
+        return registered_will
 
     def client_returned(self, session: str, *, same_session: bool) -> None:
         """Resolve the will of a client's previous connection before the client is admitted again.
@@ -163,13 +163,13 @@ class Wills:
         dropped, since it was this device that was away. A will whose delay has not passed is dropped if the client
         resumes the `same_session`.
         """
-        held_will, due = self._held.get(session), self._due.get(session)
-        if held_will is not None:  # the end of its connection has not been noticed yet
-            held_will = self._release(held_will) or held_will
-            if held_will.will.delay_s and same_session:
-                self._finish(held_will)
+        registered_will, due = self._by_session.get(session), self._due.get(session)
+        if registered_will is not None:  # the end of its connection has not been noticed yet
+            registered_will = self._release(registered_will) or registered_will
+            if registered_will.will.delay_s and same_session:
+                self._finish(registered_will)
             else:
-                self._publish(held_will, last=True)
+                self._publish(registered_will, last=True)
         if due is None:
             return
         if due.restored or (session in self._delays and same_session):
@@ -177,50 +177,50 @@ class Wills:
         else:
             self._publish(due, last=True)
 
-    def discard(self, held_will: HeldWill) -> None:
+    def discard(self, registered_will: RegisteredWill) -> None:
         """Drop the will of a client that sent DISCONNECT."""
-        if (held_last := self._release(held_will)) is not None:
-            self._finish(held_last)
+        if (released := self._release(registered_will)) is not None:
+            self._finish(released)
 
     def revoke(self, session: str) -> None:
         """Drop the will of a client whose certificate is revoked."""
-        if (held_will := self._held.get(session)) is not None:
-            self.discard(held_will)
+        if (registered_will := self._by_session.get(session)) is not None:
+            self.discard(registered_will)
         if (due := self._due.get(session)) is not None:
             self._finish(due)
 
-    def publish_now(self, held_will: HeldWill) -> None:
+    def publish_now(self, registered_will: RegisteredWill) -> None:
         """Publish the will of the program that embeds this broker, which is about to end."""
-        if (held_last := self._release(held_will)) is not None:
-            self._publish(held_last, last=True)
+        if (released := self._release(registered_will)) is not None:
+            self._publish(released, last=True)
 
     def client_lost(
-        self, held_will: HeldWill, session_s: int = NEVER_S, *, silent_s: float = 0.0
+        self, registered_will: RegisteredWill, session_s: int = NEVER_S, *, silent_s: float = 0.0
     ) -> None:
         """Handle the end of a connection without DISCONNECT.
 
         `session_s` is the session's expiry interval, and `silent_s` is how long the client may already have been gone.
         """
-        released = None if self._closed else self._release(held_will)
+        released = None if self._closed else self._release(registered_will)
         if released is None:
             return
         heard_s = max(released.heard_s, time.monotonic() - silent_s)
-        held_will = released._replace(lost=self._clock_before(silent_s), heard_s=heard_s)
-        self._due[held_will.session] = held_will
-        if delay_s := min(held_will.will.delay_s, session_s):
+        registered_will = released._replace(lost=self._clock_before(silent_s), heard_s=heard_s)
+        self._due[registered_will.session] = registered_will
+        if delay_s := min(registered_will.will.delay_s, session_s):
             loop = asyncio.get_running_loop()
-            self._delays[held_will.session] = loop.call_later(
-                delay_s, self._delay_passed, held_will
+            self._delays[registered_will.session] = loop.call_later(
+                delay_s, self._delay_passed, registered_will
             )
         else:
-            self._ask_or_publish(held_will)
+            self._ask_or_publish(registered_will)
 
     def session_ended(self, session: str) -> None:
         """End the will delay of a client whose session was removed (3.1.3.2.2)."""
-        held_will = self._due.get(session)
-        if held_will is not None and held_will.will.delay_s:
+        registered_will = self._due.get(session)
+        if registered_will is not None and registered_will.will.delay_s:
             # In a later turn, since a session may be removed in the middle of another message.
-            asyncio.get_running_loop().call_soon(self._delay_passed, held_will)
+            asyncio.get_running_loop().call_soon(self._delay_passed, registered_will)
 
     def session_moved(self, session: str, *, was_half_open: bool) -> None:
         """Drop the will of a client that has resumed its session on another device, as `client_returned` would here.
@@ -235,45 +235,47 @@ class Wills:
         """Tell a device and its neighbours that one of its clients is back, so that its will is not due."""
         self._notify_mesh(ClientNotice(resumed=[(device, session)]))
 
-    def _delay_passed(self, held_will: HeldWill) -> None:
-        if (timer := self._delays.pop(held_will.session, None)) is not None:
+    def _delay_passed(self, registered_will: RegisteredWill) -> None:
+        if (timer := self._delays.pop(registered_will.session, None)) is not None:
             timer.cancel()
-        self._ask_or_publish(held_will)
+        self._ask_or_publish(registered_will)
 
-    def _release(self, held_will: HeldWill) -> HeldWill | None:
+    def _release(self, registered_will: RegisteredWill) -> RegisteredWill | None:
         """Mark a client as disconnected. Return its will, or None if it was already released."""
-        present = self._held.get(held_will.session)
-        if present is None or present.output is not held_will.output:
+        present = self._by_session.get(registered_will.session)
+        if present is None or present.output is not registered_will.output:
             return None
-        del self._held[held_will.session]
-        self._watch_topic(held_will.will, -1)
-        if self._held_by_key.get(held_will.key) is present:
-            del self._held_by_key[held_will.key]
+        del self._by_session[registered_will.session]
+        self._watch_topic(registered_will.will, -1)
+        if self._by_key.get(registered_will.key) is present:
+            del self._by_key[registered_will.key]
         return present
 
-    def _with_id(self, held_will: HeldWill) -> HeldWill:
+    def _with_id(self, registered_will: RegisteredWill) -> RegisteredWill:
         """Return a will with its unique id, by which devices recognise duplicate publishes."""
         salt = (
-            f"\0{held_will.salt}" if held_will.salt else ""
+            f"\0{registered_will.salt}" if registered_will.salt else ""
         )  # releases up to 0.4.0 have stored none
-        text = f"{self._device}\0{held_will.session}\0{held_will.serial}{salt}"
-        return held_will._replace(number=text_hash(text) >> 1)
+        text = f"{self._device}\0{registered_will.session}\0{registered_will.serial}{salt}"
+        return registered_will._replace(number=text_hash(text) >> 1)
 
     def _clock_before(self, seconds: float) -> int:
         return self._ingress.clock() - (int(seconds * 1000) << LOGICAL_BITS)
 
     # Publishing.
 
-    def _ask_or_publish(self, held_will: HeldWill) -> None:
+    def _ask_or_publish(self, registered_will: RegisteredWill) -> None:
         """Publish a will that is due, after asking the mesh if there are neighbours."""
-        if self._closed or self._due.get(held_will.session) is not held_will:
+        if self._closed or self._due.get(registered_will.session) is not registered_will:
             return
         if not self._ingress.has_neighbours():
             if self.has_met_others:
-                self.search([held_will])  # after a partition, others check it against their clients
-            self._publish(held_will)
+                self.search(
+                    [registered_will]
+                )  # after a partition, others check it against their clients
+            self._publish(registered_will)
             return
-        self._to_ask.append(held_will)
+        self._to_ask.append(registered_will)
         if len(self._to_ask) == 1:
             asyncio.get_running_loop().call_later(_TOGETHER_S, self._ask_mesh)
         elif len(self._to_ask) >= QUESTION_WILLS_MAX:
@@ -281,34 +283,38 @@ class Wills:
 
     def _ask_mesh(self) -> None:
         asked, self._to_ask = self._to_ask, []
-        asked = [held_will for held_will in asked if self._due.get(held_will.session) is held_will]
+        asked = [
+            registered_will
+            for registered_will in asked
+            if self._due.get(registered_will.session) is registered_will
+        ]
         if asked and not self._closed:
             query = self.search(asked)
-            self._asked.update((held_will.session, query) for held_will in asked)
+            self._asked.update((registered_will.session, query) for registered_will in asked)
             answered = partial(self._publish_unanswered, asked)
             Deadline(asyncio.get_running_loop(), self._limits.will_answer_s, answered)
 
-    def _publish_unanswered(self, asked: list[HeldWill]) -> None:
-        for held_will in asked:
-            if not self._closed and self._due.get(held_will.session) is held_will:
-                self._publish(held_will)
+    def _publish_unanswered(self, asked: list[RegisteredWill]) -> None:
+        for registered_will in asked:
+            if not self._closed and self._due.get(registered_will.session) is registered_will:
+                self._publish(registered_will)
 
-    def _publish(self, held_will: HeldWill, *, last: bool = False) -> None:
+    def _publish(self, registered_will: RegisteredWill, *, last: bool = False) -> None:
         """Publish a will, and retry while the node is full, unless this is the `last` chance."""
-        if held_will.neighbour and self._queries.has_moved_here(*held_will.hashes):
-            self._finish(held_will)
+        if registered_will.neighbour and self._queries.has_moved_here(*registered_will.hashes):
+            self._finish(registered_will)
             return
-        if not last and self._has_successor(held_will):
-            logger.info("client %s has connected again with another id", held_will.client_id)
-            self._finish(held_will)
+        if not last and self._has_successor(registered_will):
+            logger.info("client %s has connected again with another id", registered_will.client_id)
+            self._finish(registered_will)
             return
-        will = held_will.will
-        if self._ingress.known_wills.has(will.topic, will.payload, held_will.number):
-            self._finish(held_will)
+        will = registered_will.will
+        if self._ingress.known_wills.has(will.topic, will.payload, registered_will.number):
+            self._finish(registered_will)
             return
         try:
-            if self.crossing is not None and self.crossing.has_will(held_will):
-                self.crossing.publish_will(held_will)
+            if self.crossing is not None and self.crossing.has_will(registered_will):
+                self.crossing.publish_will(registered_will)
             else:
                 self._ingress.client_publish(
                     will.topic,
@@ -316,42 +322,43 @@ class Wills:
                     will.qos,
                     retained=will.retained,
                     properties=will.properties,
-                    will=held_will.number,
+                    will=registered_will.number,
                 )
         except Refused:
             if not last:
                 asyncio.get_running_loop().call_later(
-                    _RETRY_S, self._publish_unanswered, [held_will]
+                    _RETRY_S, self._publish_unanswered, [registered_will]
                 )
                 return
             self._counters.refused += 1
             logger.warning(
                 "the will of %s is lost, since the device cannot accept more messages",
-                held_will.session,
+                registered_will.session,
             )
         except Rejected:
             pass  # the node has reported it
         except NotBelieved as error:
             self._counters.forbidden += 1
             self._counters.last_forbidden = (
-                f"{will.topic} by the will of {held_will.session}: {error}"
+                f"{will.topic} by the will of {registered_will.session}: {error}"
             )
-        if held_will.neighbour:
-            self._notify_mesh(ClientNotice(published=[held_will.number]))
-        self._finish(held_will)
+        if registered_will.neighbour:
+            self._notify_mesh(ClientNotice(published=[registered_will.number]))
+        self._finish(registered_will)
 
-    def _has_successor(self, held_will: HeldWill) -> bool:
+    def _has_successor(self, registered_will: RegisteredWill) -> bool:
         """Return whether the client of a retained will is back under another id, as boards with random ids are.
 
         Such a client has connected with the same will after the loss, and has published another value since.
         """
-        published = self._ingress.known_wills.published(held_will.hashes[1])
+        published = self._ingress.known_wills.published(registered_will.hashes[1])
         return (
-            published > held_will.lost
-            and held_will.will.retained
+            published > registered_will.lost
+            and registered_will.will.retained
             and any(
-                held_will.lost < other.connected <= published and other.will == held_will.will
-                for other in self._held.values()
+                registered_will.lost < other.connected <= published
+                and other.will == registered_will.will
+                for other in self._by_session.values()
             )
         )
 
@@ -361,94 +368,104 @@ class Wills:
         "Recently" means that another device may only now be detecting that the client's previous connection is dead.
         """
         limits, topic_hashes = self._limits, set()
-        for held_will in self._held.values():
-            silent_s = held_will.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
-            if held_will.will.retained and held_will.connected > self._clock_before(
+        for registered_will in self._by_session.values():
+            silent_s = registered_will.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
+            if registered_will.will.retained and registered_will.connected > self._clock_before(
                 silent_s + _QUERY_DELAY_S
             ):
-                topic_hash = held_will.hashes[1]
-                if self._ingress.known_wills.published(topic_hash) >= held_will.connected:
+                topic_hash = registered_will.hashes[1]
+                if self._ingress.known_wills.published(topic_hash) >= registered_will.connected:
                     topic_hashes.add(topic_hash)
         return topic_hashes
 
-    def _finish(self, held_will: HeldWill) -> None:
-        if self._due.get(held_will.session) is held_will:
-            del self._due[held_will.session]
-            self._asked.pop(held_will.session, None)
-        if (timer := self._delays.pop(held_will.session, None)) is not None:
+    def _finish(self, registered_will: RegisteredWill) -> None:
+        if self._due.get(registered_will.session) is registered_will:
+            del self._due[registered_will.session]
+            self._asked.pop(registered_will.session, None)
+        if (timer := self._delays.pop(registered_will.session, None)) is not None:
             timer.cancel()
-        self.size_bytes -= held_will.will.size_bytes
-        self._journal.record("done", held_will.stored_as, held_will.serial)
-        if not held_will.neighbour:
-            self.on_change(held_will.key, None)
+        self.size_bytes -= registered_will.will.size_bytes
+        self._journal.record("done", registered_will.stored_as, registered_will.serial)
+        if not registered_will.neighbour:
+            self.on_change(registered_will.key, None)
         self._ingress.request_flush()
 
     # Wills of neighbours' clients.
 
-    def take_over(self, neighbour: str, held_will: HeldWill, lost_s: float) -> None:
+    def take_over(self, neighbour: str, registered_will: RegisteredWill, lost_s: float) -> None:
         """Handle the will of a neighbour's client, lost some seconds ago, as if the client had been lost here."""
-        if self._closed or any(held_will.key == due.key for due in self._due.values()):
+        if self._closed or any(registered_will.key == due.key for due in self._due.values()):
             return
-        session = f"{neighbour}\0{held_will.number}\0{held_will.session}"
-        if self.cancel_if_moved_here(held_will):
+        session = f"{neighbour}\0{registered_will.number}\0{registered_will.session}"
+        if self.cancel_if_moved_here(registered_will):
             return
-        if held_will.key in self._held_by_key or not self.has_room(session, held_will.will):
+        if registered_will.key in self._by_key or not self.has_room(session, registered_will.will):
             return
         serial, lost = self._journal.next_serial(), self._clock_before(lost_s)
-        held_will = held_will._replace(session=session, serial=serial, lost=lost)
-        self._due[session] = held_will
-        self.size_bytes += held_will.will.size_bytes
-        self._journal.record("queue", *held_will.stored)
-        self._ask_or_publish(held_will)
+        registered_will = registered_will._replace(session=session, serial=serial, lost=lost)
+        self._due[session] = registered_will
+        self.size_bytes += registered_will.will.size_bytes
+        self._journal.record("queue", *registered_will.stored)
+        self._ask_or_publish(registered_will)
 
-    def cancel_if_moved_here(self, held_will: HeldWill) -> bool:
+    def cancel_if_moved_here(self, registered_will: RegisteredWill) -> bool:
         """Cancel the will of a neighbour's client if that client has connected here since, and return whether it has.
 
         The neighbour has stored the will, and would otherwise publish it after its next start.
         """
-        has_moved = self._queries.has_connected_since(held_will.key, held_will.heard_s)
+        has_moved = self._queries.has_connected_since(registered_will.key, registered_will.heard_s)
         if has_moved:
             self._notify_mesh(
-                ClientNotice(here=[held_will.key], answered=[(held_will.number, FOR_GOOD)])
+                ClientNotice(
+                    here=[registered_will.key], answered=[(registered_will.number, FOR_GOOD)]
+                )
             )
         return has_moved
 
     def taken_over_from(self, neighbour: str) -> list[str]:
         """Return the keys of the wills that were taken over from a neighbour."""
         return [
-            held_will.key for held_will in self._taken_over() if held_will.neighbour == neighbour
+            registered_will.key
+            for registered_will in self._taken_over()
+            if registered_will.neighbour == neighbour
         ]
 
     def give_back(self, neighbour: str, keys: Container[str]) -> None:
         """Drop the wills with these keys that were taken over from a neighbour, which is back and has them again."""
         self._give_back(
-            held_will
-            for held_will in self._taken_over()
-            if held_will.neighbour == neighbour and held_will.key in keys
+            registered_will
+            for registered_will in self._taken_over()
+            if registered_will.neighbour == neighbour and registered_will.key in keys
         )
 
-    def known(self) -> list[HeldWill]:
+    def all_wills(self) -> list[RegisteredWill]:
         """Return the wills of this device's clients."""
         return [
-            *self._held.values(),
-            *(held_will for held_will in self._due.values() if not held_will.neighbour),
+            *self._by_session.values(),
+            *(
+                registered_will
+                for registered_will in self._due.values()
+                if not registered_will.neighbour
+            ),
         ]
 
-    def _taken_over(self) -> list[HeldWill]:
-        return [held_will for held_will in self._due.values() if held_will.neighbour]
+    def _taken_over(self) -> list[RegisteredWill]:
+        return [
+            registered_will for registered_will in self._due.values() if registered_will.neighbour
+        ]
 
-    def _give_back(self, wills: Iterable[HeldWill]) -> None:
-        for held_will in wills:
-            self._finish(held_will)
+    def _give_back(self, wills: Iterable[RegisteredWill]) -> None:
+        for registered_will in wills:
+            self._finish(registered_will)
 
-    def _defer_to_neighbour(self, held_will: HeldWill) -> None:
+    def _defer_to_neighbour(self, registered_will: RegisteredWill) -> None:
         """Defer to another neighbour of the lost device, and query again if it does not publish the will in time."""
-        self._asked.pop(held_will.session, None)
-        self._due[held_will.session] = held_will = (
-            held_will._replace()
+        self._asked.pop(registered_will.session, None)
+        self._due[registered_will.session] = registered_will = (
+            registered_will._replace()
         )  # a new object voids the pending query
         wait_s = self._limits.will_answer_s + _YIELD_S
-        asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, held_will)
+        asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, registered_will)
 
     # Retained values that wills overwrite.
 
@@ -462,10 +479,10 @@ class Wills:
     def on_replaced(self, event: ValueReplaced) -> None:
         """Restore a retained value that a will has replaced, if the will's client is connected here."""
         outputs = [
-            held_will.output
-            for held_will in self._held.values()
-            if held_will.will.retained
-            and (held_will.will.topic, held_will.will.payload) == event[:2]
+            registered_will.output
+            for registered_will in self._by_session.values()
+            if registered_will.will.retained
+            and (registered_will.will.topic, registered_will.will.payload) == event[:2]
         ]
         if event.is_will and not outputs:
             outputs = self._queries.moved_here(event.topic)
@@ -475,7 +492,9 @@ class Wills:
     def _is_connected(self, output: SessionOutput | None) -> bool:
         """Return whether a connection still exists. None stands for the program in this process."""
         if output is None:
-            return any(held_will.output is None for held_will in self._held.values())
+            return any(
+                registered_will.output is None for registered_will in self._by_session.values()
+            )
         return any(session.output is output for session in self._sessions.values())
 
     # The mesh.
@@ -487,24 +506,26 @@ class Wills:
             self.on_resumed(device, session)
             if device == self._device and not is_late:
                 self.session_moved(session, was_half_open=False)
-        due = {held_will.key: held_will for held_will in self._due.values()}
+        due = {registered_will.key: registered_will for registered_will in self._due.values()}
         if notice.published:
-            for held_will in [
-                held_will for held_will in due.values() if held_will.number in notice.published
+            for registered_will in [
+                registered_will
+                for registered_will in due.values()
+                if registered_will.number in notice.published
             ]:
-                if not self._has_newer_value(held_will):
-                    self._finish(due.pop(held_will.key))
-            for held_will in [
-                held_will
-                for held_will in self._held_by_key.values()
-                if held_will.number in notice.published
+                if not self._has_newer_value(registered_will):
+                    self._finish(due.pop(registered_will.key))
+            for registered_will in [
+                registered_will
+                for registered_will in self._by_key.values()
+                if registered_will.number in notice.published
             ]:
-                self._renew(held_will, asyncio.get_running_loop().time())
+                self._renew(registered_will, asyncio.get_running_loop().time())
         # An own answer of an earlier release predates this start, and says nothing about a restored will.
         if notice.here and (notice.answered or sender != self._device):
             late_s = wall_ms_of(self._ingress.clock() - clock) / 1000 if is_late else None
             self._on_answers(Answers(notice, late_s))
-            due = {held_will.key: held_will for held_will in self._due.values()}
+            due = {registered_will.key: registered_will for registered_will in self._due.values()}
         for key in notice.gone:
             taken_over = key in due and due[key].neighbour and sender != self._device
             if taken_over and (due[key].session not in self._asked or sender < self._device):
@@ -514,32 +535,34 @@ class Wills:
 
     def _on_answers(self, answers: Answers) -> None:
         self.on_found(answers)
-        for held_will in list(self._due.values()):
-            if answers.cancel(held_will, self._asked.get(held_will.session)):
-                logger.info("client %s has moved to another device", held_will.client_id)
-                self._finish(held_will)
+        for registered_will in list(self._due.values()):
+            if answers.cancel(registered_will, self._asked.get(registered_will.session)):
+                logger.info("client %s has moved to another device", registered_will.client_id)
+                self._finish(registered_will)
 
-    def _has_newer_value(self, held_will: HeldWill) -> bool:
+    def _has_newer_value(self, registered_will: RegisteredWill) -> bool:
         """Return whether a local client's retained value is newer than the replica of its will that was published."""
         known_wills = self._ingress.known_wills
         return (
-            held_will.will.retained
-            and not held_will.neighbour
-            and known_wills.published(held_will.hashes[1]) > 0
+            registered_will.will.retained
+            and not registered_will.neighbour
+            and known_wills.published(registered_will.hashes[1]) > 0
         )
 
-    def _renew(self, held_will: HeldWill, since_s: float) -> None:
+    def _renew(self, registered_will: RegisteredWill, since_s: float) -> None:
         """Assign a new id to a will that neighbours have published, once its client has proved to be alive."""
-        if self._held.get(held_will.session) is not held_will:
+        if self._by_session.get(registered_will.session) is not registered_will:
             return
-        if held_will.output is not None and not held_will.output.is_heard_since(since_s):
-            asyncio.get_running_loop().call_later(_RETRY_S, self._renew, held_will, since_s)
+        if registered_will.output is not None and not registered_will.output.is_heard_since(
+            since_s
+        ):
+            asyncio.get_running_loop().call_later(_RETRY_S, self._renew, registered_will, since_s)
             return
-        renewed = self._with_id(held_will._replace(serial=self._journal.next_serial()))
-        self._held[held_will.session] = self._held_by_key[held_will.key] = renewed
-        self._journal.record("done", held_will.stored_as, held_will.serial)
+        renewed = self._with_id(registered_will._replace(serial=self._journal.next_serial()))
+        self._by_session[registered_will.session] = self._by_key[registered_will.key] = renewed
+        self._journal.record("done", registered_will.stored_as, registered_will.serial)
         self._journal.record("queue", *renewed.stored)
-        self.on_change(held_will.key, renewed)
+        self.on_change(registered_will.key, renewed)
         self._ingress.request_flush()
 
     def _notify_mesh(self, notice: ClientNotice) -> None:
@@ -554,31 +577,31 @@ class Wills:
 
     def restore(self, stored: StoredSession) -> None:
         """Restore the will of a stored pseudo-session. The will is due unless its client returns."""
-        for held_will in read_stored(stored):
-            numbered = held_will if held_will.number else self._with_id(held_will)
-            self._due[held_will.session] = numbered._replace(heard_s=time.monotonic())
-            self.size_bytes += held_will.will.size_bytes
+        for registered_will in read_stored(stored):
+            numbered = registered_will if registered_will.number else self._with_id(registered_will)
+            self._due[registered_will.session] = numbered._replace(heard_s=time.monotonic())
+            self.size_bytes += registered_will.will.size_bytes
 
     def start(self, sessions: Container[str]) -> None:
         """Give the clients of restored wills time to reconnect. `sessions` are the names of the restored sessions."""
         loop = asyncio.get_running_loop()
-        for held_will in self._due.values():
-            wait_s = held_will.keep_alive_s * self._limits.keep_alive_factor
-            delay_s = held_will.will.delay_s if held_will.session in sessions else 0
+        for registered_will in self._due.values():
+            wait_s = registered_will.keep_alive_s * self._limits.keep_alive_factor
+            delay_s = registered_will.will.delay_s if registered_will.session in sessions else 0
             wait_s = (wait_s or self._limits.reconnect_s) + delay_s
-            Deadline(loop, wait_s, partial(self._ask_or_publish, held_will))
+            Deadline(loop, wait_s, partial(self._ask_or_publish, registered_will))
 
-    def search(self, wills: list[HeldWill]) -> int:
+    def search(self, wills: list[RegisteredWill]) -> int:
         """Query the mesh for the clients of these wills, and return the query's id. `on_found` gets the answers."""
         now_s = time.monotonic()
         query = text_hash(f"{self._device}\0{self._ingress.clock()}") >> 1
         for at in range(0, len(wills), QUESTION_WILLS_MAX):
             batch = wills[at : at + QUESTION_WILLS_MAX]
             keys, hashes = (
-                [held_will.key for held_will in batch],
-                [held_will.hashes for held_will in batch],
+                [registered_will.key for registered_will in batch],
+                [registered_will.hashes for registered_will in batch],
             )
-            lost = [held_will.connection(now_s) for held_will in batch]
+            lost = [registered_will.connection(now_s) for registered_will in batch]
             self._notify_mesh(ClientNotice(gone=keys, wills=hashes, lost=lost, query=query))
         return query
 
@@ -591,5 +614,6 @@ class Wills:
     def changes(self) -> list[Change]:
         """Return journal changes that recreate all wills, for use after a failed commit."""
         return [
-            ("queue", held_will.stored) for held_will in (*self._held.values(), *self._due.values())
+            ("queue", registered_will.stored)
+            for registered_will in (*self._by_session.values(), *self._due.values())
         ]

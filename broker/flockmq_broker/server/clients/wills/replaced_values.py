@@ -46,12 +46,14 @@ class ReplacedValues:
 
     Args:
         ingress: The node.
-        is_held: Returns whether the client of a connection is still connected.
+        is_connected: Returns whether the client of a connection is still connected.
     """
 
-    def __init__(self, ingress: Ingress, is_held: Callable[[SessionOutput | None], bool]) -> None:
+    def __init__(
+        self, ingress: Ingress, is_connected: Callable[[SessionOutput | None], bool]
+    ) -> None:
         self._ingress = ingress
-        self._is_held = is_held
+        self._is_connected = is_connected
         self._waiting: dict[str, _PendingValue] = {}
         """The waiting values by topic. Only topics of registered wills are reported, which bounds this table."""
 
@@ -77,7 +79,7 @@ class ReplacedValues:
         if waiting is None:
             return
         event, outputs, since_s = waiting
-        connected = [output for output in outputs if self._is_held(output)]
+        connected = [output for output in outputs if self._is_connected(output)]
         if not connected or not self._has_will(event):
             del self._waiting[topic]
         elif any(output is None or output.is_heard_since(since_s) for output in connected):

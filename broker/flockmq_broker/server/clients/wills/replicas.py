@@ -25,7 +25,7 @@ from flockmq_broker.mqtt.client_packets import Will
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.clients.wills.answers import Answers
 from flockmq_broker.server.clients.wills.registry import Wills
-from flockmq_broker.server.clients.wills.will import HeldWill
+from flockmq_broker.server.clients.wills.will import RegisteredWill
 from flockmq_broker.server.ingress import LinkIngress
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.contract import Route, classify
@@ -129,7 +129,7 @@ class WillReplicator:
         """Whether `send` has something to do."""
         self._has_full_list: dict[str, bool] = {}
         """By linked neighbour: whether it has been sent the full list."""
-        self._changes: dict[str, HeldWill | None] = {}
+        self._changes: dict[str, RegisteredWill | None] = {}
         """By will key: wills that neighbours do not know yet, or None for wills that are no longer needed."""
         self._neighbours: dict[str, _Neighbour] = {}
         """Replicas by neighbour. A former neighbour stays as long as this device has any of its wills."""
@@ -176,7 +176,7 @@ class WillReplicator:
                 timer = loop.call_later(copy.wait_s, self._take_over, peer, key)
                 neighbour.timers[key] = timer
         neighbour.heard_s = max(neighbour.heard_s, time.monotonic() - LINK_TIMEOUT_MS / 1000)
-        wills = [self._held(neighbour, copy) for copy in neighbour.copies.values()]
+        wills = [self._registered_will(neighbour, copy) for copy in neighbour.copies.values()]
         neighbour.query = self._wills.search(wills)
 
     def _on_found(self, answers: Answers) -> None:
@@ -185,7 +185,9 @@ class WillReplicator:
             if name in self._has_full_list:
                 continue
             for key in answers.keys & neighbour.copies.keys():
-                if answers.cancel(self._held(neighbour, neighbour.copies[key]), neighbour.query):
+                if answers.cancel(
+                    self._registered_will(neighbour, neighbour.copies[key]), neighbour.query
+                ):
                     neighbour.drop(key)
 
     def _on_resumed(self, device: str, session: str) -> None:
@@ -196,9 +198,9 @@ class WillReplicator:
 
     # Sending.
 
-    def _on_change(self, key: str, held_will: HeldWill | None) -> None:
+    def _on_change(self, key: str, registered_will: RegisteredWill | None) -> None:
         if self._has_full_list:
-            self._changes[key] = held_will
+            self._changes[key] = registered_will
             self.due = True
 
     def send(self) -> None:
@@ -212,14 +214,14 @@ class WillReplicator:
                 for message in updates:
                     self._links.send_wills(peer, message)
             else:
-                everything = self._messages(self._wills.known(), [], everything=True)
+                everything = self._messages(self._wills.all_wills(), [], everything=True)
                 self._has_full_list[peer] = all(
                     self._links.send_wills(peer, message) for message in everything
                 )
         self.due = not all(self._has_full_list.values())
 
     def _messages(
-        self, wills: Iterable[HeldWill], settled: list[str], *, everything: bool = False
+        self, wills: Iterable[RegisteredWill], settled: list[str], *, everything: bool = False
     ) -> list[bytes]:
         """Encode changes as messages that fit into a frame."""
         messages = []
@@ -240,19 +242,22 @@ class WillReplicator:
             messages += self._messages([], settled[KEYS_MAX:])
         return messages
 
-    def _copy(self, held_will: HeldWill) -> WillReplica:
-        wait_s = held_will.keep_alive_s * self._limits.keep_alive_factor or self._limits.reconnect_s
-        topic, payload, qos, retained, properties, delay_s = held_will.will
+    def _copy(self, registered_will: RegisteredWill) -> WillReplica:
+        wait_s = (
+            registered_will.keep_alive_s * self._limits.keep_alive_factor
+            or self._limits.reconnect_s
+        )
+        topic, payload, qos, retained, properties, delay_s = registered_will.will
         return WillReplica(
-            held_will.client_id,
-            held_will.session,
+            registered_will.client_id,
+            registered_will.session,
             topic,
             payload,
             qos,
             retained,
             properties,
             wait_s + delay_s,
-            held_will.number,
+            registered_will.number,
         )
 
     # Receiving.
@@ -274,11 +279,11 @@ class WillReplicator:
         elif changes.everything:
             # The neighbour has restarted, and no longer knows when it last heard the clients of its restored wills.
             for copy in list(neighbour.copies.values()):
-                self._wills.cancel_if_moved_here(self._held(neighbour, copy))
+                self._wills.cancel_if_moved_here(self._registered_will(neighbour, copy))
         neighbour.boot, neighbour.heard_s = boot, time.monotonic()
         for key in changes.settled:
             neighbour.drop(key)
-        wills = [self._held(neighbour, copy) for copy in changes.held]
+        wills = [self._registered_will(neighbour, copy) for copy in changes.held]
         self._wills.give_back(peer, {*changes.settled, *(will.key for will in wills)})
         for will, copy in zip(wills, changes.held, strict=True):
             neighbour.drop(will.key)
@@ -290,9 +295,9 @@ class WillReplicator:
             if self._may_publish(peer, copy):
                 neighbour.put(will.key, copy)
 
-    def _held(self, neighbour: _Neighbour, copy: WillReplica) -> HeldWill:
+    def _registered_will(self, neighbour: _Neighbour, copy: WillReplica) -> RegisteredWill:
         will = Will(copy.topic, copy.payload, copy.qos, copy.retained, copy.properties)
-        return HeldWill(
+        return RegisteredWill(
             copy.session,
             copy.client_id,
             will,
@@ -319,7 +324,7 @@ class WillReplicator:
         if copy is not None:
             # Add the link timeout: the neighbour had been silent for that long when the link went down.
             self._wills.take_over(
-                peer, self._held(neighbour, copy), copy.wait_s + LINK_TIMEOUT_MS / 1000
+                peer, self._registered_will(neighbour, copy), copy.wait_s + LINK_TIMEOUT_MS / 1000
             )
 
 

@@ -17,7 +17,7 @@ _DELAY_SHIFT: Final = 8
 """Bit position of the will delay in the flags of a stored will."""
 
 
-class HeldWill(NamedTuple):
+class RegisteredWill(NamedTuple):
     """A will and the client that registered it."""
 
     session: (
@@ -84,7 +84,7 @@ class HeldWill(NamedTuple):
         )
 
 
-def read_stored(stored: StoredSession) -> Iterator[HeldWill]:
+def read_stored(stored: StoredSession) -> Iterator[RegisteredWill]:
     """Yield the single will of a stored pseudo-session. Only wills of neighbours' clients are stored with an id."""
     session, _, client_id = stored.client_id.rpartition("\0")
     number = int(session.split("\0")[1]) if "\0" in session else 0
@@ -98,6 +98,6 @@ def read_stored(stored: StoredSession) -> Iterator[HeldWill]:
             passed_on,
             flags >> _DELAY_SHIFT,
         )
-        yield HeldWill(
+        yield RegisteredWill(
             session, client_id, will, keep_alive_s, serial, number, restored=True, salt=salt
         )

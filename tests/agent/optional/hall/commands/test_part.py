@@ -164,7 +164,7 @@ async def test_neighbour_publishes_the_will_of_a_killed_device_and_the_restart_b
         await motor.gets(0.2)
         await fleet.restart("r1")
         assert list(fleet["desk"]._node.retained_matching(TOPIC)) == [(TOPIC, b"0.2", 0)]
-        assert len(fleet.device("r1").node.clients.wills.known()) == 1
+        assert len(fleet.device("r1").node.clients.wills.all_wills()) == 1
 
 
 async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the_command(tmp_path):
