@@ -24,7 +24,7 @@ from flockmq_agent.core.reports.fields import (
 )
 from flockmq_agent.core.reports.process_usage import battery_percent, memory_free_mb
 from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
@@ -295,8 +295,8 @@ class OffloadManager:
     def _serve_others(self, share: ShareConfig) -> None:
         for name in share.models or (self._main_name,):
             model, _, stage = name.partition("/")
-            wish = EdgeTpuWish(f"the shared model {name}", TpuPriority.SHARED)
-            edge_tpu = wish if share.edge_tpu == "auto" else None
+            preference = EdgeTpuPreference(f"the shared model {name}", TpuPriority.SHARED)
+            edge_tpu = preference if share.edge_tpu == "auto" else None
             self._serve(model, stage, share.threads, edge_tpu, share.waiting_max, shared=True)
 
     def _serve_itself(self, ask: AskConfig) -> None:
@@ -314,7 +314,7 @@ class OffloadManager:
         model: str,
         stage: str,
         threads: int,
-        edge_tpu: EdgeTpuWish | None,
+        edge_tpu: EdgeTpuPreference | None,
         waiting_max: int,
         *,
         shared: bool,

@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_agent.inference.engine.edge_tpu import hardware, runner
 from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 
 
 class StubTpu:
@@ -22,8 +22,8 @@ class StubTpu:
         for name in ("opens", "dev/bus/usb/002/003"):
             (folder / name).touch()
 
-    def wish(self, priority=TpuPriority.MODEL, device=""):
-        return EdgeTpuWish(priority.name.lower(), priority, device, self.library)
+    def preference(self, priority=TpuPriority.MODEL, device=""):
+        return EdgeTpuPreference(priority.name.lower(), priority, device, self.library)
 
     def plug_in(self, port="2-1", speed=5000):
         stick = self.folder / "usb" / port

@@ -61,7 +61,7 @@ async def use_on_tpu(client, count):
 
 @pytest.mark.slow
 async def test_plain_model_keeps_the_names_of_its_signature(tpu):
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await use_on_tpu(client, 1)
         _, named = await client.infer_named(lambda into: into.update(a=ROW))
         _, filled = await client.infer_filled(lambda into: np.copyto(into, ROW))
@@ -71,7 +71,7 @@ async def test_plain_model_keeps_the_names_of_its_signature(tpu):
 
 
 async def test_tensors_in_another_order_are_matched_by_their_names_in_the_graph(tpu):
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         on_cpu = await use_on_tpu(client, 2)
         _, named = await client.infer_named(lambda into: into.update(a=ROW, b=-ROW))
         _, filled = await client.infer_filled(lambda into: np.copyto(into, np.append(ROW, -ROW)))
@@ -84,7 +84,7 @@ async def test_tensors_in_another_order_are_matched_by_their_names_in_the_graph(
 
 async def test_batch_runs_on_the_processor_and_the_edge_tpu_stays_in_use(tpu):
     batch = np.concatenate([ROW, -ROW])
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await use_on_tpu(client, 1)
         _, result = await client.infer_named(lambda into: into.update(a=batch))
         assert (result.model.kind, client.in_use.kind) == (Kind.TFLITE, Kind.EDGETPU)

@@ -127,7 +127,7 @@ async def test_failure_during_an_inference_is_reported(tpu, wrong, kind):
 async def test_compiled_model_with_another_shape_is_not_used(tpu):
     """Filling its input would fail, or fill only a part."""
 
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         files = {
             Kind.TFLITE: file(tiny_models.read("dense_wide")),
             Kind.EDGETPU: file(COMPILED),
@@ -141,7 +141,7 @@ async def test_compiled_model_with_another_shape_is_not_used(tpu):
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("wrong", ["unplugged", "failing", "hanging"])
 async def test_processor_takes_over_until_the_edge_tpu_works_again(tpu, wrong):
-    async with FailoverClient(limits_for(wrong), edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(limits_for(wrong), edge_tpu=tpu.preference()) as client:
         await take(client, same_width())
         await until_on_tpu(client)
         assert client.reason == ""
@@ -158,7 +158,7 @@ async def test_processor_takes_over_until_the_edge_tpu_works_again(tpu, wrong):
 async def test_edge_tpu_that_is_plugged_in_later_is_used(tpu):
     tpu.unplug()
 
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         info = await take(client, same_width())
         assert info.kind is Kind.TFLITE
         await until(lambda: client.reason == "no Edge TPU is plugged in")
@@ -168,7 +168,7 @@ async def test_edge_tpu_that_is_plugged_in_later_is_used(tpu):
 
 
 async def test_version_without_a_compiled_model_runs_on_the_processor(tpu):
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await take(client, same_width())
         await until_on_tpu(client)
         await take(client, {Kind.TFLITE: file(DENSE)})
@@ -178,7 +178,7 @@ async def test_version_without_a_compiled_model_runs_on_the_processor(tpu):
 
 
 async def test_version_with_only_a_compiled_model_is_rejected(tpu):
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         with pytest.raises(ModelRejected, match="no file for the CPU"):
             await take(client, {Kind.EDGETPU: file(COMPILED)})
 
@@ -190,7 +190,7 @@ async def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_proces
         tried.append(info.kind)
         return "the sample differs"
 
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await take(client, same_width(), differs)
         await until(lambda: client.reason == "the sample differs")
         for _ in range(20):
@@ -208,7 +208,7 @@ async def test_exception_in_the_supervision_is_logged_and_retried(tpu, caplog):
         tried.append(info.kind)
         raise ZeroDivisionError("a defect")
 
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await take(client, same_width(), defective)
         await until(lambda: len(tried) > 1)
         assert client.reason == "unexpected error: ZeroDivisionError: a defect"
@@ -225,9 +225,9 @@ async def test_exception_in_the_supervision_is_logged_and_retried(tpu, caplog):
     [({}, "has no file"), ({Kind.EDGETPU: file(DENSE)}, "was not compiled")],
 )
 async def test_edge_tpu_is_not_opened_without_a_file_for_it(tpu, files, reason):
-    async with FailoverClient(edge_tpu=tpu.wish(TpuPriority.CAMERA)) as idle:
+    async with FailoverClient(edge_tpu=tpu.preference(TpuPriority.CAMERA)) as idle:
         await take(idle, {Kind.TFLITE: file(DENSE), **files})
-        async with FailoverClient(edge_tpu=tpu.wish()) as client:
+        async with FailoverClient(edge_tpu=tpu.preference()) as client:
             await take(client, same_width())
             await until_on_tpu(client)
         assert reason in idle.reason
@@ -235,7 +235,7 @@ async def test_edge_tpu_is_not_opened_without_a_file_for_it(tpu, files, reason):
 
 
 async def test_new_version_is_loaded_without_opening_the_edge_tpu_again(tpu):
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         for _ in range(2):
             version = await client.prepare(same_width())
             client.use(version)
@@ -249,8 +249,8 @@ async def test_new_version_is_loaded_without_opening_the_edge_tpu_again(tpu):
 @pytest.mark.parametrize("priority", [TpuPriority.CAMERA, TpuPriority.MODEL])
 async def test_model_with_priority_takes_the_edge_tpu_until_it_ends(tpu, priority):
     """Of two models with the same priority, the one that comes first in device.toml wins."""
-    first = FailoverClient(edge_tpu=tpu.wish(priority))
-    async with FailoverClient(edge_tpu=tpu.wish()) as second:
+    first = FailoverClient(edge_tpu=tpu.preference(priority))
+    async with FailoverClient(edge_tpu=tpu.preference()) as second:
         await take(second, same_width())
         await until_on_tpu(second)
         async with first:
@@ -269,8 +269,8 @@ async def test_model_with_priority_takes_the_edge_tpu_until_it_ends(tpu, priorit
 async def test_two_models_get_an_edge_tpu_each(tpu):
     tpu.plug_in("2-2")
     async with (
-        FailoverClient(edge_tpu=tpu.wish(TpuPriority.NAMED, "usb:1")) as named,
-        FailoverClient(edge_tpu=tpu.wish()) as other,
+        FailoverClient(edge_tpu=tpu.preference(TpuPriority.NAMED, "usb:1")) as named,
+        FailoverClient(edge_tpu=tpu.preference()) as other,
     ):
         for client in (named, other):
             await take(client, same_width())
@@ -281,7 +281,7 @@ async def test_two_models_get_an_edge_tpu_each(tpu):
 
 @pytest.mark.slow
 async def test_edge_tpu_that_another_program_has_taken_is_left_alone(tpu):
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await take(client, same_width())
         await until_on_tpu(client)
         claim = tpu.claim_elsewhere()
@@ -296,7 +296,7 @@ async def test_edge_tpu_that_another_program_has_taken_is_left_alone(tpu):
 async def test_failure_of_a_replaced_version_does_not_delay_the_next(tpu, monkeypatch):
     monkeypatch.setattr(runner, "RETRY_S", 2 * DEADLINE_S)
     monkeypatch.setattr(runner, "BACKOFF_MAX_S", 2 * DEADLINE_S)
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         newer = await client.prepare(same_width())
 
         async def fails_after_the_swap(*_):
@@ -309,7 +309,7 @@ async def test_failure_of_a_replaced_version_does_not_delay_the_next(tpu, monkey
 
 async def test_library_that_crashes_is_named_and_not_tried_again(tpu, caplog):
     (tpu.folder / "old").touch()
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await take(client, same_width())
         await until(lambda: "install libedgetpu1-std" in client.reason)
         for _ in range(10):
@@ -350,7 +350,7 @@ def problems(client):
 @pytest.mark.slow
 async def test_lost_edge_tpu_is_a_problem_also_after_a_restart(tpu, tmp_path):
     def client_in(state):
-        client = FailoverClient(edge_tpu=tpu.wish())
+        client = FailoverClient(edge_tpu=tpu.preference())
         client.remember_edge_tpu(state)
         return client
 
@@ -373,7 +373,7 @@ async def test_refused_compiled_file_is_a_problem(tpu):
     async def wrong(*_):
         return "it has other weights"
 
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         await take(client, same_width(), wrong)
         await until(lambda: problems(client))
         assert problems(client)[0].endswith("it has other weights")
@@ -383,8 +383,8 @@ async def test_refused_compiled_file_is_a_problem(tpu):
 
 async def test_yielding_the_edge_tpu_to_another_model_is_no_problem(tpu):
     async with (
-        FailoverClient(edge_tpu=tpu.wish(TpuPriority.CAMERA)) as first,
-        FailoverClient(edge_tpu=tpu.wish()) as second,
+        FailoverClient(edge_tpu=tpu.preference(TpuPriority.CAMERA)) as first,
+        FailoverClient(edge_tpu=tpu.preference()) as second,
     ):
         await take(first, same_width())
         await until_on_tpu(first)
@@ -394,7 +394,7 @@ async def test_yielding_the_edge_tpu_to_another_model_is_no_problem(tpu):
 
 
 async def test_edge_tpu_applies_the_softmax_of_the_package(tpu):
-    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
         client.use(await client.prepare(same_width(), usage=Usage(softmax=0)))
         await until(lambda: not client.reason)
         np.testing.assert_allclose(

@@ -19,7 +19,7 @@ from flockmq_agent.core.parts.events import (
 )
 from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
 from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
 from flockmq_agent.inference.local.pipeline import BACKLOG_MIN, PUBLISHED_WITHIN_S
 from flockmq_agent.inference.local.reading_queue import STREAM_QUEUE
@@ -313,10 +313,10 @@ async def test_warning_comes_only_if_no_version_is_known(lacking, caplog):
     ("keys", "wish"),
     [
         ({"edge_tpu": "off"}, None),
-        ({}, EdgeTpuWish("[model]", TpuPriority.MODEL, "", LIBRARY)),
+        ({}, EdgeTpuPreference("[model]", TpuPriority.MODEL, "", LIBRARY)),
         (
             {"edge_tpu": "usb", "edge_tpu_library": "own.so"},
-            EdgeTpuWish("[model]", TpuPriority.NAMED, "usb", "own.so"),
+            EdgeTpuPreference("[model]", TpuPriority.NAMED, "usb", "own.so"),
         ),
     ],
 )

@@ -19,7 +19,7 @@ from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import LoadTimeoutError
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.optional.cameras.capture import reader as capture
@@ -219,7 +219,9 @@ async def test_things_keep_their_id_after_the_camera_was_unplugged():
 @pytest.mark.slow
 async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monkeypatch):
     """The thing in the picture keeps its id all the time."""
-    monkeypatch.setattr(shared_worker, "EdgeTpuWish", partial(EdgeTpuWish, library=tpu.library))
+    monkeypatch.setattr(
+        shared_worker, "EdgeTpuPreference", partial(EdgeTpuPreference, library=tpu.library)
+    )
     chosen = options(edge_tpu_model=str(MODELS / "detector_edgetpu.tflite"), rest_ms=0)
     sensor = CameraSensor(chosen, Yard((1, 0, RED)).source.open)
 
@@ -242,7 +244,9 @@ async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monke
 
 
 async def test_doctor_leaves_the_edge_tpu_to_the_running_device(tpu, monkeypatch):
-    monkeypatch.setattr(shared_worker, "EdgeTpuWish", partial(EdgeTpuWish, library=tpu.library))
+    monkeypatch.setattr(
+        shared_worker, "EdgeTpuPreference", partial(EdgeTpuPreference, library=tpu.library)
+    )
     chosen = options(edge_tpu_model=str(MODELS / "detector_edgetpu.tflite"))
     await CameraSensor(chosen, Scripted().open).check_model()
     assert not tpu.opens()

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from flockmq_agent.inference.engine.edge_tpu import runner
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.optional.cameras.detection import shared_worker
 from tests.agent.inference.engine import make_tiny_models, tiny_models
 from tests.agent.inference.workbench import MODEL, Workbench
@@ -18,7 +18,9 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def workbench(tmp_path, call, tpu, monkeypatch):
-    monkeypatch.setattr(shared_worker, "EdgeTpuWish", partial(EdgeTpuWish, library=tpu.library))
+    monkeypatch.setattr(
+        shared_worker, "EdgeTpuPreference", partial(EdgeTpuPreference, library=tpu.library)
+    )
     monkeypatch.setattr(runner, "LOST_S", 0)
     film(tmp_path / "film.avi", [scene((1, 1, RED))] * 5)
     (tmp_path / "compiled.tflite").write_bytes(make_tiny_models.detector(compiled=True))

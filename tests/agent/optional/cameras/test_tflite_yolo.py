@@ -10,7 +10,7 @@ import pytest
 from ai_edge_litert import schema_py_generated as schema
 
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.optional.cameras.capture.reader import Frame
 from flockmq_agent.optional.cameras.detection import shared_worker
@@ -129,7 +129,9 @@ async def test_known_objects_are_found_under_the_names_in_the_file(detector_for,
 async def test_compiled_int8_file_runs_beside_a_float_file(
     detector_for, tpu, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(shared_worker, "EdgeTpuWish", partial(EdgeTpuWish, library=tpu.library))
+    monkeypatch.setattr(
+        shared_worker, "EdgeTpuPreference", partial(EdgeTpuPreference, library=tpu.library)
+    )
     compiled = tmp_path / "yolo_edgetpu.tflite"
     compiled.write_bytes(yolo_file(int8=True, compiled=True))
     await check_known_objects(detector_for(yolo_file(), edge_tpu_model=str(compiled)), Kind.EDGETPU)

@@ -68,7 +68,7 @@ _NUMBERS: Final = itertools.count()
 """Numbers the runners in the order of their creation, which is the order of device.toml."""
 
 
-class EdgeTpuWish(NamedTuple):
+class EdgeTpuPreference(NamedTuple):
     """A model's request for an Edge TPU."""
 
     name: str
@@ -86,7 +86,7 @@ class EdgeTpuRunner:
     """Supervises the Edge TPU worker of one model. Call `start` first and `stop` last, in one event loop.
 
     Args:
-        wish: Which accelerator the model wants.
+        preference: Which accelerator the model wants.
         limits: Limits of the model's CPU workers.
         pixels: Image normalisation; see `InferenceClient`.
         nice: Niceness of the worker; see `InferenceClient`.
@@ -96,13 +96,17 @@ class EdgeTpuRunner:
     """
 
     def __init__(
-        self, wish: EdgeTpuWish, limits: InferenceLimits, pixels: Pixels | None, nice: int
+        self,
+        preference: EdgeTpuPreference,
+        limits: InferenceLimits,
+        pixels: Pixels | None,
+        nice: int,
     ) -> None:
-        self.name = wish.name
-        self.rank = (wish.priority, next(_NUMBERS))
+        self.name = preference.name
+        self.rank = (preference.priority, next(_NUMBERS))
         self.accelerator: Accelerator | None = None
         self.reason = NO_FILE
-        self._wish = wish
+        self._preference = preference
         self._limits = replace(
             limits,
             invoke_timeout_s=min(INVOKE_TIMEOUT_S, limits.invoke_timeout_s),
@@ -133,7 +137,7 @@ class EdgeTpuRunner:
     @property
     def is_available(self) -> bool:
         """Whether an accelerator is named in the configuration, is plugged in (even if taken), or was seen earlier."""
-        return bool(self._wish.device or self._has_had_one or find_accelerators())
+        return bool(self._preference.device or self._has_had_one or find_accelerators())
 
     def remember_in(self, state: Path) -> None:
         """Remember in a device's state folder that it has had an accelerator. Call this before `start`."""
@@ -146,12 +150,12 @@ class EdgeTpuRunner:
         if not has_file or self.reason in {"", PREPARING}:
             return
         is_named = self._owners is not None and self._owners.is_named_by_a_model()
-        if self._yields and is_named and self._wish.priority is TpuPriority.CAMERA:
+        if self._yields and is_named and self._preference.priority is TpuPriority.CAMERA:
             remedy = (
                 "remove edge_tpu from [model], so that the camera's detector gets the Coral; if that model is to keep "
                 "the Coral, remove edge_tpu_model from [sensor]"
             )
-        elif not self._yields and (self._wish.device or self._has_had_one):
+        elif not self._yields and (self._preference.device or self._has_had_one):
             remedy = (
                 "check the Coral's cable and power, and the compiled file; if you have removed the Coral for good, "
                 f"delete {self._seen_file or SEEN_FILE} and restart"
@@ -166,7 +170,7 @@ class EdgeTpuRunner:
     @property
     def in_use(self) -> str:
         """The name of the accelerator on which the model runs; empty if the CPU runs it."""
-        return "" if self.client is None else str(self.accelerator or self._wish.device)
+        return "" if self.client is None else str(self.accelerator or self._preference.device)
 
     @property
     def client(self) -> InferenceClient | None:
@@ -288,13 +292,13 @@ class EdgeTpuRunner:
 
     async def _acquire(self) -> bool:
         """Become the owner of an accelerator. Return False, and schedule the next attempt, if there is none."""
-        candidates, self._yields = find_accelerators(self._wish.device), False
+        candidates, self._yields = find_accelerators(self._preference.device), False
         if candidates and not self._has_had_one:
             self._has_had_one = True
             if self._seen_file is not None:
                 with contextlib.suppress(OSError):  # it then holds until a restart
                     await asyncio.to_thread(self._seen_file.touch)
-        if not candidates and self._wish.device:
+        if not candidates and self._preference.device:
             return True  # the library may find one that the kernel does not list here
         if not candidates:
             self._set_reason("no Edge TPU is plugged in", logging.DEBUG)
@@ -311,11 +315,11 @@ class EdgeTpuRunner:
         return False
 
     def _new_client(self) -> InferenceClient:
-        device = self.accelerator.library_option() if self.accelerator else self._wish.device
+        device = self.accelerator.library_option() if self.accelerator else self._preference.device
         client = InferenceClient(
             self._limits,
             kinds=(Kind.EDGETPU,),
-            edge_tpu=EdgeTpu(self._wish.library, device),
+            edge_tpu=EdgeTpu(self._preference.library, device),
             pixels=self._pixels,
             nice=self._nice,
             on_loss=lambda reason: self.note_failure(client, f"its worker {reason}"),

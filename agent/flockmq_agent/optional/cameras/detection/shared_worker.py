@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError, LoadTimeoutError, ModelRejected
 from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
@@ -64,11 +64,13 @@ class LocalModel:
     def _reset(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop in which the model runs."""
-        wish = EdgeTpuWish(f"the detector {Path(self._options.model).name}", TpuPriority.CAMERA)
+        preference = EdgeTpuPreference(
+            f"the detector {Path(self._options.model).name}", TpuPriority.CAMERA
+        )
         self._client = FailoverClient(
             InferenceLimits(model_bytes_max=LOCAL_MODEL_BYTES_MAX),
             num_threads=self._options.threads,
-            edge_tpu=wish if self._options.edge_tpu_model else None,
+            edge_tpu=preference if self._options.edge_tpu_model else None,
             pixels=self._pixels,
         )
         if self._state is not None:
