@@ -315,9 +315,9 @@ async def test_older_report_of_another_robot_takes_no_job_that_was_reported_sinc
             await asyncio.sleep(0.1)
             shares = fleet["a"].clients.shares
             ((key, group),) = shares._groups.items()
-            ((origin, clock),) = group.held.by_id
+            ((origin, clock),) = group.messages.by_id
             if leaves:
                 jobs.abandon()
                 await asyncio.sleep(0.01)
             shares.on_notice(ShareNotice(clock=before, taken={key: {origin: [clock]}}), "b")
-            assert group.held.by_id[origin, clock].responsible != "b"
+            assert group.messages.by_id[origin, clock].responsible != "b"

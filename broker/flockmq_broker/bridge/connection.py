@@ -323,7 +323,7 @@ class Bridge(Extension):
             or self._possible_loss
             or self._refusal
             or self._warning
-            or self._outward.held_up_by
+            or self._outward.blocked_by
             or self._outward.last_rejected
             or self._outward.slowed_by,
             knows_bridges=self._omits_own,

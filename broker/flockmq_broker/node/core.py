@@ -498,7 +498,10 @@ class NodeCore:
         mesh = self._mesh
         neighbours = frozenset(filter(mesh.neighbours.is_established, self.links.reachable()))
         return NodeProgress(
-            neighbours, mesh.progress.positions(), mesh.retained.hash, bool(self._turn.tick.held)
+            neighbours,
+            mesh.progress.positions(),
+            mesh.retained.hash,
+            bool(self._turn.tick.deferred),
         )
 
     def has_values_of(self, neighbour: str) -> bool:

@@ -79,6 +79,6 @@ class LeasedTopics(Extension):
 
     def subscribed(self) -> list[tuple[str, str]]:
         """Return owner and topic of the leased topics that a client of this device subscribes to."""
-        owned = ((state.ownership.owner, topic) for topic, state in self._leases.held.items())
+        owned = ((state.ownership.owner, topic) for topic, state in self._leases.by_topic.items())
         match = self._broker.trie.match
         return [(owner, topic) for owner, topic in owned if owner and match(topic)[0]]

@@ -48,7 +48,7 @@ _COMMAND_WILL: Final = with_expiry(1)
 """The properties by which the will of a command is recognised, in all releases."""
 
 
-class _Held:
+class _LeaseState:
     """The owner and the newest leased message of one topic."""
 
     def __init__(self) -> None:
@@ -97,7 +97,7 @@ class Leases:
         self._is_unread = is_unread
         self._fall_back = fall_back
         self._report = report
-        self.held: dict[str, _Held] = {}
+        self.by_topic: dict[str, _LeaseState] = {}
         """The owner and newest leased message of each topic, the least recently renewed first."""
         self.exclusive: set[str] = set()
         """The topics that some device has reserved for an exclusive command."""
@@ -106,7 +106,7 @@ class Leases:
 
     def own(self, topic: str, *, is_exclusive: bool) -> None:
         """Make this device the owner of a topic."""
-        ownership = self._held_of(topic).ownership
+        ownership = self._state_of(topic).ownership
         ownership.is_own, ownership.holder = True, self._device
         if is_exclusive:
             ownership.on_claim(self._device, b"")
@@ -114,7 +114,7 @@ class Leases:
 
     def on_claim(self, topic: str, device: str, safest: bytes | None) -> None:
         """Update a topic's ownership after another device has claimed it or, with None, withdrawn its claim."""
-        state = self._held_of(topic)
+        state = self._state_of(topic)
         ownership = state.ownership
         ownership.on_claim(device, safest)
         if ownership.claimants:
@@ -131,7 +131,7 @@ class Leases:
                 (silent_from_ms - now_ms) / 1000, self._follow_claims, topic, state, silent_from_ms
             )
 
-    def _follow_claims(self, topic: str, state: _Held, silent_from_ms: int) -> None:
+    def _follow_claims(self, topic: str, state: _LeaseState, silent_from_ms: int) -> None:
         """Hand a topic to the devices that claim it, or free it, unless its current publisher has published again."""
         ownership = state.ownership
         if ownership.is_own or ownership.silent_from_ms != silent_from_ms:
@@ -141,18 +141,18 @@ class Leases:
             self._end(topic, state)
         state.fallback = ownership.safest
         if not ownership.claimants:
-            del self.held[topic]
+            del self.by_topic[topic]
 
     def other_writers(self, topic: str) -> list[str]:
         """Describe who besides its owner has published on a leased topic in the last minute."""
-        state = self.held.get(topic)
+        state = self.by_topic.get(topic)
         return [] if state is None else state.ownership.other_writers(_now_ms())
 
     # Messages.
 
     def hold_own(self, topic: str, payload: bytes, lease: Lease) -> None:
         """Record a leased message that this device publishes, and renew the topic's lease."""
-        state = self._held_of(topic)
+        state = self._state_of(topic)
         state.ownership.on_lease(self._device, _now_ms())
         if state.ownership.claimants.get(self._device) == b"":  # the first fallback is the safest
             state.ownership.on_claim(self._device, lease.fallback)
@@ -166,7 +166,7 @@ class Leases:
         Raises:
             NotBelieved: The topic is exclusive, or the message imitates a command.
         """
-        state = self.held[topic]
+        state = self.by_topic[topic]
         if is_will and properties == _COMMAND_WILL:
             return self._admit_will(topic, state, payload)
         ownership = state.ownership
@@ -190,7 +190,7 @@ class Leases:
         fits = may_be_leased(topic) and len(message.payload) <= PAYLOAD_BYTES_MAX
         if lease is not None and fits and not (via or event.is_will):
             return self._admit_lease(message, lease, event)
-        state = self.held.get(topic)
+        state = self.by_topic.get(topic)
         if state is None:
             return True
         if event.is_will and properties == _COMMAND_WILL:
@@ -209,7 +209,7 @@ class Leases:
         subscriber then gets the next message instead, or the fallback if none comes.
         """
         matches, now_ms, values = topic_matcher(topic_filter), _now_ms(), []
-        for topic, state in self.held.items():
+        for topic, state in self.by_topic.items():
             if state.fallback is None or not matches(topic):
                 continue
             ownership = state.ownership
@@ -224,12 +224,12 @@ class Leases:
 
     def end_ns(self, topic: str) -> int:
         """Return when the newest lease of a topic ends or has ended, on the monotonic clock; 0 if there is none."""
-        state = self.held.get(topic)
+        state = self.by_topic.get(topic)
         return 0 if state is None else state.ends_ms * MS
 
     def properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a leased topic's current value. A fallback never expires, so it has none."""
-        state = self.held[topic]
+        state = self.by_topic[topic]
         left_ms = state.ends_ms - _now_ms()
         if left_ms <= 0 or state.fallback is None:
             return b""
@@ -237,7 +237,7 @@ class Leases:
 
     def end_all(self) -> None:
         """End all leases as if their owners were gone, since the device is about to stop running its timers."""
-        for topic, state in list(self.held.items()):
+        for topic, state in list(self.by_topic.items()):
             if state.timer is not None:
                 state.fallback = state.ownership.claimants.get(
                     state.ownership.owner, state.fallback
@@ -246,13 +246,13 @@ class Leases:
 
     def close(self) -> None:
         """Cancel the timers of all leases, so that no more fallbacks are delivered."""
-        for state in self.held.values():
+        for state in self.by_topic.values():
             state.close()
 
     def _admit_lease(self, message: Message, lease: Lease, event: DeliveryEvent) -> bool:
         """Record a leased message. Return False if it is not the owner's, or has come too late."""
         topic, origin = message.topic, event.origin
-        state, now_ms = self._held_of(topic), _now_ms()
+        state, now_ms = self._state_of(topic), _now_ms()
         ownership = state.ownership
         if not ownership.admits(origin, event.incarnation, now_ms):
             ownership.on_other_writer(f"the command of {origin}", now_ms)
@@ -277,7 +277,7 @@ class Leases:
         self._renew(topic, state, message.payload, lease, ends_ms)
         return True
 
-    def _admit_will(self, topic: str, state: _Held, payload: bytes) -> bool:
+    def _admit_will(self, topic: str, state: _LeaseState, payload: bytes) -> bool:
         """Return whether to deliver a command's last will. Either way, the lease ends once its publisher is silent."""
         ownership = state.ownership
         if (
@@ -289,37 +289,39 @@ class Leases:
             self._set_timer(topic, state, state.ends_ms)
         return not ownership.is_live(_now_ms()) and ownership.safest in {None, payload}
 
-    def _held_of(self, topic: str) -> _Held:
+    def _state_of(self, topic: str) -> _LeaseState:
         """Return or create the entry of a topic, and mark it as the most recently renewed."""
-        state = self.held.pop(topic, None)
-        if state is None and len(self.held) >= LEASES_MAX:
-            for oldest, old_state in self.held.items():
+        state = self.by_topic.pop(topic, None)
+        if state is None and len(self.by_topic) >= LEASES_MAX:
+            for oldest, old_state in self.by_topic.items():
                 if not (old_state.ownership.is_own or old_state.ownership.claimants):
-                    self.held.pop(oldest).close()
+                    self.by_topic.pop(oldest).close()
                     break
-        state = self.held[topic] = state or _Held()
+        state = self.by_topic[topic] = state or _LeaseState()
         return state
 
-    def _renew(self, topic: str, state: _Held, payload: bytes, lease: Lease, ends_ms: int) -> None:
+    def _renew(
+        self, topic: str, state: _LeaseState, payload: bytes, lease: Lease, ends_ms: int
+    ) -> None:
         state.payload, state.fallback, state.ends_ms = payload, lease.fallback, ends_ms
         # A postponed timer is only set again when it fires, which is cheaper than with each message.
         if state.timer is None or ends_ms < state.timer_ms:
             self._set_timer(topic, state, ends_ms)
 
-    def _set_timer(self, topic: str, state: _Held, at_ms: int) -> None:
+    def _set_timer(self, topic: str, state: _LeaseState, at_ms: int) -> None:
         state.cancel_timer()
         state.timer_ms, delay_s = at_ms, max(1, at_ms - _now_ms()) / 1000
         state.timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer, topic, state)
 
-    def _is_sample(self, topic: str, state: _Held) -> bool:
+    def _is_sample(self, topic: str, state: _LeaseState) -> bool:
         """Return whether a topic is downsampled here, so that its live holder may have published newer messages."""
         ownership = state.ownership
         return ownership.is_live(_now_ms()) and self._is_unread(ownership.holder, topic)
 
-    def _await_next(self, topic: str, state: _Held) -> None:
+    def _await_next(self, topic: str, state: _LeaseState) -> None:
         self._set_timer(topic, state, min(_now_ms() + PAUSE_MS, state.ownership.silent_from_ms))
 
-    def _on_timer(self, topic: str, state: _Held) -> None:
+    def _on_timer(self, topic: str, state: _LeaseState) -> None:
         due_ms = max(state.ends_ms, state.timer_ms)
         if due_ms > _now_ms():
             self._set_timer(topic, state, due_ms)
@@ -329,7 +331,7 @@ class Leases:
         else:  # also after a leased fallback, which may have expired in a client's queue
             self._end(topic, state)
 
-    def _end(self, topic: str, state: _Held) -> None:
+    def _end(self, topic: str, state: _LeaseState) -> None:
         """End a lease with its fallback, or with the safest payload if its owner is gone."""
         ownership, now_ms = state.ownership, _now_ms()
         state.cancel_timer()

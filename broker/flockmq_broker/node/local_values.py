@@ -46,7 +46,7 @@ class LocalValues(Extension):
     TASK: ClassVar[str] = "retained local values"
 
     def __init__(self, device: str, retained: RetainedMap, values: StoredValues) -> None:
-        self._device, self._held, self._values = device, retained, values
+        self._device, self._retained, self._values = device, retained, values
         self._stored: set[str] = set()
         self._expires_ms: dict[str, int] = {}
         """The stored wall-clock expiry time of each value that expires, by topic."""
@@ -62,16 +62,16 @@ class LocalValues(Extension):
                 self._stored.add(topic)
                 continue
             content = value.payload, value.qos, value.properties
-            self._held.merge(topic, RetainedEntry(0, value.clock, self._device, *content))
+            self._retained.merge(topic, RetainedEntry(0, value.clock, self._device, *content))
             self._note_stored(topic, value.expires_ms)
             if value.expires_ms:
                 left_ms = value.expires_ms + step_ms - wall_clock.wall_ms()
                 age_ms = max(0, expiry_ms(value.properties) - left_ms)
-                self._held.schedule_expiry(topic, time.monotonic_ns() - age_ms * MS)
+                self._retained.schedule_expiry(topic, time.monotonic_ns() - age_ms * MS)
 
     def on_changed(self, topic: str) -> None:
         """Store a topic's present value with this turn, or delete the stored one."""
-        entry = self._held.get(topic)
+        entry = self._retained.get(topic)
         self._expires_ms.pop(topic, None)
         if entry is not None and entry.qos and not topic.startswith("local/flockmq/"):
             expires_ms = self._present_expiry_ms(topic)
@@ -100,7 +100,7 @@ class LocalValues(Extension):
 
     def _present_expiry_ms(self, topic: str) -> int:
         """Return when a value expires by the present wall clock; 0 if it does not, or is gone."""
-        expires_ns = self._held.expires_ns(topic)
+        expires_ns = self._retained.expires_ns(topic)
         if expires_ns is None:
             return 0
         return wall_clock.wall_ms() + (expires_ns - time.monotonic_ns()) // MS
@@ -108,7 +108,7 @@ class LocalValues(Extension):
     def _review_expiries(self) -> None:
         """Delete the values that have expired, and store the others again if the wall clock was set."""
         for topic, stored_ms in list(self._expires_ms.items()):
-            is_gone = topic not in self._held
+            is_gone = topic not in self._retained
             if is_gone or abs(self._present_expiry_ms(topic) - stored_ms) > CLOCK_STEP_MS:
                 self.on_changed(topic)
         if not self._expires_ms:

@@ -9,7 +9,7 @@ import pytest
 from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 from flockmq_broker.mesh.ticks import TICK_NS
 from flockmq_broker.mesh.wire.expiry import with_expiry
-from flockmq_broker.node.tick import BUSY_TURNS, HELD_MAX, seconds_to_tick
+from flockmq_broker.node.tick import BUSY_TURNS, DEFERRED_MAX, seconds_to_tick
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 from sim.device import NEVER_NS
@@ -210,12 +210,12 @@ async def test_lost_datagram_ends_the_mute_before_the_tick(row):
 
 
 async def test_tick_comes_early_when_too_much_is_deferred(busy):
-    for number in range(HELD_MAX - 1):
+    for number in range(DEFERRED_MAX - 1):
         busy.a.publish_nowait(f"{UNREAD}-{number}", b"1")
     await relay(busy, "local/nothing", b"1")
     assert not busy.steps
     await relay(busy, UNREAD, b"1")
-    assert len([each for each in busy.steps if each.startswith(UNREAD)]) == HELD_MAX
+    assert len([each for each in busy.steps if each.startswith(UNREAD)]) == DEFERRED_MAX
 
 
 async def test_busy_node_acknowledges_only_after_the_commit(busy):

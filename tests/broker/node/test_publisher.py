@@ -250,7 +250,7 @@ def test_only_a_reading_at_qos_1_with_a_long_expiry_is_sent_reliably(topic, qos,
 @pytest.mark.interpreted
 def test_withholding_a_will_does_not_drop_another_devices_message_with_the_same_clock():
     _, local = publisher()
-    local.leases.held["t"] = None
+    local.leases.by_topic["t"] = None
     local.leases = SimpleNamespace(check_own=lambda *_, **__: False, admit=lambda *_: True)
     clock = local.publish("t", b"1", 1, retained=False, will=1)
     events = [DeliveryEvent(origin, 1, [message(clock, 1)], rebuild=False) for origin in "ab"]

@@ -59,7 +59,7 @@ def counts(*workers):
 
 def held(node):
     """Return how many messages a device holds that nobody has reported as done."""
-    return sum(len(group.held.by_id) for group in node._broker._router.shares._groups.values())
+    return sum(len(group.messages.by_id) for group in node._broker._router.shares._groups.values())
 
 
 def known_members(node):

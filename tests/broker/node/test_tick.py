@@ -30,7 +30,7 @@ def test_delivery_releases_only_deferred_events_of_its_stream_or_its_origins_lat
         tick.hold(each)
     assert [tick.take_before(event("new")) for _ in range(2)] == [held[:1], []]
     assert tick.take_before(event("new", reliable=False)) == held[3:]
-    assert tick.held == held[1:3]
+    assert tick.deferred == held[1:3]
 
 
 def test_node_is_busy_for_one_more_tick_and_flooded_only_in_this_one():

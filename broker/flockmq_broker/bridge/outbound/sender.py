@@ -225,7 +225,7 @@ class OutwardForwarder:
         return f"slowed down by the broker: {self._last_deferral}" if is_slowed else ""
 
     @property
-    def held_up_by(self) -> str:
+    def blocked_by(self) -> str:
         """Describes a refusal that has outlasted several retries, and its remedy; empty if there is none."""
         for topic, refused in self.queue.refused_topics.items():
             is_lasting = refused.pause_ms > SHORT_PAUSE_MS_MAX
@@ -364,7 +364,7 @@ class OutwardForwarder:
         )
         if not message.retained:
             self._send_best_effort(outgoing)
-        elif client is not None and self.queue.free_slots and not self._is_held(message.topic):
+        elif client is not None and self.queue.free_slots and not self._is_held_back(message.topic):
             # At QoS 0 it could be lost with the connection, and the broker would keep the old value.
             self.queue.add(outgoing)
         else:
@@ -643,7 +643,7 @@ class OutwardForwarder:
         return (
             topic in self.queue.retained_topics
             or topic in self._pending
-            or self._is_held(topic)
+            or self._is_held_back(topic)
             or (self._acknowledged is not None and topic in self._acknowledged)
         )
 
@@ -669,7 +669,7 @@ class OutwardForwarder:
 
     # Internals.
 
-    def _is_held(self, topic: str) -> bool:
+    def _is_held_back(self, topic: str) -> bool:
         """Return whether a topic's retained value is held back behind logged messages."""
         return any(topic in backlog.retained for backlog in self._backlogs)
 

@@ -89,7 +89,7 @@ class TopicAccess:
         """Returns whether a topic matches a subscription that is not suspended."""
         self.review: asyncio.Task[None] | None = None
         """Asks the plugins again about what they have `refused`."""
-        self.is_held_up = False
+        self.is_blocked = False
         """Whether the next message waits for that review."""
 
     def also_ask(self, ask: Callable[[str, str], Awaitable[bool]], *, each_message: bool) -> None:
@@ -187,7 +187,7 @@ class TopicAccess:
     @property
     def is_asking(self) -> bool:
         """Whether the plugins are being asked what the client may receive."""
-        return self._asking is not None or self.is_held_up
+        return self._asking is not None or self.is_blocked
 
     def may_receive(
         self, topic_field: bytes, following: Iterable[bytes] = (), *, may_wait: bool = True
@@ -200,7 +200,7 @@ class TopicAccess:
         """
         topic = topic_field[2:].decode()
         if self.refused.filters and not self.is_subscribed(topic):
-            self.is_held_up = self.is_held_up or (may_wait and self.refused.is_in_doubt)
+            self.is_blocked = self.is_blocked or (may_wait and self.refused.is_in_doubt)
             return False
         if answers := self._answers.get((topic, may_wait)):
             return answers.popleft()

@@ -46,7 +46,7 @@ def tcp_state(transport: asyncio.Transport) -> TcpState | None:
     try:
         queued = fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, bytes(4))
         info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-        held_bytes = connection.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO)
+        buffered_bytes = connection.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO)
     except (OSError, ValueError):
         return None
     fields = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
@@ -55,5 +55,5 @@ def tcp_state(transport: asyncio.Transport) -> TcpState | None:
     is_held_back = not in_flight and window_bytes >= segment_bytes and info[0] != _CLOSED
     is_stuck = repeats >= RETRANSMISSIONS or is_held_back
     stuck_bytes = int.from_bytes(queued, sys.byteorder) if is_stuck else 0
-    has_gap = held_bytes > 0 and not unread_bytes(transport)
+    has_gap = buffered_bytes > 0 and not unread_bytes(transport)
     return TcpState(stuck_bytes, data_ms, acknowledged_ms, has_gap)

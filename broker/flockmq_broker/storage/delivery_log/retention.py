@@ -82,7 +82,7 @@ class LogCompactor:
         self._save = save
         self._flush = flush
         self._value_of = value_of
-        self._held_bytes = 0
+        self._frozen_size_bytes = 0
         """The size of the log when its disk became nearly full; 0 while the disk has space."""
 
     async def keep(self) -> None:
@@ -130,8 +130,10 @@ class LogCompactor:
         except OSError:
             return configured
         spare_bytes = disk.f_bavail * disk.f_frsize - FREE_BYTES_MIN
-        self._held_bytes = 0 if spare_bytes > 0 else self._held_bytes or size_bytes
-        return min(configured, max(SMALL_BYTES, self._held_bytes or size_bytes + spare_bytes))
+        self._frozen_size_bytes = 0 if spare_bytes > 0 else self._frozen_size_bytes or size_bytes
+        return min(
+            configured, max(SMALL_BYTES, self._frozen_size_bytes or size_bytes + spare_bytes)
+        )
 
     def _needs_room(self) -> bool:
         return sum(use.needed_bytes for use in self._uses()) > self._log.bytes_max * FULL_PART

@@ -312,7 +312,9 @@ class SharedSubscriptionFleet:
 
     @property
     def held(self):
-        return sum(len(d.group.held.by_id) for d in self.devices if d.up and d.group is not None)
+        return sum(
+            len(d.group.messages.by_id) for d in self.devices if d.up and d.group is not None
+        )
 
 
 def simulate(monkeypatch, story, *args, **options):

@@ -361,7 +361,7 @@ def test_message_that_expires_at_one_device_is_not_held_by_others(run):
         await work(fleet, 10, 0)
         await asyncio.sleep(3)
         for device in fleet.devices:
-            for message in device.group.held.by_id.values():
+            for message in device.group.messages.by_id.values():
                 if message.responsible == device.name:
                     message.flags |= 1 << 8  # expired long ago
         await asyncio.sleep(200)

@@ -115,7 +115,7 @@ def _narrow(
     if not refused.is_in_doubt:
         session.window.keep(lambda topic: topic not in forbidden)
     if session.access is access:  # otherwise the client is still arriving
-        access.is_held_up = False
+        access.is_blocked = False
         session.resend()
         if has_changed:
             router.shares.client_connected(session)  # work queues count their members again

@@ -34,7 +34,6 @@ from flockmq_broker.server.clients.queues.queued_message import (
     now_ms,
 )
 from flockmq_broker.server.clients.shared_subscriptions.filters import split_shared
-from flockmq_broker.server.clients.shared_subscriptions.held_messages import HeldMessages, HeldTotal
 from flockmq_broker.server.clients.shared_subscriptions.members import (
     LEAD,
     MemberHistory,
@@ -62,6 +61,10 @@ from flockmq_broker.server.clients.shared_subscriptions.shared_message import AN
 from flockmq_broker.server.clients.shared_subscriptions.subscription import (
     LATE_S,
     SharedSubscription,
+)
+from flockmq_broker.server.clients.shared_subscriptions.unfinished import (
+    UnfinishedMessages,
+    UnfinishedTotal,
 )
 from flockmq_broker.storage.store.session_journal import StoredMessage
 from flockmq_broker.topics.topic_names import topic_matcher
@@ -131,7 +134,7 @@ class SharedSubscriptions:
         self._device = device
         self._limits = limits
         self._counters = counters
-        self._total = HeldTotal()
+        self._total = UnfinishedTotal()
         self._journal = journal
         self._trie = trie
         self._wrote = wrote
@@ -181,7 +184,7 @@ class SharedSubscriptions:
         group = self._groups[key] = SharedSubscription(
             self._device,
             name,
-            HeldMessages(name, self._total, self._journal),
+            UnfinishedMessages(name, self._total, self._journal),
             self._divisions,
             self._wrote,
             self._report_soon,
@@ -331,20 +334,20 @@ class SharedSubscriptions:
             message.arrived = min(message.arrived, clock)
             group.copied_before = min(group.copied_before, message.arrived)
         group.offer(message, late=late)
-        self._limit_held()
+        self._limit_unfinished()
 
     def drop_waiting(self, topic_field: bytes) -> None:
-        """Drop the held messages with this encoded topic."""
+        """Drop the unfinished messages with this encoded topic."""
         for group in self._groups.values():
             group.drop(
                 [
                     message
-                    for message in group.held.by_id.values()
+                    for message in group.messages.by_id.values()
                     if message.topic_field == topic_field
                 ]
             )
 
-    def _limit_held(self) -> None:
+    def _limit_unfinished(self) -> None:
         limits, total = self._limits, self._total
         while (
             total.messages > limits.shared_messages_max
@@ -355,7 +358,7 @@ class SharedSubscriptions:
                 for group in self._groups.values():
                     group.drop_expired()
                 continue
-            largest = max(self._groups.values(), key=lambda group: group.held.size_bytes)
+            largest = max(self._groups.values(), key=lambda group: group.messages.size_bytes)
             largest.drop_oldest()
             self._count_dropped(largest, 1)
 
@@ -381,16 +384,16 @@ class SharedSubscriptions:
 
     def changes(self) -> list[Change]:
         """Return journal changes that recreate all stored messages."""
-        return [change for group in self._groups.values() for change in group.held.changes()]
+        return [change for group in self._groups.values() for change in group.messages.changes()]
 
     def expiring(self) -> Iterator[list[Change]]:
         """Yield batches of journal changes for the stored messages that expire."""
-        return chain.from_iterable([group.held.expiring() for group in self._groups.values()])
+        return chain.from_iterable([group.messages.expiring() for group in self._groups.values()])
 
     def postpone_expiries(self, last_serial: int, by_ms: int) -> None:
         """Let the stored messages up to a journal serial expire later."""
         for group in self._groups.values():
-            group.held.postpone(last_serial, by_ms)
+            group.messages.postpone(last_serial, by_ms)
 
     # The other devices.
 
@@ -491,7 +494,7 @@ class SharedSubscriptions:
                 message.flags |= expires_flags(reduce_expiry(message.passed_on, waited_ms))
             is_given = (group, message.message_id) in given_ids
             group.offer_moved(message, self._clock(), is_given=is_given)
-            self._limit_held()
+            self._limit_unfinished()
 
     # In the background.
 

@@ -32,12 +32,12 @@ class SharedMessage:
         "check_s",
         "claimed",
         "flags",
-        "held_s",
         "is_local",
         "is_offered",
         "message_id",
         "passed_on",
         "payload",
+        "received_s",
         "reported",
         "responsible",
         "serial",
@@ -70,7 +70,7 @@ class SharedMessage:
         self.attempt = 0  # the number of devices that were chosen and failed to hand it out
         self.was_accepted = False  # whether it has waited for a member, or was sent to one
         self.was_copied = False  # whether this device has sent a copy without claiming it
-        self.held_s = 0.0  # the monotonic time since which this device holds it
+        self.received_s = 0.0  # the monotonic time since which this device holds it
         self.check_s = 0.0  # when to check it again; 0: not planned
         self.serial = 0  # journal serial; 0: not stored
         # The arrival time by this device's hybrid clock, which may differ from the origin's; 0: before the last start.

@@ -41,10 +41,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.server.clients.shared_subscriptions.held_messages import HeldMessages
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.server.clients.shared_subscriptions.notice import Refusal
     from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
+    from flockmq_broker.server.clients.shared_subscriptions.unfinished import UnfinishedMessages
 
 UNCLAIMED_S: Final = 6.0
 """How long another device may take to claim a message. It claims after CLAIM_S, or LATE_S later if the message reached
@@ -83,7 +83,7 @@ class SharedSubscription:
     Args:
         device: This device.
         name: `$share/{name}/{filter}`.
-        held_messages: The store for the subscription's unfinished messages.
+        messages: The store for the subscription's unfinished messages.
         divisions: The devices among which each origin's messages are distributed.
         wrote: Called with each session that has something to write.
         on_done: Called when there is a message to report as done.
@@ -93,13 +93,13 @@ class SharedSubscription:
         self,
         device: str,
         name: str,
-        held_messages: HeldMessages,
+        messages: UnfinishedMessages,
         divisions: Divisions,
         wrote: Callable[[Session | ProgramMember], None],
         on_done: Callable[[], None],
     ) -> None:
         self.name = name
-        self.held = held_messages
+        self.messages = messages
         self.members = MemberRing()
         self.sessions: dict[Session | ProgramMember, int] = {}
         """The members on this device, including absent ones, with their subscription options."""
@@ -155,14 +155,14 @@ class SharedSubscription:
         self.has_lost_rights = False
         self.recheck_refused()
         if not session.clean:
-            self.held.start_storing()
+            self.messages.start_storing()
 
     def remove(self, session: Session | ProgramMember) -> None:
         """Remove a member. It keeps its unacknowledged messages until its connection ends."""
         if self.sessions.pop(session, None) is not None:
             self._round_robin.remove(session)
             if self.sessions:  # with no members left, keep storing: the last one may return
-                self.held.is_stored = any(not member.clean for member in self.sessions)
+                self.messages.is_stored = any(not member.clean for member in self.sessions)
 
     def recheck_refused(self) -> None:
         """Have the next `check` look at the refused messages again, since members or their rights have changed."""
@@ -173,7 +173,7 @@ class SharedSubscription:
         unacknowledged = [name for name, member in self._handed_out.items() if member is session]
         for message_id in reversed(unacknowledged):
             del self._handed_out[message_id]
-            message = self.held.by_id.get(message_id)
+            message = self.messages.by_id.get(message_id)
             if message is None:
                 continue
             if message.responsible == self._device:
@@ -210,16 +210,16 @@ class SharedSubscription:
             self._release("", self.settles_s)
 
     def _on_new_holder(self, holds: int) -> None:
-        """Date all held messages before `holds`, since the new holder may lack them whatever its clock shows."""
+        """Date all unfinished messages before `holds`, since the new holder may lack them whatever its clock shows."""
         self._known_holds.append(holds)
         self.refused.on_new_holder()
         self.recheck_refused()
         self.copied_before = min(self.copied_before, holds - 1)
-        for message in self.held.by_id.values():
+        for message in self.messages.by_id.values():
             message.arrived = min(message.arrived, holds - 1)
 
     def _release(self, device: str, until_s: float) -> None:
-        for message in self.held.by_id.values():
+        for message in self.messages.by_id.values():
             if message.responsible == device and message.message_id not in self._handed_out:
                 message.responsible, message.claimed, message.attempt = UNASSIGNED, 0, 0
                 message.is_offered = False
@@ -237,7 +237,7 @@ class SharedSubscription:
         """
         message_id = message.message_id
         if (
-            message_id in self.held.by_id or self._early.get(message_id) == _DONE
+            message_id in self.messages.by_id or self._early.get(message_id) == _DONE
         ):  # duplicates may follow
             return
         early = self._early.pop(message_id, None)
@@ -245,8 +245,8 @@ class SharedSubscription:
             if self._choose(message) == self._device:
                 self._hand_to_next(message)
             return
-        message.held_s = time.monotonic()
-        self.held.add(message)
+        message.received_s = time.monotonic()
+        self.messages.add(message)
         now_s = time.monotonic()
         if early is not None:
             message.claimed, message.responsible = early
@@ -280,17 +280,17 @@ class SharedSubscription:
         """Restore the messages that were stored before the last start."""
         for message in messages:
             message.was_accepted = True
-            self.held.add(message)
+            self.messages.add(message)
             self._check_at(message, time.monotonic() + LATE_S)
 
     def drop_expired(self) -> None:
         """Drop the messages that have expired, and flockmq's own values that are superseded."""
-        self.drop(list(filter(self.held.note_if_expired, self.held.by_id.values())))
-        self.drop(self.held.obsolete())
+        self.drop(list(filter(self.messages.note_if_expired, self.messages.by_id.values())))
+        self.drop(self.messages.obsolete())
 
     def drop_oldest(self) -> None:
         """Drop the oldest message, since there are too many."""
-        self._forget(next(iter(self.held.by_id)))
+        self._forget(next(iter(self.messages.by_id)))
 
     def _check_at(self, message: SharedMessage, at_s: float) -> None:
         message.check_s = at_s
@@ -327,10 +327,10 @@ class SharedSubscription:
             if (
                 message.responsible != self._device
                 or message_id in self._handed_out
-                or self.held.by_id.get(message_id) is not message  # done elsewhere
+                or self.messages.by_id.get(message_id) is not message  # done elsewhere
             ):
                 self._ready.popleft()
-            elif self.held.note_if_expired(message):
+            elif self.messages.note_if_expired(message):
                 self._ready.popleft()
                 self._finish(message)
             elif self._hand_to_next(message):
@@ -372,7 +372,7 @@ class SharedSubscription:
     def _leave_to_anybody(self, message: SharedMessage, *, is_own: bool) -> None:
         """Mark a message as refused. `is_own` means that this device has refused it."""
         now_s = time.monotonic()
-        message.was_accepted |= now_s > message.held_s + ACCEPTED_S
+        message.was_accepted |= now_s > message.received_s + ACCEPTED_S
         # An unassigned message may be waiting for the reports that are repaired together with it.
         at_s = max(now_s, message.check_s if message.responsible == UNASSIGNED else 0.0)
         message.responsible, message.is_offered, message.attempt = ANYBODY, False, 0
@@ -432,13 +432,13 @@ class SharedSubscription:
             self._on_done()
 
     def _end(self, message_id: MessageId) -> bool:
-        """Drop a message that is done. Returns False if it is not held."""
-        was_held = self._forget(message_id)
+        """Drop a message that is done. Returns False if this device does not have it."""
+        was_present = self._forget(message_id)
         if (
-            not was_held or message_id[1] < self._complete_since
+            not was_present or message_id[1] < self._complete_since
         ):  # it may still arrive, or arrive again
             self._note_early(message_id, _DONE)
-        return was_held
+        return was_present
 
     def _note_early(self, message_id: MessageId, report: tuple[int, str]) -> None:
         self._early[message_id] = report
@@ -446,9 +446,9 @@ class SharedSubscription:
             self._early.popitem(last=False)
 
     def _forget(self, message_id: MessageId) -> bool:
-        """Drop a message. Returns False if it is not held."""
+        """Drop a message. Returns False if this device does not have it."""
         self.refused.remove(message_id)
-        if not self.held.remove(message_id):
+        if not self.messages.remove(message_id):
             return False
         self._unclaimed.pop(message_id, None)
         return True
@@ -461,7 +461,7 @@ class SharedSubscription:
         If this device has sent a copy, it repeats the report. After a partition, the copy may reach a device that has
         joined too late for the first report.
         """
-        message = self.held.by_id.get(message_id)
+        message = self.messages.by_id.get(message_id)
         if message is not None and message.was_copied:
             self._finish(message)
         else:
@@ -472,7 +472,7 @@ class SharedSubscription:
         since = self.members.since(device)
         if clock < since - LEAD:  # stale: the device was without members since then
             return
-        message = self.held.by_id.get(message_id)
+        message = self.messages.by_id.get(message_id)
         if message is None:
             if self._early.get(message_id) != _DONE:
                 self._note_early(message_id, (clock, device))
@@ -488,7 +488,7 @@ class SharedSubscription:
 
     def on_refused(self, message_id: MessageId, device: str, report: Refusal) -> None:
         """Apply a device's report that its members may not read a message, unless another device has claimed it."""
-        message = self.held.by_id.get(message_id)
+        message = self.messages.by_id.get(message_id)
         if message is None:
             if self._early.get(message_id, (0, device))[1] == device:
                 self._note_early(message_id, (0, ANYBODY))
@@ -507,7 +507,7 @@ class SharedSubscription:
         """Record that this device's claims of these messages were sent."""
         for message_id in message_ids:
             if self._is_here(message_id):
-                message = self.held.by_id[message_id]
+                message = self.messages.by_id[message_id]
                 message.claimed = message.reported = clock
 
     def check(self) -> bool:
@@ -523,7 +523,7 @@ class SharedSubscription:
             if not self._checks or self._checks[0][0] > now_s:
                 break
             at_s, message_id = heapq.heappop(self._checks)
-            message = self.held.by_id.get(message_id)
+            message = self.messages.by_id.get(message_id)
             if message is None or message.check_s != at_s or message_id in self._handed_out:
                 continue
             if message.responsible != ANYBODY:
@@ -553,12 +553,12 @@ class SharedSubscription:
         """
         batch: list[tuple[SharedMessage, str]] = []
         waiting = self._replication.waiting(
-            time.monotonic(), filter(self._is_here, self.held.by_id)
+            time.monotonic(), filter(self._is_here, self.messages.by_id)
         )
         while waiting and len(batch) < MOVED_MAX:
             message_id, has_failed = next(iter(waiting.items()))
             if self._is_here(message_id):
-                message = self.held.by_id[message_id]
+                message = self.messages.by_id[message_id]
                 bytes_max -= message.size_bytes
                 if batch and bytes_max < 0:
                     break
@@ -593,7 +593,7 @@ class SharedSubscription:
         Unless the new device claims the message, it is assigned again.
         """
         self.on_taken(message_id, device, clock + 1)
-        message = self.held.by_id.get(message_id)
+        message = self.messages.by_id.get(message_id)
         if message is None or message.responsible != device:
             return
         if device == self._device:
@@ -605,7 +605,7 @@ class SharedSubscription:
 
     def _is_here(self, message_id: MessageId) -> bool:
         """Return whether this device hands out a message that other devices may hold, too."""
-        message = self.held.by_id.get(message_id)
+        message = self.messages.by_id.get(message_id)
         return message is not None and message.responsible == self._device and not message.is_local
 
     def _check(self, message: SharedMessage, now_s: float) -> None:
@@ -629,16 +629,16 @@ class SharedSubscription:
 
     def _check_refused(self, message: SharedMessage, now_s: float) -> bool:
         """Claim, keep or drop a refused message. Return False if topic-access plugins must answer first."""
-        if self.held.note_if_expired(message):
+        if self.messages.note_if_expired(message):
             self._forget(message.message_id)
             return True
         for session in self.sessions:
             if self.is_absent(session):
                 continue
             following = (
-                self.held.by_id[message_id]
+                self.messages.by_id[message_id]
                 for _, message_id in self._checks
-                if message_id in self.held.by_id
+                if message_id in self.messages.by_id
             )
             may_read = _may_read(session, message, following)
             if may_read is None:
@@ -677,17 +677,17 @@ class SharedSubscription:
     @property
     def is_empty(self) -> bool:
         """Whether the subscription has no message left to hold or report."""
-        return not self.held.by_id and not self.done
+        return not self.messages.by_id and not self.done
 
     @property
     def unfinished(self) -> int:
         """The number of messages that the subscription holds."""
-        return len(self.held.by_id)
+        return len(self.messages.by_id)
 
     @property
     def has_local_messages(self) -> bool:
         """Whether a message waits that no other device can take over."""
-        return any(message.is_local for message in self.held.by_id.values())
+        return any(message.is_local for message in self.messages.by_id.values())
 
     def only_here(self, since: int, bytes_max: int) -> list[SharedMessage]:
         """Return messages that arrived before `since`, may leave this device, and are with no local member.
@@ -695,7 +695,7 @@ class SharedSubscription:
         The result has at most `bytes_max`, but at least one message if there is any.
         """
         batch: list[SharedMessage] = []
-        for message_id, message in self.held.by_id.items():
+        for message_id, message in self.messages.by_id.items():
             if message.arrived < since and not (message.is_local or message_id in self._handed_out):
                 bytes_max -= message.size_bytes
                 if batch and (bytes_max < 0 or len(batch) == MOVED_MAX):
@@ -705,7 +705,7 @@ class SharedSubscription:
 
     def drop(self, messages: Iterable[SharedMessage] | None = None) -> None:
         """Drop these messages, or all messages, except those that a local member is processing."""
-        for message in list(self.held.by_id.values()) if messages is None else messages:
+        for message in list(self.messages.by_id.values()) if messages is None else messages:
             if message.message_id not in self._handed_out:
                 self._forget(message.message_id)
 

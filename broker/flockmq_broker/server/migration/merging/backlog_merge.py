@@ -70,7 +70,7 @@ class BacklogMerge:
         *,
         is_repeated: bool,
     ) -> None:
-        self._host, self._held, self._fetched = host, owned, fetched
+        self._host, self._owned, self._fetched = host, owned, fetched
         owned.tracker.note_filled()
         own, gaps = owned.tracker.history, request.merge.gaps if request.merge else ()
         self._is_repair, self._other_history = bool(gaps), other
@@ -97,7 +97,7 @@ class BacklogMerge:
 
     async def run(self) -> None:
         """Merge the fetched session, and close its log reader."""
-        host, owned, state = self._host, self._held, self._fetched.state
+        host, owned, state = self._host, self._owned, self._fetched.state
         host.router.pause(owned.session)
         try:
             if not self._is_repair:
@@ -124,13 +124,13 @@ class BacklogMerge:
 
     def _add_filters(self) -> None:
         try:
-            add_filters(self._host, self._held, self._fetched.filters, self._fetched.state.epoch)
+            add_filters(self._host, self._owned, self._fetched.filters, self._fetched.state.epoch)
         except MigrationError:
-            self._host.lose(self._held.session.client_id, 0, LossCause.SUBSCRIPTIONS_LEFT)
+            self._host.lose(self._owned.session.client_id, 0, LossCause.SUBSCRIPTIONS_LEFT)
 
     def _remove_ended_filters(self) -> None:
         """Remove the subscriptions that the client has ended in the other session."""
-        session, history = self._held.session, self._held.tracker.history
+        session, history = self._owned.session, self._owned.tracker.history
         for topic_filter in list(session.subscriptions):
             if (epoch := history.ended_in(self._other_history, topic_filter)) is not None:
                 subscriptions.unsubscribe(self._host.router, session, topic_filter)
@@ -144,7 +144,7 @@ class BacklogMerge:
             await self._settle()
             vector = self._host.vector()
             # A session may have queued messages that are older than its history, as from a replica of release 0.4.0.
-            queued = set(self._held.tracker.global_ids.by_serial.values())
+            queued = set(self._owned.tracker.global_ids.by_serial.values())
             for entry in entries:
                 value = self._host.mesh.retained.get(entry.topic)
                 is_current = value is not None and value.payload == entry.payload
@@ -167,7 +167,7 @@ class BacklogMerge:
 
     async def _settle(self) -> None:
         await self._host.catch_up_to({}, CALL_S)
-        if not self._held.is_owned:
+        if not self._owned.is_owned:
             raise MigrationError("the session has ended or moved during the merge")
 
     async def _rewrite_backlog(self) -> None:
@@ -176,7 +176,7 @@ class BacklogMerge:
         No `await` may come between the replacement and `on_merged`. A progress report would compare the old checkpoints
         with the new reader's position, and the replica would drop messages that still wait.
         """
-        log, backlogs, session = self._host.log, self._host.router.backlogs, self._held.session
+        log, backlogs, session = self._host.log, self._host.router.backlogs, self._owned.session
         merged = log.open(ReaderKind.ARRIVING, f"merged {self._fetched.reader.name}", stored=False)
         try:
             own = _Cursor(backlogs.reader_of(session))
@@ -208,13 +208,13 @@ class BacklogMerge:
 
     async def _protect_own_copies(self) -> None:
         """Show the selection all waiting messages. The head comes last, since messages move there from the log."""
-        if (reader := self._held.session.reader) is not None:
+        if (reader := self._owned.session.reader) is not None:
             own = _Cursor(reader)
             while own.has_more:
                 for entry in await own.read():
                     self._selection.protect_own_copy(entry)
                 await self._settle()
-        for message in backlog_head(self._held):
+        for message in backlog_head(self._owned):
             self._selection.protect_own_copy(message.as_entry())
 
     def _repeat_current_values(self) -> None:
@@ -227,7 +227,7 @@ class BacklogMerge:
         }
         for entry in host.reconciled.entries(values):
             if is_transferable(entry.topic):
-                host.log.append([host.router.backlogs.reader_of(self._held.session)], entry)
+                host.log.append([host.router.backlogs.reader_of(self._owned.session)], entry)
 
 
 def _clock(entry: LogEntry) -> int:

@@ -274,8 +274,8 @@ class ReplicaHolder:
             c for c in self.replicas.values() if c.ends_s is not None and c.ends_s <= now_s
         ]:
             record = replica.record
-            is_held = self._directory.is_listed(record.holder, record.key, record.line)
-            if not is_held or record.holder not in self._host.linked:
+            is_listed = self._directory.is_listed(record.holder, record.key, record.line)
+            if not is_listed or record.holder not in self._host.linked:
                 if replica.waiting:
                     self._host.lose(
                         record.name, replica.waiting, LossCause.EXPIRED, replica.reader.since_ms

@@ -61,9 +61,9 @@ class TransferSource:
         While the device shuts down, its own sessions must be fetched from the replica holder instead.
         """
         self._replica_holder.expire()
-        is_held = line in self._owner.lineages and not self._owner.is_leaving
+        is_owned = line in self._owner.lineages and not self._owner.is_leaving
         return (
-            is_held
+            is_owned
             or line in self._replica_holder.replicas
             or line in self._replica_holder.fetching
         )

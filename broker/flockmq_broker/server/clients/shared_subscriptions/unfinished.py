@@ -23,14 +23,14 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.store.session_journal import Change, SessionJournal
 
 
-class HeldTotal:
+class UnfinishedTotal:
     """Counts the unfinished messages of all shared subscriptions of one broker."""
 
     def __init__(self) -> None:
         self.messages = self.size_bytes = 0
 
 
-class HeldMessages:
+class UnfinishedMessages:
     """The unfinished messages of one shared subscription. The registry limits their total.
 
     Args:
@@ -39,7 +39,7 @@ class HeldMessages:
         journal: Stores the messages if a member has a persistent session.
     """
 
-    def __init__(self, name: str, total: HeldTotal, journal: SessionJournal) -> None:
+    def __init__(self, name: str, total: UnfinishedTotal, journal: SessionJournal) -> None:
         self.by_id: dict[MessageId, SharedMessage] = {}
         """The messages, oldest first. Only `add` and `remove` change this table."""
         self.size_bytes = 0
@@ -62,7 +62,7 @@ class HeldMessages:
             self._store(message)
 
     def remove(self, message_id: MessageId) -> bool:
-        """Drop a message, also from the journal. Return False if it is not held."""
+        """Drop a message, also from the journal. Return False if this device does not have it."""
         message = self.by_id.pop(message_id, None)
         if message is None:
             return False
@@ -83,10 +83,10 @@ class HeldMessages:
         return True
 
     def obsolete(self) -> list[SharedMessage]:
-        """Return those of flockmq's own messages that have expired, or that a later held one supersedes."""
+        """Return those of flockmq's own messages that have expired, or that a later one supersedes."""
         messages, now_s = list(self.by_id.values()), time.monotonic()
         queue = [
-            (message.topic_field[2:].decode(), message.payload, now_s - message.held_s)
+            (message.topic_field[2:].decode(), message.payload, now_s - message.received_s)
             for message in messages
         ]
         return [messages[index] for index in sorted(find_obsolete(queue))]
@@ -98,7 +98,7 @@ class HeldMessages:
                 message.flags = shift_expiry(message.flags, by_ms)
 
     def start_storing(self) -> None:
-        """Store the held messages, and all that follow."""
+        """Store the unfinished messages, and all that follow."""
         if not self.is_stored:
             self.is_stored = True
             for message in self.by_id.values():
