@@ -35,13 +35,13 @@ class HangDetector:
 
     def __init__(self, restart_after_s: float, start_s: float, now_s: float) -> None:
         self._restart_after_s, self._start_s = restart_after_s, start_s
-        self._listening_since_s = self._recorded_s = self._heard_s = now_s
+        self._listening_since_s = self._recorded_s = self._last_seen_s = now_s
 
     def why_hanging(self, activity: Activity) -> str:
         """Return the reason to restart the agent, or an empty string."""
         now_s = activity.at_s
         if now_s - self._recorded_s > FRESH_S:
-            self._listening_since_s = self._heard_s = now_s
+            self._listening_since_s = self._last_seen_s = now_s
         self._recorded_s = max(self._recorded_s, now_s)
         heartbeats = {
             name: heartbeat
@@ -53,8 +53,8 @@ class HangDetector:
             if heartbeat.is_lost and silent_s > self._restart_after_s:
                 return f"the agent {name} has sent no heartbeat for {silent_s:.0f} s"
         if heartbeats:
-            self._heard_s = now_s
-        elif now_s - self._heard_s > self._start_s:
+            self._last_seen_s = now_s
+        elif now_s - self._last_seen_s > self._start_s:
             return f"the agent has sent no heartbeat within start_s = {self._start_s:g} of [agent]"
         return ""
 

@@ -45,7 +45,7 @@ class _Value(NamedTuple):
     payload: bytes
     origin: str
     """The publishing device; empty if the value was retained before the page was opened."""
-    heard_ns: int
+    received_ns: int
     """Arrival time; 0 if the value arrived before the page was opened."""
     retained: bool
 
@@ -154,7 +154,7 @@ class TopicTree:
     def live_payload(self, topic: str) -> bytes | None:
         """Return the payload that has just arrived on a topic without being retained; None if there is none."""
         value = self._transient.get(topic)
-        return value.payload if value and self._clock() - value.heard_ns <= LIVE_NS else None
+        return value.payload if value and self._clock() - value.received_ns <= LIVE_NS else None
 
     # Internals.
 
@@ -252,7 +252,7 @@ class TopicTree:
         until_ns = self._clock() - int(VALUE_S * 1e9)
         while self._transient:
             topic, value = next(iter(self._transient.items()))
-            if value.heard_ns > until_ns:
+            if value.received_ns > until_ns:
                 break
             self._forget_transient(topic)
         if self._removed:
@@ -275,7 +275,7 @@ class TopicTree:
         return {**self._describe(value), "text": text}
 
     def _describe(self, value: _Value) -> dict[str, Any]:
-        age_ms = (self._clock() - value.heard_ns) // 1_000_000 if value.heard_ns else None
+        age_ms = (self._clock() - value.received_ns) // 1_000_000 if value.received_ns else None
         return {"bytes": len(value.payload), "age": age_ms}
 
 

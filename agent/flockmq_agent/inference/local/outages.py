@@ -21,14 +21,14 @@ class Outages:
 
     def __init__(self) -> None:
         self.pause_max_ns = STATE_AGE_MAX_MS * 1_000_000
-        self._heard_ns: int | None = None
+        self._received_ns: int | None = None
         self._intervals_ns: deque[int] = deque(maxlen=INTERVALS)
         self._unbroken = 0
         """How many of the newest intervals came after the last outage."""
 
     def note(self, now_ns: int) -> int:
         """Record a reading. If that reveals an outage, return the number of readings after it; otherwise 0."""
-        before_ns, self._heard_ns = self._heard_ns, now_ns
+        before_ns, self._received_ns = self._received_ns, now_ns
         if before_ns is None:
             return 0
         intervals_ns = self._intervals_ns
@@ -44,9 +44,9 @@ class Outages:
 
     def is_lasting(self, now_ns: int) -> bool:
         """Return whether the pause since the last reading is an outage already."""
-        if self._heard_ns is None or not self._intervals_ns:
+        if self._received_ns is None or not self._intervals_ns:
             return False
-        return now_ns - self._heard_ns > self.limit_ns()
+        return now_ns - self._received_ns > self.limit_ns()
 
     def limit_ns(self) -> int:
         """Return the longest pause that is not an outage, as far as the readings so far tell."""

@@ -46,7 +46,7 @@ class ReadingQueue:
         self._restart = restart
         self._entries: deque[_Entry] = deque()
         self._bytes = 0
-        self._heard_ns: int | None = None
+        self._received_ns: int | None = None
         self._has_paused = self._has_dropped = False
         """Whether the next entry to be added follows a pause, and whether the next to be taken follows a drop."""
         self._pauses_in_row = 0
@@ -62,7 +62,7 @@ class ReadingQueue:
 
     def note_reading(self, now_ns: int) -> None:
         """Record a reading's arrival time to detect long pauses, whether or not the reading is queued."""
-        before_ns, self._heard_ns = self._heard_ns, now_ns
+        before_ns, self._received_ns = self._received_ns, now_ns
         if before_ns is not None and now_ns - before_ns > self._limits.state_age_max_ms * 1_000_000:
             self._has_paused = True
             self._pauses_in_row += 1

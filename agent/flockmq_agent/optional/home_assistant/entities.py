@@ -90,24 +90,24 @@ class DeviceEntities:
                 return has_changed
             self._next_scan_ns = now_ns + FULL_SCAN_INTERVAL_NS
         others: dict[str, tuple[MeasuredValue, int]] = {}
-        for value, heard_ns in values_of(world, self._device):
+        for value, received_ns in values_of(world, self._device):
             if value.key in self._values or len(self._values) < VALUES_MAX:
-                has_changed |= self._use(value, heard_ns)
+                has_changed |= self._use(value, received_ns)
             else:
-                others[value.key] = value, heard_ns
-        for key, (value, heard_ns) in others.items():
-            if self._waiting.get(key, heard_ns) == heard_ns:
+                others[value.key] = value, received_ns
+        for key, (value, received_ns) in others.items():
+            if self._waiting.get(key, received_ns) == received_ns:
                 continue  # received only once so far
             if self._slots.stays_until(self._slots.eviction_candidate()) >= now_ns:
                 break  # all slots are in active use
-            has_changed |= self._use(value, heard_ns)
-        self._waiting = {key: heard_ns for key, (_, heard_ns) in others.items()}
+            has_changed |= self._use(value, received_ns)
+        self._waiting = {key: received_ns for key, (_, received_ns) in others.items()}
         return has_changed
 
-    def _use(self, value: MeasuredValue, heard_ns: int) -> bool:
+    def _use(self, value: MeasuredValue, received_ns: int) -> bool:
         """Give a value a slot, or refresh its slot. Return whether its entity has changed."""
         key, previous = value.key, self._values.get(value.key)
-        evicted = self._slots.use(key, heard_ns)
+        evicted = self._slots.use(key, received_ns)
         if evicted is not None:
             self._evicted.append(self._values.pop(evicted))
             del self._kinds[evicted]

@@ -61,7 +61,7 @@ class RemoteSiteView:
         self._began_ns = 0
         self._returned_ns = 0
         """When heartbeats resumed after a silence."""
-        self._heard_ns = 0
+        self._last_seen_ns = 0
         """When the newest heartbeat arrived; 0: none yet."""
         self._written_ms = 0
         """When the site's summary was written, by the fleet's time; 0: there is none."""
@@ -75,25 +75,25 @@ class RemoteSiteView:
 
     def shown_ns(self, now_ns: int) -> int:
         """Return the monotonic time that the snapshot represents. It stays frozen while the site is silent."""
-        is_silent = self._heard_ns and now_ns - self._heard_ns > PAUSE_NS
-        return self._heard_ns if is_silent else now_ns
+        is_silent = self._last_seen_ns and now_ns - self._last_seen_ns > PAUSE_NS
+        return self._last_seen_ns if is_silent else now_ns
 
     def silent_since_ms(self, now_ns: int) -> int | None:
-        """Return when the site was last heard, in monotonic milliseconds; None if it is not silent.
+        """Return when the site was last seen, in monotonic milliseconds; None if it is not silent.
 
         0 means never. The time of the site's summary, which the broker retains, counts as well as the last heartbeat.
         """
-        if now_ns - max(self._heard_ns, self._began_ns) <= SILENT_NS:
+        if now_ns - max(self._last_seen_ns, self._began_ns) <= SILENT_NS:
             return None
         written_ms = 0
         if self._written_ms:
             written_ms = now_ns // MS - (wall_ms_of(self._clock()) - self._written_ms)
-        return max(self._heard_ns // MS, written_ms)
+        return max(self._last_seen_ns // MS, written_ms)
 
     def is_complete(self, now_ns: int) -> bool:
         """Return whether heartbeats have been arriving for long enough to know all of the site's devices."""
-        is_heard = self._next is None and now_ns - self._heard_ns <= PAUSE_NS
-        return is_heard and now_ns - self._returned_ns >= COMPLETE_NS
+        is_live = self._next is None and now_ns - self._last_seen_ns <= PAUSE_NS
+        return is_live and now_ns - self._returned_ns >= COMPLETE_NS
 
     # The `BrokerNode` interface of a page.
 
@@ -123,13 +123,13 @@ class RemoteSiteView:
         self._began_ns = self._now_ns()
         self._next = World(self.name, "")
         self._halls = Halls(self._next)
-        if not self._heard_ns:
+        if not self._last_seen_ns:
             self._world = self._next
 
     def receive(self, messages: list[SiteMessage]) -> None:
         """Apply messages from the remote site, and pass them on to subscribers."""
         now_ns, batch = self._now_ns(), []
-        is_heard = False
+        is_live = False
         for topic, payload, _ in messages:
             if topic == summary_topic(self.name):
                 summary = decode_summary(payload)
@@ -139,12 +139,12 @@ class RemoteSiteView:
             if kind == "model":
                 # The manifests on `model/` are addressed to the site, and may be older than what its devices report.
                 continue
-            is_heard = is_heard or kind == "heartbeat"
+            is_live = is_live or kind == "heartbeat"
             self.received += 1
             origin = parse(topic).get("device", "")
             is_state = _is_state(topic, payload)
             batch.append(Delivered(origin, 0, self.received, 0, topic, payload, is_state, False))  # noqa: FBT003 - `Delivered` is built by position, as in the mesh
-        if is_heard:
+        if is_live:
             self._note_heartbeat(now_ns)
         self._halls.hear(batch)
         (self._next or self._world).apply_batch(batch, now_ns)
@@ -155,10 +155,10 @@ class RemoteSiteView:
         if self._next is not None:
             self._world, self._next = self._next, None
             self._returned_ns = now_ns
-        elif now_ns - self._heard_ns > PAUSE_NS:
+        elif now_ns - self._last_seen_ns > PAUSE_NS:
             self._returned_ns = now_ns
-            self._world.liveness.exclude_pause(now_ns - self._heard_ns, now_ns)
-        self._heard_ns = now_ns
+            self._world.liveness.exclude_pause(now_ns - self._last_seen_ns, now_ns)
+        self._last_seen_ns = now_ns
 
     def expire(self, now_ns: int) -> None:
         """Remove expired entries from the world."""

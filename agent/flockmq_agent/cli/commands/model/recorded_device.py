@@ -117,7 +117,7 @@ class RecordedDevice:
         """Whether each reading runs the model, even if several have the same time."""
         self._continued: set[ValueFields] = set()
         """The inputs of the streaming versions whose next inference continues their last."""
-        self._heard_ns = 0
+        self._received_ns = 0
         self._uses_floor = fields.floor is not None
         self._matchers = [
             [topic_names.topic_matcher(path.topic_filter(site)) for path in inputs.paths]
@@ -203,9 +203,9 @@ class RecordedDevice:
         ]
         values = readings[0]
         if values:
-            if self._now_ns - self._heard_ns > self._model.state_age_max_ms * 1_000_000:
+            if self._now_ns - self._received_ns > self._model.state_age_max_ms * 1_000_000:
                 self._continued.clear()
-            self._heard_ns = self._now_ns
+            self._received_ns = self._now_ns
         runs = any(message.topic != self._results_topic for message in values)
         are_due = [
             fields.hear(messages, world.snapshot(), self._now_ns)

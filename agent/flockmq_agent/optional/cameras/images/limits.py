@@ -33,5 +33,5 @@ LIVE_ANSWER_BYTES_MAX: Final = 2 * LIVE_SENT_BYTES_MAX + 64 * 1024
 """Maximum size of such a frame with its objects and its geometry, which has up to 3,000 points of 19 bytes."""
 LIVE_CALL_S: Final = 3.0
 """Time-out for a live frame of another device; a frame takes a second at 400 kbit/s."""
-HEARD_MAX: Final = 64
+CACHED_IMAGES_MAX: Final = 64
 """Maximum cameras of other devices whose newest image is cached for the page: 2 MB."""

@@ -15,7 +15,7 @@ import msgspec
 
 from flockmq_agent.core.interfaces.images import SensorView  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.optional.cameras.images.limits import (
-    HEARD_MAX,
+    CACHED_IMAGES_MAX,
     LIVE_ANSWER_BYTES_MAX,
     LIVE_CALL_S,
     LIVE_FRACTION_MAX,
@@ -58,14 +58,14 @@ class LiveFrames:
 
     def __init__(self) -> None:
         self._views: dict[Hashable, _SharedView] = {}
-        """The last frame of at most HEARD_MAX views, the least recently used first."""
+        """The last frame of at most CACHED_IMAGES_MAX views, the least recently used first."""
 
     async def get(
         self, key: Hashable, make: Callable[[LiveFrame | None], Awaitable[LiveFrame | None]]
     ) -> LiveFrame | None:
         """Return the present frame of a view. If a new one is due, it is made by `make`, which gets the last one."""
         view = self._views[key] = self._views.pop(key, _SharedView())
-        if len(self._views) > HEARD_MAX:
+        if len(self._views) > CACHED_IMAGES_MAX:
             del self._views[next(iter(self._views))]
         async with view.making:
             began_s = time.monotonic()

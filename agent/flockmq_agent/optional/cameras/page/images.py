@@ -26,7 +26,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.client import client_of
 from flockmq_agent.http.page.requests import check_reader, read_query
 from flockmq_agent.optional.cameras.images.limits import (
-    HEARD_MAX,
+    CACHED_IMAGES_MAX,
     SENT_BYTES_MAX,
     SENT_SIDE_MAX,
     SIDE_MAX,
@@ -51,7 +51,7 @@ _JPEG: Final = b"\xff\xd8"
 
 class _ReceivedImage(NamedTuple):
     jpeg: bytes
-    heard_ns: int
+    received_ns: int
 
 
 class _CameraQuery(LiveRequest, frozen=True, kw_only=True):
@@ -145,20 +145,24 @@ class ImageRoutes(Part):
 
     def _received_image(self, device: str, sensor: str) -> bytes:
         """Return the last image that another device has published. Raises web.HTTPNotFound."""
-        heard = self._received.get((device, sensor))
-        if heard is None:
+        received_image = self._received.get((device, sensor))
+        if received_image is None:
             raise web.HTTPNotFound(
                 text=f'{device} has published no picture of {sensor}; for that, the camera needs pictures = "fleet"\n'
             )
-        return heard.jpeg
+        return received_image.jpeg
 
     async def _list(self, request: web.Request) -> web.Response:
         """List the cameras and the stored images that the client may see."""
         check_reader(client_of(request))
         now_ns, own = time.monotonic_ns(), self._own
         cameras: list[dict[str, Any]] = [
-            {"device": device, "sensor": sensor, "age": (now_ns - heard.heard_ns) // 1_000_000}
-            for (device, sensor), heard in self._received.items()
+            {
+                "device": device,
+                "sensor": sensor,
+                "age": (now_ns - received_image.received_ns) // 1_000_000,
+            }
+            for (device, sensor), received_image in self._received.items()
         ]
         stored_images: list[dict[str, Any]] = []
         if own is not None:
@@ -215,7 +219,7 @@ class ImageRoutes(Part):
             key = ids["device"], ids["sensor"]
             self._received.pop(key, None)
             self._received[key] = _ReceivedImage(jpeg, time.monotonic_ns())
-            if len(self._received) > HEARD_MAX:
+            if len(self._received) > CACHED_IMAGES_MAX:
                 del self._received[next(iter(self._received))]
 
 

@@ -40,7 +40,7 @@ class Requires:
         self._scanning: set[str] = set()
         """The entries that have named an observer, in any frame. No reading satisfies them."""
         self._first_read_ns: dict[str, int] = {}
-        self._heard: set[str] = set()
+        self._once_satisfied: set[str] = set()
         """The entries that have been satisfied at some time."""
 
     def sources(self, basis: FloorBasis, now_ns: int) -> NamedSources:
@@ -76,12 +76,12 @@ class Requires:
             if (published_ns := complete_ns(reading)) is not None:
                 at_ns, evidence = published_ns + self._age_ns, (f"the reading {name}", published_ns)
         if at_ns > now_ns:
-            self._heard.add(name)
+            self._once_satisfied.add(name)
         if name not in self._scanning and self._world.readings.failures.is_failing(
             (device, id_for(sensor))
         ):
             return Deadline(at_ns, f"the reading {name} has NaN or infinity", *evidence)
-        if name in self._heard:
+        if name in self._once_satisfied:
             return Deadline(at_ns, f"no scan has come from {name} for {self._age_ms} ms", *evidence)
         where = "" if self._frame is None else f' in the frame "{self._frame}"'
         return Deadline(

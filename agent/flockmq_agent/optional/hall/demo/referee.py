@@ -138,7 +138,7 @@ class Referee:
 
     def _scans(self, robot: str, since_s: float, *, without: str) -> list[Scan]:
         """Return the scans that a robot may have been told of from a time on."""
-        heard = self.timeline.heard_s[robot]
+        heard = self.timeline.received_s[robot]
         observers = sorted(name for name in heard if name != without and heard[name][-1] >= since_s)
         return [scan for name in observers for scan in self.timeline.scans_since(name, since_s)]
 
@@ -162,11 +162,11 @@ class Referee:
     ) -> Iterator[tuple[str, float]]:
         """Yield the invariant and the allowed speed for each person of whom a robot must know."""
         timeline, now_s, poses = self.timeline, own[-1].at_s, [scan.view.pose for scan in own]
-        for observer, heard_s in timeline.heard_s[robot].items():
-            is_lost = heard_s[-1] < since_s
-            last_s = heard_s[-1] if is_lost else now_s
+        for observer, received_s in timeline.received_s[robot].items():
+            is_lost = received_s[-1] < since_s
+            last_s = received_s[-1] if is_lost else now_s
             first_s = timeline.settled_s(timeline.settled_s(last_s)) - GAP_S if is_lost else since_s
-            if not _is_unbroken(heard_s, first_s, last_s):
+            if not _is_unbroken(received_s, first_s, last_s):
                 continue
             scans = [
                 scan

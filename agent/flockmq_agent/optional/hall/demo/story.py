@@ -229,7 +229,7 @@ class Story:
 
     def _has_recovered(self) -> Callable[[], bool]:
         """Return the condition that each robot has heard both cameras from now on, and has then had full speed."""
-        began_s, heard, waiting = time.monotonic(), self._referee.timeline.heard_s, set(ROBOTS)
+        began_s, heard, waiting = time.monotonic(), self._referee.timeline.received_s, set(ROBOTS)
 
         def has_recovered() -> bool:
             for name in self._at_full_speed():

@@ -36,7 +36,7 @@ class Timeline:
     def __init__(self) -> None:
         self.scans: dict[str, deque[Scan]] = defaultdict(lambda: deque(maxlen=ENTRIES_MAX))
         """By device."""
-        self.heard_s: dict[str, dict[str, deque[float]]] = defaultdict(dict)
+        self.received_s: dict[str, dict[str, deque[float]]] = defaultdict(dict)
         """By robot and observing device: when reports have arrived since the robot's start."""
         self._echoes: dict[str, deque[tuple[float, float]]] = defaultdict(
             lambda: deque(maxlen=ENTRIES_MAX)
@@ -45,7 +45,7 @@ class Timeline:
 
     def on_report(self, robot: str, observer: str, at_s: float) -> None:
         """Note that a report has reached a robot."""
-        self.heard_s[robot].setdefault(observer, deque(maxlen=ENTRIES_MAX)).append(at_s)
+        self.received_s[robot].setdefault(observer, deque(maxlen=ENTRIES_MAX)).append(at_s)
 
     def on_echo(self, device: str, sent_s: float, at_s: float) -> None:
         """Note that a device has returned an echo."""
@@ -54,7 +54,7 @@ class Timeline:
     def on_end(self, device: str, at_s: float) -> None:
         """Note that a device is down, and so holds nothing up."""
         self.on_echo(device, math.inf, at_s)
-        self.heard_s.pop(device, None)
+        self.received_s.pop(device, None)
 
     def settled_s(self, at_s: float, *devices: str) -> float:
         """Return a time from before which nothing was still waiting at `at_s`, in these devices or else in any."""
