@@ -545,7 +545,8 @@ REBUILD_STALLED_MS: Final = 4_500
 enough to repeat a lost request, which waits for REBUILD_RETRY_MS and then for the next digest."""
 REBUILD_REQUESTS_MAX: Final = 15
 """Requests for the history of one stream. Without a limit, bundles that logs drop meanwhile would be requested for
-ever. A bundle in three parts takes nine requests through a hub that loses every third frame and reorders the others."""
+ever. A bundle in three fragments takes nine requests through a hub that loses every third frame and reorders the
+others."""
 MISSED_EVENT_MS: Final = 1_000
 """The age from which a requested obstacle event counts as part of a backlog. It is twice the time that a broadcast tree
 needs to route around a silent link."""

@@ -42,8 +42,8 @@ from flockmq_broker.mesh.wire.control import (
     decode_control,
     encode_control,
 )
+from flockmq_broker.mesh.wire.fragments import FRAGMENT_BYTES, FRAGMENTS_MAX, split_record
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY
-from flockmq_broker.mesh.wire.parts import PART_BYTES, PARTS_MAX, split_record
 from flockmq_broker.mesh.wire.tags import with_tag
 
 NOW_NS = 10**12
@@ -183,10 +183,12 @@ class HostileNeighbour:
         return frame.encode_bundle(head, body, remaining_ms, random.choice((0, 3, 255)), kind)
 
     def large_record(self):
-        """Return a record to be sent in parts: one or two, the maximum number, or one more."""
+        """Return a record to be sent in fragments: one or two, the maximum number, or one more."""
         bundle = self.bundle()
-        parts = self.random.choice((1, 2, PARTS_MAX, PARTS_MAX + 1))
-        return (bundle * (parts * PART_BYTES // len(bundle) + 1))[: parts * PART_BYTES]
+        fragments = self.random.choice((1, 2, FRAGMENTS_MAX, FRAGMENTS_MAX + 1))
+        return (bundle * (fragments * FRAGMENT_BYTES // len(bundle) + 1))[
+            : fragments * FRAGMENT_BYTES
+        ]
 
     def record(self):
         """Return a record of any kind except hello, some of them damaged, or one of the selected kind."""

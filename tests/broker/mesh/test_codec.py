@@ -24,8 +24,8 @@ from flockmq_broker.mesh.wire.bundle import (
     message_of,
 )
 from flockmq_broker.mesh.wire.control import Digest, Hello, decode_control, encode_control
+from flockmq_broker.mesh.wire.fragments import FRAGMENTS_MAX, FragmentAssembler, split_record
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
-from flockmq_broker.mesh.wire.parts import PARTS_MAX, PartAssembler, split_record
 from tests.broker.mesh.hostile_neighbour import HostileNeighbour
 from tests.broker.mesh.strategies import headers, ids
 
@@ -67,7 +67,7 @@ def test_any_record_of_a_hostile_neighbour_is_decoded_or_rejected(seed):
             elif kind == frame.CREDIT:
                 frame.decode_credit(body)
             elif kind == frame.PART:
-                PartAssembler().add(body)
+                FragmentAssembler().add(body)
         except (InvalidFrameError, InvalidBundleError):
             pass
 
@@ -187,38 +187,38 @@ def test_invalid_frame_is_rejected(broken, reason):
 
 
 @given(st.integers(60_000, 500_000), st.integers(0, 2**32 - 1))
-def test_large_record_is_reassembled_from_parts(size, number):
+def test_large_record_is_reassembled_from_fragments(size, number):
     body = Random(size).randbytes(size)
-    parts = split_record(frame.encode_record(frame.BUNDLE, body), number)
-    assembly = PartAssembler()
+    fragments = split_record(frame.encode_record(frame.BUNDLE, body), number)
+    assembly = FragmentAssembler()
     whole = None
-    for part in parts:
+    for fragment in fragments:
         assert whole is None
-        ((_, data),) = frame.decode_frame(frame.encode_frame([part]))
+        ((_, data),) = frame.decode_frame(frame.encode_frame([fragment]))
         whole = assembly.add(data)
     assert whole == (frame.BUNDLE, body)
 
 
-def test_record_with_missing_part_is_not_returned():
-    parts = split_record(frame.encode_record(frame.BUNDLE, bytes(200_000)), 7)
-    assembly = PartAssembler()
-    data = [frame.decode_frame(frame.encode_frame([part]))[0][1] for part in parts]
-    assert [assembly.add(part) for part in (data[0], *data[2:])] == [None] * (len(data) - 1)
+def test_record_with_missing_fragment_is_not_returned():
+    fragments = split_record(frame.encode_record(frame.BUNDLE, bytes(200_000)), 7)
+    assembly = FragmentAssembler()
+    data = [frame.decode_frame(frame.encode_frame([fragment]))[0][1] for fragment in fragments]
+    assert [assembly.add(fragment) for fragment in (data[0], *data[2:])] == [None] * (len(data) - 1)
 
 
-def test_parts_may_be_repeated_reordered_or_late():
+def test_fragments_may_be_repeated_reordered_or_late():
     number = 2**32 - 1
     body = Random(3).randbytes(200_000)
     first, second = (
         [
-            frame.decode_frame(frame.encode_frame([part]))[0][1]
-            for part in split_record(frame.encode_record(frame.BUNDLE, of), n)
+            frame.decode_frame(frame.encode_frame([fragment]))[0][1]
+            for fragment in split_record(frame.encode_record(frame.BUNDLE, of), n)
         ]
         for of, n in ((body, number), (body[::-1], number + 1))
     )
-    assembly = PartAssembler()
+    assembly = FragmentAssembler()
     shuffled = first[::-1] + first
-    whole = [assembly.add(part) for part in (shuffled[0], *shuffled)]
+    whole = [assembly.add(fragment) for fragment in (shuffled[0], *shuffled)]
     assert [w for w in whole if w] == [(frame.BUNDLE, body)]
     mixed = [second[0], first[1], *second[1:], first[0], *second]
     assert [w for w in map(assembly.add, mixed) if w] == [(frame.BUNDLE, body[::-1])]
@@ -308,15 +308,15 @@ def test_control_record_is_accepted_up_to_its_limit_of_entries(record_of, row, m
     [
         (0, 0, b"x", "index or total"),
         (2, 2, b"x", "index or total"),
-        (0, PARTS_MAX + 1, b"x", "index or total"),
+        (0, FRAGMENTS_MAX + 1, b"x", "index or total"),
         (0, 2, b"", "size"),
         (0, 1, frame.encode_record(frame.PART, b"x"), "nested"),
         (0, 1, frame.encode_record(frame.BUNDLE, b"x") + b"more", "wrong length"),
     ],
 )
-def test_invalid_part_is_rejected(index, total, content, reason):
+def test_invalid_fragment_is_rejected(index, total, content, reason):
     with pytest.raises(InvalidFrameError, match=reason):
-        PartAssembler().add(struct.pack(">IHH", 1, index, total) + content)
+        FragmentAssembler().add(struct.pack(">IHH", 1, index, total) + content)
 
 
 def test_only_an_intact_frame_with_one_such_record_is_a_link_message():

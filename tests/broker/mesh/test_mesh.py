@@ -63,7 +63,7 @@ def test_retained_values_and_deletions_converge_after_a_partition():
         assert network.retained(name) == expected
 
 
-def test_large_message_is_sent_in_parts():
+def test_large_message_is_sent_in_fragments():
     network = ring()
     payload = bytes(range(256)) * 1024
     network.publish("a", "t", payload, qos=1)

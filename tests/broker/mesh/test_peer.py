@@ -15,7 +15,7 @@ from flockmq_broker.mesh.repair.vector import entry_hash
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, encode_header
 from flockmq_broker.mesh.wire.control import Digest
-from flockmq_broker.mesh.wire.parts import PART_HEAD_BYTES, PARTS_MAX
+from flockmq_broker.mesh.wire.fragments import FRAGMENT_HEAD_BYTES, FRAGMENTS_MAX
 from tests.broker.mesh.graph import Graph
 
 pytestmark = pytest.mark.interpreted
@@ -161,7 +161,7 @@ def test_steady_link_keeps_a_record_within_its_rate_unless_it_is_too_long_or_bul
 ):
     peer, frames = answered(steady_bytes=1_000), []
     head = encode_header(Header("a", lane, 1, 1, 1, 5, 0, 1))
-    size_bytes = PARTS_MAX * (1_000 - frame.HEAD_BYTES - PART_HEAD_BYTES) + excess_bytes
+    size_bytes = FRAGMENTS_MAX * (1_000 - frame.HEAD_BYTES - FRAGMENT_HEAD_BYTES) + excess_bytes
     body = bytes(size_bytes - len(frame.encode_bundle(head, b"", frame.NO_EXPIRY, 0)))
     peer.send_record(frame.encode_bundle(head, body, frame.NO_EXPIRY, 0))
     while more := peer.frame_builder.build(500, None, None, NOW):

@@ -138,7 +138,7 @@ def test_busy_link_is_drained_and_measured_once_in_a_period():
 def test_only_a_new_link_is_pinged_before_a_long_record():
     for window, is_new in (SendWindow(0, is_paced=True), True), (Link().window, False):
         assert not window.needs_ping()
-        window.before_parts()
+        window.before_fragments()
         assert window.needs_ping() == is_new
 
 

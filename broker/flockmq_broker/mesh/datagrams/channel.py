@@ -1,7 +1,7 @@
 """The wire format of datagrams: `u32 channel, u64 number, ciphertext`. The first twelve bytes are the nonce.
 
-A receiver sends subscriptions ("wishes"), and an origin sends TIMED records, whole or in parts. Each direction has its
-own key, and numbers that only rise, so nothing can be replayed or reflected. An overtaken datagram is dropped, too.
+A receiver sends subscriptions ("wishes"), and an origin sends TIMED records, whole or in fragments. Each direction has
+its own key, and numbers that only rise, so nothing can be replayed or reflected. An overtaken datagram is dropped, too.
 """
 
 from __future__ import annotations
@@ -16,14 +16,15 @@ DATAGRAM_BYTES_MAX: Final = 8_192
 """The maximum size of a datagram: seven packets, which all arrive about half of the time at 10 % loss. Longer bundles
 are sent only over the links."""
 UNFRAGMENTED_BYTES_MAX: Final = 1_232
-"""The longest datagram that fits the smallest MTU of IPv6. Longer ones are sent in parts, because many firewalls drop
-IP fragments."""
+"""The longest datagram that fits the smallest MTU of IPv6. Longer ones are sent in fragments, because many firewalls
+drop IP fragments."""
 OVERHEAD_BYTES: Final = 28
 """The bytes that the nonce and the authentication tag add to each datagram."""
 _NONCE: Final = struct.Struct(">IQ")
 _WISH: Final = struct.Struct(">Q?")
-_TAKES_PARTS: Final = 0
-"""A reserved topic hash that encodes the flag `Wish.takes_parts`, since release 0.6.0 accepts no additional field."""
+_TAKES_FRAGMENTS: Final = 0
+"""A reserved topic hash that encodes the flag `Wish.takes_fragments`, since release 0.6.0 accepts no additional
+field."""
 
 Address: TypeAlias = Any
 """A datagram's destination address, in whatever form the socket layer uses."""
@@ -106,13 +107,13 @@ class Wish(NamedTuple):
     resets: bool
     """Whether the origin must discard its estimate of the receiver's clock, and start again from `sent_ns`."""
     topics: list[int]
-    takes_parts: bool = False
+    takes_fragments: bool = False
     """Whether the receiver can reassemble PART records. The flag is not sent if all TOPICS_MAX topics are used."""
 
 
 def encode_wish(wish: Wish) -> bytes:
     """Encode a datagram subscription ("wish")."""
-    topics = [*wish.topics, _TAKES_PARTS][:TOPICS_MAX] if wish.takes_parts else wish.topics
+    topics = [*wish.topics, _TAKES_FRAGMENTS][:TOPICS_MAX] if wish.takes_fragments else wish.topics
     return _WISH.pack(wish.sent_ns, wish.resets) + struct.pack(f">{len(topics)}Q", *topics)
 
 
@@ -123,5 +124,5 @@ def decode_wish(plain: bytes) -> Wish:
         raise InvalidFrameError("datagram request with an invalid size or stamp")
     sent_ns, resets = _WISH.unpack_from(plain)
     hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _WISH.size))
-    topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_PARTS]
+    topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_FRAGMENTS]
     return Wish(sent_ns, resets, topics, len(topics) < count)

@@ -14,8 +14,8 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import RELIABLE
+from flockmq_broker.mesh.wire.fragments import FragmentAssembler
 from flockmq_broker.mesh.wire.packing import unpack
-from flockmq_broker.mesh.wire.parts import PartAssembler
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
@@ -43,7 +43,7 @@ class _Origin:
         self.topics: list[int] = []
         """The topics of the last subscription that was sent."""
         self.must_reset = False
-        self.parts = PartAssembler()
+        self.fragments = FragmentAssembler()
 
     def is_wish_due(self, now_ns: int) -> bool:
         """Return whether it is time to repeat an unchanged subscription."""
@@ -80,7 +80,7 @@ class DatagramReceiver:
         for device, origin in self._origins.items():
             topics = self._wishes.topics(device)
             if origin.must_reset or topics != origin.topics or origin.is_wish_due(now_ns):
-                wish = Wish(now_ns, origin.must_reset, topics, takes_parts=True)
+                wish = Wish(now_ns, origin.must_reset, topics, takes_fragments=True)
                 origin.wished_ns, origin.must_reset, origin.topics = now_ns, False, topics
                 due.append(origin.channel.seal(encode_wish(wish)))
         return due
@@ -101,7 +101,7 @@ class DatagramReceiver:
 
     def _receive_record(self, origin: _Origin, record: bytes, now_ns: int) -> None:
         kind, data = frame.decode_record(record)
-        if kind == frame.PART and (whole := origin.parts.add(data)) is not None:
+        if kind == frame.PART and (whole := origin.fragments.add(data)) is not None:
             kind, data = whole
         if kind != frame.TIMED:  # a later release may send other kinds
             return

@@ -19,7 +19,7 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import is_packable
-from flockmq_broker.mesh.wire.parts import PART_HEAD_BYTES, split_record
+from flockmq_broker.mesh.wire.fragments import FRAGMENT_HEAD_BYTES, split_record
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
@@ -46,17 +46,18 @@ class _Receiver:
         self.topics: set[int] = set()
         self.wished_ns = self.busy_until_ns = now_ns
         self.value_ns = -OVERDUE_MS * MS
-        self.takes_parts = False
-        self._part_number = 0
+        self.takes_fragments = False
+        self._fragment_number = 0
 
     def seal(self, record: bytes) -> list[Datagram]:
-        """Encrypt a record as one datagram, or as several if it is long and the receiver can reassemble parts."""
-        if not self.takes_parts or len(record) + OVERHEAD_BYTES <= UNFRAGMENTED_BYTES_MAX:
+        """Encrypt a record as one datagram, or as several if it is long and the receiver can reassemble fragments."""
+        if not self.takes_fragments or len(record) + OVERHEAD_BYTES <= UNFRAGMENTED_BYTES_MAX:
             return [self.channel.seal(record)]
-        self._part_number = (self._part_number + 1) & 0xFFFFFFFF
-        part_bytes = UNFRAGMENTED_BYTES_MAX - OVERHEAD_BYTES - PART_HEAD_BYTES
+        self._fragment_number = (self._fragment_number + 1) & 0xFFFFFFFF
+        fragment_bytes = UNFRAGMENTED_BYTES_MAX - OVERHEAD_BYTES - FRAGMENT_HEAD_BYTES
         return [
-            self.channel.seal(part) for part in split_record(record, self._part_number, part_bytes)
+            self.channel.seal(fragment)
+            for fragment in split_record(record, self._fragment_number, fragment_bytes)
         ]
 
 
@@ -106,7 +107,7 @@ class DatagramSender:
             receiver.clock = PeerClock(wish.sent_ns, now_ns)
         receiver.clock.hear(wish.sent_ns, now_ns)
         receiver.topics, receiver.wished_ns = set(wish.topics), now_ns
-        receiver.takes_parts = wish.takes_parts
+        receiver.takes_fragments = wish.takes_fragments
         return None if now_ns - receiver.value_ns < OVERDUE_MS * MS else channel.seal(b"")
 
     def offer(self, stored: EncodedBundle, now_ns: int) -> None:

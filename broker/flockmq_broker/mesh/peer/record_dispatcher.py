@@ -43,9 +43,9 @@ class RecordDispatcher:
             InvalidFrameError: The record is invalid.
         """
         if kind == frame.PART:  # a record may be spread over several frames
-            whole = peer.part_assembler.add(body)
+            whole = peer.fragment_assembler.add(body)
             if whole is None:
-                if peer.part_assembler.is_resent():
+                if peer.fragment_assembler.is_resent():
                     peer.last_resend_ns = now_ns
                 return
             kind, body = whole

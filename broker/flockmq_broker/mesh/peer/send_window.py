@@ -127,8 +127,8 @@ class SendWindow:
             self._is_ping_due or self.sent_bytes - self._pinged_bytes >= self.step_bytes
         ) and self.is_limiting
 
-    def before_parts(self) -> None:
-        """Request a ping before a split record if the round trip is unmeasured, since the parts would delay it."""
+    def before_fragments(self) -> None:
+        """Request a ping before a split record if the round trip is unmeasured, since the fragments would delay it."""
         if not (self._least_rtts_ns or self._pings):
             self._is_ping_due = True
 

@@ -36,7 +36,7 @@ BULK: Final = 11
 CLASSES: Final = 12
 
 OVERTAKING: Final = frozenset((CONTROL, URGENT, TIMELY, TIMELY_TELEMETRY))
-"""The classes that wait neither for the send window nor for the parts of a long record."""
+"""The classes that wait neither for the send window nor for the fragments of a long record."""
 DROPPABLE: Final = frozenset((TIMELY, TIMELY_TELEMETRY, SURPLUS))
 """The classes that are dropped for a slow neighbour. They make no publisher wait."""
 WITHOUT_CREDIT: Final = frozenset((TIMELY, TIMELY_TELEMETRY))

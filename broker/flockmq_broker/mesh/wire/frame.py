@@ -4,7 +4,7 @@ A frame is `u8 version, u32 crc32 of the rest, records`. A record is `u8 kind, u
 ignored, so newer devices can add some. A record larger than a frame is sent as PARTs. Any error raises
 `InvalidFrameError` for the whole frame; repair fetches the lost bundles again.
 
-This module also encodes bundle and credit records. Control messages are in `control.py`, parts in `parts.py`.
+This module also encodes bundle and credit records. Control messages are in `control.py`, fragments in `fragments.py`.
 """
 
 from __future__ import annotations
