@@ -22,7 +22,7 @@ from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.loop import Decision, InferenceLoop
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.optional.junctions.forecast import make
 from flockmq_agent.world.reducer import World

@@ -33,7 +33,7 @@ from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
-from flockmq_agent.inference.models.content import content_of, sha256_of
+from flockmq_agent.inference.models.file_digests import digests_of, sha256_of
 from flockmq_agent.inference.models.manifest import Draft, Variant
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
@@ -180,7 +180,7 @@ async def _offer(
     data: bytes,
 ) -> dict[str, Any]:
     """Sign a file, put it where the device finds it, and publish it."""
-    content = await asyncio.to_thread(content_of, data)
+    content = await asyncio.to_thread(digests_of, data)
     runtime = runtime_of(number)
     variants = (Variant(kind=runtime, content=content),)
     bad = msgspec.structs.replace(draft, version=f"bad-{number}", variants=variants)

@@ -16,7 +16,7 @@ import msgspec
 from bench.common.node_role import NodeRole
 from bench.common.waiting import until
 from bench.models.model_device import SITE
-from flockmq_agent.inference.models.content import Content
+from flockmq_agent.inference.models.file_digests import FileDigests
 from flockmq_agent.inference.models.manifest import Delta
 from flockmq_agent.inference.models.transfer.chunks import ChunkInvalid, decode_chunk
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
@@ -65,7 +65,7 @@ class FetchingDevice(NodeRole):
         self, *, content: str, deltas: list[dict[str, Any]] | None = None, at_ns: int = 0
     ) -> None:
         """Start fetching at this time, by one of these deltas if its base is here."""
-        wanted = msgspec.json.decode(content, type=Content)
+        wanted = msgspec.json.decode(content, type=FileDigests)
         self._count = wanted.count
         self._arrived = 0
         await asyncio.sleep(max(0, at_ns - time.monotonic_ns()) / 1e9)
@@ -103,7 +103,7 @@ class FetchingDevice(NodeRole):
         await super().close()
         os.close(self._arrivals_file)
 
-    async def _fetch(self, content: Content, deltas: list[Delta]) -> int:
+    async def _fetch(self, content: FileDigests, deltas: list[Delta]) -> int:
         await self._fetcher.fetch(content, deltas)
         return time.monotonic_ns()
 

@@ -19,7 +19,7 @@ from bench.common.figures import median
 from bench.fleets.requests import ask_all, link_devices
 from bench.models.tflite_file import DENSE, LARGEST, Moved, convolutions
 from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
-from flockmq_agent.inference.models.content import Content
+from flockmq_agent.inference.models.file_digests import FileDigests
 from flockmq_agent.inference.models.manifest import Delta
 from flockmq_agent.inference.models.transfer.delta import make_delta
 
@@ -77,17 +77,17 @@ class _DeviceRow:
         notes = (self._states[name] / "arrived").read_text()
         return Counter(int(line) for line in notes.split())
 
-    async def make(self) -> tuple[str, Content]:
+    async def make(self) -> tuple[str, FileDigests]:
         """Create content that only the first device has; return it as JSON and decoded."""
         self._made += 1
         return await self.add(self._network(self._made))
 
-    async def add(self, data: bytes) -> tuple[str, Content]:
+    async def add(self, data: bytes) -> tuple[str, FileDigests]:
         """Add these bytes to the first device; return the content as JSON and decoded."""
         path = self._processes.path / "content"
         await asyncio.to_thread(path.write_bytes, data)
         text: str = await self.devices[0].ask("add", path=str(path))
-        return text, msgspec.json.decode(text, type=Content)
+        return text, msgspec.json.decode(text, type=FileDigests)
 
     async def fetch(self, count: int) -> float:
         """Let the next `count` devices fetch new content; return the seconds until the last of them has it."""

@@ -16,7 +16,7 @@ import msgspec
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.parts.events import ModelActiveEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
 from flockmq_agent.inference.models.packages.library import ModelLibrary
 from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError

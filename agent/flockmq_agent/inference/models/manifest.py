@@ -42,7 +42,7 @@ from flockmq_agent.inference.engine.limits import TENSORS_MAX
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.cases import CASES_MAX, Case
-from flockmq_agent.inference.models.content import Content
+from flockmq_agent.inference.models.file_digests import FileDigests
 from flockmq_agent.inference.models.limits import DELTAS_MAX
 from flockmq_broker.api.security import DAY_MS
 from flockmq_broker.api.topics import COUNTER_MAX
@@ -155,7 +155,7 @@ class Variant(msgspec.Struct, frozen=True, kw_only=True):
 
     kind: Kind
     """`edgetpu` is a TFLite file compiled for an Edge TPU."""
-    content: Content
+    content: FileDigests
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
@@ -238,7 +238,7 @@ class Delta(msgspec.Struct, frozen=True, kw_only=True):
     """Digest of the earlier bytes."""
     target: Sha256
     """Digest of the variant's bytes."""
-    content: Content
+    content: FileDigests
 
 
 class StageRequirements(msgspec.Struct, frozen=True, kw_only=True):
@@ -320,7 +320,9 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """The output format and class names that cameras need, if this is an object detection model."""
     tensors: Tensors | None = None
     """The inputs and outputs of a model with several of them, other types or dynamic shapes; otherwise None."""
-    labels_file: Content | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="labels")
+    labels_file: FileDigests | msgspec.UnsetType = msgspec.field(
+        default=msgspec.UNSET, name="labels"
+    )
     """The digests of the file of learned labels, for a model whose outputs are features; unset if there is none."""
     cases: Annotated[tuple[Case, ...], Meta(max_length=CASES_MAX)] = ()
     """The test cases that the version must pass, including those that the manifest inherits from its predecessor."""
@@ -397,12 +399,12 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     @property
-    def labels(self) -> Content | None:
+    def labels(self) -> FileDigests | None:
         """The file of labels (`learning/label_space.py`), if the model's outputs are features."""
         return None if isinstance(self.labels_file, msgspec.UnsetType) else self.labels_file
 
     @property
-    def contents(self) -> tuple[Content, ...]:
+    def contents(self) -> tuple[FileDigests, ...]:
         """All files of the version, in this order: deltas, variants, stages, labels."""
         return (
             *(delta.content for delta in self.deltas),

@@ -14,7 +14,7 @@ from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind
 from flockmq_agent.inference.loop import InferenceLoop
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import (
     RolloutPolicy,
     Variant,
@@ -114,7 +114,7 @@ def package(models, version, data, base=DENSE, **changes):
         "occupancy", version, "a test", RolloutPolicy(), 0.0, 1.0, 1, None
     )
     draft, _ = pack(described, [("a file", base)])
-    variants = (Variant(kind=Kind.TFLITE, content=content_of(data)),)
+    variants = (Variant(kind=Kind.TFLITE, content=digests_of(data)),)
     draft = msgspec.structs.replace(draft, version=version, variants=variants, **changes)
     write_package(models / f"occupancy-{version}", draft, {Kind.TFLITE: data})
     return draft

@@ -1,7 +1,7 @@
 """Builds manifests for tests."""
 
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import (
     Manifest,
     RolloutPolicy,
@@ -22,7 +22,7 @@ GIVEN = Tensor(name="y", shape=(1, 3), dtype="float32")
 def stage(name, taken, given, **changes):
     """Return a stage with one variant."""
     fields = {
-        "variants": (Variant(kind=Kind.TFLITE, content=content_of(name.encode())),),
+        "variants": (Variant(kind=Kind.TFLITE, content=digests_of(name.encode())),),
         "sample": Sample(low=0, high=1, expected=(0.5,) * given.values, tolerance=0.1),
     }
     return Stage(name=name, input=taken, output=given, **fields | changes)
@@ -43,7 +43,7 @@ def manifest(**changes):
         "task": "congestion 30 s ahead",
         "inputs": (TAKEN,),
         "outputs": (GIVEN,),
-        "variants": (Variant(kind=Kind.TFLITE, content=content_of(b"weights")),),
+        "variants": (Variant(kind=Kind.TFLITE, content=digests_of(b"weights")),),
         "sample": Sample(low=0, high=1, seed=7, expected=(0.5, 1.5, -2.0), tolerance=0.1),
         "rollout": RolloutPolicy(canary_share=0.2, health_window_s=60, error_share_max=0.01),
     }

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from flockmq_agent.inference.models.content import Content
+from flockmq_agent.inference.models.file_digests import FileDigests
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_agent.inference.models.transfer.transfers import Transfers
 from flockmq_broker.node.node import BrokerNode
@@ -25,7 +25,7 @@ def say(text):
 
 
 async def main(state, port):
-    content = msgspec.json.decode(sys.stdin.readline(), type=Content)
+    content = msgspec.json.decode(sys.stdin.readline(), type=FileDigests)
     publisher = Neighbour("a", "127.0.0.1", int(port))
     node = BrokerNode("b", Store(Path(state) / "node"), port=0, neighbours=[publisher])
     transfers = Transfers(

@@ -15,7 +15,7 @@ from flockmq_agent.core.signed_documents.history import (
     PastVersion,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant, encode_manifest
 from flockmq_agent.inference.models.rollout.acceptance import (
     CounterConflictError,
@@ -286,7 +286,7 @@ def test_crashes_before_a_version_proved_itself_do_not_count_later(device, key):
 
 
 def test_refused_manifest_does_not_raise_the_lowest_counter(device, key):
-    onnx = (Variant(kind=Kind.ONNX, content=content_of(b"graph")),)
+    onnx = (Variant(kind=Kind.ONNX, content=digests_of(b"graph")),)
     assert device.refusal(signed(key, counter=9, variants=onnx)) == "no variant"
     assert device.refusal(signed(key, counter=9, name="other")) == "another model's"
     assert device.refusal(signed(key, counter=9, site="city")) == "another model's"
@@ -300,7 +300,7 @@ def test_refused_manifest_does_not_raise_the_lowest_counter(device, key):
 
 def test_preferred_variant_is_selected(device, key):
     kinds = (Kind.TFLITE, Kind.EDGETPU)
-    both = tuple(Variant(kind=kind, content=content_of(kind.encode())) for kind in kinds)
+    both = tuple(Variant(kind=kind, content=digests_of(kind.encode())) for kind in kinds)
     assert device.take(signed(key, variants=both)).variant.kind is Kind.EDGETPU
 
 

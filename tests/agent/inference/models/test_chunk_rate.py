@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.limits import (
     BURST_CHUNKS,
     LATE_NS,
@@ -14,7 +14,7 @@ from flockmq_agent.inference.models.transfer.chunk_rate import ChunkRateLimit
 from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 
 DATA = bytes(range(256)) * 8_000
-CONTENT = content_of(DATA)
+CONTENT = digests_of(DATA)
 S = 1_000_000_000
 
 

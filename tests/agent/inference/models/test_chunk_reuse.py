@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.errors import DiskFailed
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.limits import CHUNK_BYTES_MIN, FAR_NS
 from flockmq_agent.inference.models.transfer.transfers import Transfers
 from tests.agent.inference.models.members import SITE, members
@@ -62,13 +62,13 @@ async def test_failed_copy_is_reported_and_can_be_repeated(tmp_path, monkeypatch
         with monkeypatch.context() as patch:
             patch.setattr(os, "pwrite", refuse)
             with pytest.raises(DiskFailed, match="No space left"):
-                await fleet["b"].transfers.fetch(content_of(NEW))
+                await fleet["b"].transfers.fetch(digests_of(NEW))
         assert await bytes_sent_for(fleet, NEW) == len(D)
 
 
 async def test_reused_chunks_do_not_delay_the_search_for_distant_sources(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet:
-        device, content = fleet["b"], content_of(NEW)
+        device, content = fleet["b"], digests_of(NEW)
         device.store.add(OLD)
         transfers = Transfers(device.node, device.calls, device.store, SITE, lambda _: ["far"])
         for attempt in ("first", "resumed"):

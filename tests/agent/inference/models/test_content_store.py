@@ -14,7 +14,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.errors import (
     ContentDamagedError,
     ContentMissingError,
@@ -22,13 +21,14 @@ from flockmq_agent.inference.models.errors import (
     ContentTooLargeError,
     DiskFailed,
 )
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.transfer import content_store
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_agent.inference.models.transfer.partial_file import PartialFile
 from tests.support.paths import ROOT
 
 DATA = Random(1).randbytes(500_001)
-CONTENT = content_of(DATA)
+CONTENT = digests_of(DATA)
 KIB = 1024
 
 
@@ -99,11 +99,11 @@ WRITER = """
 import os, sys
 from pathlib import Path
 from random import Random
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.transfer.partial_file import PartialFile
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 data = Random(1).randbytes(500_001)
-content = content_of(data)
+content = digests_of(data)
 partial = ContentStore(Path(sys.argv[1])).open(content)
 for index in range(content.count):
     begin, length = content.span(index)
@@ -145,7 +145,7 @@ def test_file_added_by_two_threads_is_written_once(tmp_path):
     store = Slow(tmp_path)
     with ThreadPoolExecutor(2) as threads:
         added = list(threads.map(store.add, [DATA, DATA]))
-    assert added == [content_of(DATA)] * 2
+    assert added == [digests_of(DATA)] * 2
     assert store.read(added[0].sha256) == DATA
 
 
@@ -230,7 +230,7 @@ def test_damaged_metadata_does_not_lose_files(tmp_path, junk):
 
 def test_contradictory_digests_leave_no_file(tmp_path):
     store = ContentStore(tmp_path)
-    other = content_of(Random(9).randbytes(500_001))
+    other = digests_of(Random(9).randbytes(500_001))
     contradictory = type(CONTENT)(
         other.sha256, CONTENT.size_bytes, CONTENT.chunk_bytes, CONTENT.chunks
     )
@@ -357,7 +357,7 @@ def test_written_chunks_stay_when_the_disk_fills_up(tmp_path, monkeypatch, how):
 
 def test_sync_after_close_does_nothing(tmp_path):
     """A thread may still call it after the fetch was cancelled."""
-    partial = PartialFile(tmp_path / "x.part", content_of(b"x"))
+    partial = PartialFile(tmp_path / "x.part", digests_of(b"x"))
     partial.close()
     partial.sync()
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from flockmq_agent.inference.models.content import Content, content_of
+from flockmq_agent.inference.models.file_digests import FileDigests, digests_of
 from flockmq_agent.inference.models.manifest import Delta
 from flockmq_agent.inference.models.transfer import delta_fetcher as fetch_module
 from flockmq_agent.inference.models.transfer.delta import apply_delta, make_delta
@@ -18,16 +18,16 @@ BASE = Random(1).randbytes(600_000)
 LAYER = bytes((byte + 1) & 255 for byte in BASE[200_000:260_000])
 TARGET = BASE[:200_000] + LAYER + BASE[260_000:]
 DELTA = make_delta(BASE, TARGET)
-FULL = content_of(TARGET)
+FULL = digests_of(TARGET)
 
 
 def uploaded(member, data):
-    return member.transfers.uploaded.get(content_of(data).sha256, 0)
+    return member.transfers.uploaded.get(digests_of(data).sha256, 0)
 
 
 def offer(delta=DELTA, base=None):
     return Delta(
-        base=base or content_of(BASE).sha256, target=FULL.sha256, content=content_of(delta)
+        base=base or digests_of(BASE).sha256, target=FULL.sha256, content=digests_of(delta)
     )
 
 
@@ -95,7 +95,7 @@ async def test_full_file_is_fetched_after_a_failed_delta(tmp_path, monkeypatch, 
             (tmp_path / "models-b" / base).write_bytes(bytes(len(BASE)))
         reported = await fetch_by(fleet, offer(delta, base))
         assert (reported.applied, reported.failed) == (0, {reason: 1})
-        assert content_of(BASE).sha256[:12] in reported.last_failure
+        assert digests_of(BASE).sha256[:12] in reported.last_failure
         assert uploaded(fleet["a"], TARGET) >= len(LAYER)
         assert fleet["b"].store.holds(base) == (how != "base-decayed")
 
@@ -138,7 +138,7 @@ async def test_delta_for_another_file_is_ignored(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet:
         fleet["a"].store.add(TARGET)
         fleet["b"].store.add(BASE)
-        other = Delta(base=content_of(BASE).sha256, target="0" * 64, content=content_of(DELTA))
+        other = Delta(base=digests_of(BASE).sha256, target="0" * 64, content=digests_of(DELTA))
         reported = await fetch_by(fleet, other)
         assert (reported.applied, reported.failed) == (0, {})
 
@@ -146,9 +146,9 @@ async def test_delta_for_another_file_is_ignored(tmp_path):
 async def test_full_file_is_fetched_if_the_deltas_result_has_another_size(tmp_path):
     target = BASE[:-1] + bytes([BASE[-1] ^ 1])
     delta = make_delta(BASE, target)
-    output = content_of(target[:300], 300)
-    contradictory = Content(
-        content_of(target).sha256, output.size_bytes, output.chunk_bytes, output.chunks
+    output = digests_of(target[:300], 300)
+    contradictory = FileDigests(
+        digests_of(target).sha256, output.size_bytes, output.chunk_bytes, output.chunks
     )
     assert len(delta) < contradictory.size_bytes
 
@@ -156,7 +156,7 @@ async def test_full_file_is_fetched_if_the_deltas_result_has_another_size(tmp_pa
         fleet["a"].store.add(delta)
         base = fleet["b"].store.add(BASE).sha256
         fetcher = DeltaFetcher(fleet["b"].transfers, fleet["b"].store)
-        named = Delta(base=base, target=contradictory.sha256, content=content_of(delta))
+        named = Delta(base=base, target=contradictory.sha256, content=digests_of(delta))
         fetching = asyncio.create_task(fetcher.fetch(contradictory, [named]))
         await until(lambda: fetcher.report().failed or fetching.done(), "a verdict")
         fetching.cancel()

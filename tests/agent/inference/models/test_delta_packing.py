@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.limits import DELTAS_MAX
 from flockmq_agent.inference.models.manifest import Draft
 from flockmq_agent.inference.models.packages.package import read_package, write_package
@@ -42,7 +42,7 @@ def test_each_variant_gets_a_delta_or_a_reason(tmp_path):
     with_one, deltas = add_deltas(made, tried)
     ((delta, data),) = zip(with_one.deltas, deltas.values(), strict=True)
     assert apply_delta(data, changed(500)) == NEW
-    assert (delta.base, delta.target) == (content_of(changed(500)).sha256, content_of(NEW).sha256)
+    assert (delta.base, delta.target) == (digests_of(changed(500)).sha256, digests_of(NEW).sha256)
 
 
 @pytest.mark.slow

@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.limits import MODEL_BYTES_MAX, PATIENCE_FIRST_NS
 from flockmq_agent.inference.models.transfer import pull
 from tests.agent.inference.models.virtual_fleet import MS, Decliner, Liar, S, Silent, TransferFleet
 
 MODEL = Random(1).randbytes(4_000_000)
-CONTENT = content_of(MODEL)
+CONTENT = digests_of(MODEL)
 SMALL = Random(2).randbytes(700_001)
 MB = 1_000_000
 DIGESTS = cache(hashlib.sha256)
@@ -32,7 +32,7 @@ def quick_digests(monkeypatch):
 
 def fleet(edges, names=NAMES, *, data=MODEL, bandwidth=10 * MB, **options):
     """Create a fleet in which only the first device has the file."""
-    content = CONTENT if data is MODEL else content_of(data)
+    content = CONTENT if data is MODEL else digests_of(data)
     fleet = TransferFleet(content, data, [], edges, bandwidth=bandwidth, **options)
     fleet.boot(names[0], fleet.everything())
     for name in names[1:]:

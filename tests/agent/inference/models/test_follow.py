@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
@@ -17,7 +17,7 @@ from tests.support.waiting import until
 async def test_missing_version_is_fetched_and_a_refused_one_changes_nothing(tmp_path):
     models = tmp_path / "models"
     drafts = [good(models), good(models, "2", OTHER)]
-    lost = (Variant(kind=Kind.TFLITE, content=content_of(b"nobody has this")),)
+    lost = (Variant(kind=Kind.TFLITE, content=digests_of(b"nobody has this")),)
 
     async with pair(tmp_path, models) as (a, b):
         for counter, draft in ((5, drafts[0]), (6, drafts[1])):
@@ -78,7 +78,7 @@ async def test_onnx_version_is_refused_without_onnx_runtime(tmp_path, monkeypatc
     """It must not count as failed, or other devices would hold it back."""
     monkeypatch.setattr(Kind.ONNX, "traits", Kind.ONNX.traits._replace(package="absent"))
     models = tmp_path / "models"
-    onnx = Variant(kind=Kind.ONNX, content=content_of(b"an ONNX file"))
+    onnx = Variant(kind=Kind.ONNX, content=digests_of(b"an ONNX file"))
     draft = msgspec.structs.replace(good(models), variants=(onnx,))
 
     async with one(tmp_path, models=models) as (a, _):

@@ -17,13 +17,13 @@ from flockmq_agent.core.interfaces.backend import ModelRejected
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.errors import (
     ContentDamagedError,
     ContentStoreFullError,
     ContentTooLargeError,
     DiskFailed,
 )
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import RolloutPolicy, Variant
 from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import status_reporter, trial_runner, version_fetcher
@@ -67,7 +67,7 @@ async def refused(it, wanted, reason, state=None):
 async def test_operators_mistakes_are_refused_with_the_reason(tmp_path, models):
     first, other = good(models), good(models, "2", OTHER)
     for_tpu = msgspec.structs.replace(
-        other, variants=(Variant(kind=Kind.EDGETPU, content=content_of(b"compiled")),)
+        other, variants=(Variant(kind=Kind.EDGETPU, content=digests_of(b"compiled")),)
     )
 
     async with running_follower(tmp_path, models) as it:
@@ -131,7 +131,7 @@ async def test_manifest_refused_before_it_is_retained_is_counted_and_reported(
 async def test_failed_fetch_is_reported_with_the_reason_and_retried(tmp_path, models, monkeypatch):
     monkeypatch.setattr(version_fetcher, "FETCH_RETRY_S", 0.05)
     first = good(models)
-    missing = (Variant(kind=Kind.TFLITE, content=content_of(b"nobody has this yet" * 99)),)
+    missing = (Variant(kind=Kind.TFLITE, content=digests_of(b"nobody has this yet" * 99)),)
     lost = msgspec.structs.replace(first, version="2", variants=missing)
 
     async with running_follower(tmp_path, models) as it:
@@ -360,7 +360,7 @@ def with_neighbours(it, data):
 async def test_running_version_continues_when_the_disk_fills_up(tmp_path, models, monkeypatch):
     first = good(models)
     large = os.urandom(400_000)
-    variants = (Variant(kind=Kind.TFLITE, content=content_of(large)),)
+    variants = (Variant(kind=Kind.TFLITE, content=digests_of(large)),)
     second = msgspec.structs.replace(first, version="2", variants=variants)
     written = []
     write = PartialFile.write

@@ -13,7 +13,7 @@ from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.worker import protocol as wire
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant
 from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import trial_runner, version_fetcher
@@ -205,7 +205,7 @@ async def test_version_runs_on_the_processor_until_its_file_for_the_edge_tpu_arr
     monkeypatch.setattr(follower_module, "FETCH_RETRY_S", 0.05)
     monkeypatch.setattr(FailoverClient, "wants_compiled", True)
     first = good(models)
-    absent = Variant(kind=Kind.EDGETPU, content=content_of(b"nobody has this"))
+    absent = Variant(kind=Kind.EDGETPU, content=digests_of(b"nobody has this"))
     first = msgspec.structs.replace(first, variants=(*first.variants, absent))
 
     async with running_follower(tmp_path, models) as it:

@@ -7,7 +7,7 @@ import pytest
 from flockmq_agent.core.interfaces.backend import NoRoom
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import RolloutPolicy, StageRequirements, Variant
 from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import trial_runner
@@ -188,7 +188,7 @@ async def test_running_version_keeps_its_name_whatever_is_tried():
 
     def accepted(number):
         variants = tuple(
-            Variant(kind=kind, content=content_of(f"{kind} {number}".encode())) for kind in Kind
+            Variant(kind=kind, content=digests_of(f"{kind} {number}".encode())) for kind in Kind
         )
         manifest = SimpleNamespace(version=str(number), rollout=WATCHED, variants=variants)
         return SimpleNamespace(manifest=manifest, sha256=str(number))

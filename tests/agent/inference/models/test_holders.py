@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from flockmq_agent.contract.messages import ModelStatus
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manager import DeviceModels, find_holders
 from flockmq_agent.inference.models.manifest import encode_manifest
 from flockmq_broker.security.signing.model_envelope import write_envelope

@@ -10,7 +10,7 @@ import pytest
 from flockmq_agent.contract.errors import ModelMissing, NoDevice
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import (
     encode_manifest,
     manifest_of_stage,
@@ -38,15 +38,15 @@ def labels(seed):
 
 def labelled(models, version, data):
     """Write a version with labels."""
-    draft = msgspec.structs.replace(good(models, version), labels_file=content_of(data))
+    draft = msgspec.structs.replace(good(models, version), labels_file=digests_of(data))
     write_package(models / f"occupancy-{version}", draft, {Kind.TFLITE: DENSE}, labels=data)
     return draft
 
 
 def test_manifest_names_labels_only_if_there_are_any():
-    written = manifest(labels_file=content_of(b"labels"), stages=STAGES)
+    written = manifest(labels_file=digests_of(b"labels"), stages=STAGES)
     assert read_manifest(encode_manifest(written)) == written
-    assert written.labels == content_of(b"labels")
+    assert written.labels == digests_of(b"labels")
     assert written.contents[-1] == written.labels
     assert manifest_of_stage(written, STAGES[0]).labels is None
     assert "labels" not in json.loads(encode_manifest(manifest()))
@@ -72,7 +72,7 @@ async def test_devices_fetch_labels_before_they_use_a_version(tmp_path):
     models = tmp_path / "models"
     first, second = labels(1), labels(2)
     drafts = [labelled(models, "1", first), labelled(models, "2", second)]
-    lost = msgspec.structs.replace(drafts[0], version="3", labels_file=content_of(b"nobody's"))
+    lost = msgspec.structs.replace(drafts[0], version="3", labels_file=digests_of(b"nobody's"))
 
     async with pair(tmp_path, models) as (a, b):
         store = b._inference.models.library._store

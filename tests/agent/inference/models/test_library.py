@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.errors import DiskFailed
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.packages.library import ModelLibrary
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
@@ -132,7 +132,7 @@ async def test_folder_is_not_scanned_in_the_event_loop(tmp_path):
     files = Recorded(str(tmp_path / "models"))
     scanned.clear()
     transfers = SimpleNamespace(fetch=AsyncMock(side_effect=DiskFailed("nobody has it")))
-    absent = content_of(b"nobody has this")
+    absent = digests_of(b"nobody has this")
     with pytest.raises(DiskFailed):
         await ModelLibrary(files, ContentStore(tmp_path / "s"), transfers).read(absent, made.deltas)
     assert scanned
@@ -157,7 +157,7 @@ async def test_deltas_and_bases_in_package_folders_are_used_between_neighbours(t
         assert other.report().deltas.applied == 1
         assert other.report().fetching == {}
         assert content.sha256 not in a.transfers.uploaded
-        assert b.store.holds(content_of(OLD).sha256)
+        assert b.store.holds(digests_of(OLD).sha256)
         for each in (a, b):
             await each.transfers.close()
             await each.calls.close()

@@ -10,7 +10,7 @@ import pytest
 
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.cases import Case, Expectation
-from flockmq_agent.inference.models.content import Content, content_of
+from flockmq_agent.inference.models.file_digests import FileDigests, digests_of
 from flockmq_agent.inference.models.limits import CHUNKS_MAX, MODEL_BYTES_MAX
 from flockmq_agent.inference.models.manifest import (
     EXPECTED_MAX,
@@ -41,17 +41,17 @@ from tests.agent.inference.models.manifests import (
 )
 from tests.support.releases import environment
 
-OTHER = content_of(b"other")
+OTHER = digests_of(b"other")
 SIX = Sample(low=0, high=1, expected=(0.0,) * 6, tolerance=0)
 
 
 def test_manifest_survives_encoding():
     written = manifest(
-        variants=tuple(Variant(kind=kind, content=content_of(kind.encode())) for kind in Kind),
-        deltas=(Delta(base="a" * 64, target=content_of(b"onnx").sha256, content=OTHER),),
+        variants=tuple(Variant(kind=kind, content=digests_of(kind.encode())) for kind in Kind),
+        deltas=(Delta(base="a" * 64, target=digests_of(b"onnx").sha256, content=OTHER),),
     )
     assert read_manifest(encode_manifest(written)) == written
-    assert written.variant(Kind.EDGETPU).content == content_of(b"edgetpu")
+    assert written.variant(Kind.EDGETPU).content == digests_of(b"edgetpu")
     assert manifest().variant(Kind.ONNX) is None
 
 
@@ -59,9 +59,9 @@ def test_stages_survive_encoding():
     needs = StageRequirements(accelerator="gpu", memory_mb=200, sensor=True)
     written = manifest(stages=(stage("see", TAKEN, CROSSING, needs=needs), STAGES[1]))
     assert read_manifest(encode_manifest(written)) == written
-    assert written.stages[0].id == content_of(b"see").sha256
+    assert written.stages[0].id == digests_of(b"see").sha256
     assert written.stages[0].variant(Kind.ONNX) is None
-    contents = (content_of(data) for data in (b"weights", b"see", b"decide"))
+    contents = (digests_of(data) for data in (b"weights", b"see", b"decide"))
     assert written.contents == tuple(contents)
 
 
@@ -76,7 +76,7 @@ def test_published_manifest_in_stages_opens_in_every_later_release():
 def test_largest_manifest_fits_in_a_message():
     """Three variants of the largest size, with the largest sample."""
     digests = base64.b64encode(bytes(32 * CHUNKS_MAX)).decode()
-    content = Content("a" * 64, MODEL_BYTES_MAX, -(-MODEL_BYTES_MAX // CHUNKS_MAX), digests)
+    content = FileDigests("a" * 64, MODEL_BYTES_MAX, -(-MODEL_BYTES_MAX // CHUNKS_MAX), digests)
     values = Tensor(name="n" * 128, shape=(INPUT_BYTES_MAX,), dtype="float32", scale=1 / 3)
     expected = tuple(-math.pi / 10**index for index in range(16)) * (EXPECTED_MAX // 16)
     largest = manifest(

@@ -15,7 +15,7 @@ from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
 from flockmq_agent.inference.models.publishing import signing
 from flockmq_agent.inference.models.publishing.history import remember

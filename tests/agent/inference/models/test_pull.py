@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.limits import (
     ASK_CHUNKS_MAX,
     AVOID_MAX_NS,
@@ -20,7 +20,7 @@ from flockmq_agent.inference.models.limits import (
 from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 
 DATA = Random(1).randbytes(2_000_000)
-CONTENT = content_of(DATA)
+CONTENT = digests_of(DATA)
 ALL = (1 << CONTENT.count) - 1
 MS = 1_000_000
 S = 1_000_000_000

@@ -13,7 +13,7 @@ from flockmq_agent.core.signed_documents.history import TriedVersion
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of, sha256_of
+from flockmq_agent.inference.models.file_digests import digests_of, sha256_of
 from flockmq_agent.inference.models.manifest import RolloutPolicy, Variant
 from flockmq_agent.inference.models.publishing import rollback
 from flockmq_agent.inference.models.publishing.history import remember
@@ -41,7 +41,7 @@ class Desk:
 
     def publish(self, version, state):
         """Publish a version; the device then reports this state about it."""
-        variant = Variant(kind=Kind.TFLITE, content=content_of(version.encode()))
+        variant = Variant(kind=Kind.TFLITE, content=digests_of(version.encode()))
         draft = manifest(version=version, variants=(variant,), rollout=CAREFUL)
         self.add(
             sign_version(draft, self.fleet, Signer(self.identity, self.fleet.retained), days=1),

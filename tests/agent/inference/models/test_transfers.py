@@ -12,8 +12,8 @@ from random import Random
 import msgspec
 import pytest
 
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.errors import ContentTooLargeError, DiskFailed
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.limits import FAR_NS, PULLS_MAX
 from flockmq_agent.inference.models.transfer import transfers as transfers_module
 from flockmq_agent.inference.models.transfer.chunks import (
@@ -37,7 +37,7 @@ from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until
 
 DATA = Random(1).randbytes(1_500_000)
-CONTENT = content_of(DATA)
+CONTENT = digests_of(DATA)
 
 
 def copies_of(member):
@@ -110,7 +110,7 @@ async def test_fetch_ends_when_the_file_is_copied_from_a_folder_meanwhile(tmp_pa
 @pytest.mark.slow
 async def test_files_that_nobody_has_do_not_hold_up_others(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet, asyncio.timeout(DEADLINE_S):
-        missing = [content_of(bytes([number])) for number in range(PULLS_MAX)]
+        missing = [digests_of(bytes([number])) for number in range(PULLS_MAX)]
         transfers = fleet["b"].transfers
         waiting = [asyncio.create_task(transfers.fetch(content)) for content in missing]
         await until(lambda: len(transfers.progress()) == PULLS_MAX, "they wait")
@@ -132,7 +132,7 @@ async def test_number_of_files_fetched_at_once_is_limited(tmp_path, monkeypatch)
         transfers = fleet["b"].transfers
         first = asyncio.create_task(transfers.fetch(CONTENT))
         await until(lambda: there(fleet["b"]), "the first one has begun")
-        second = asyncio.create_task(transfers.fetch(content_of(other)))
+        second = asyncio.create_task(transfers.fetch(digests_of(other)))
         while not first.done():
             progress = transfers.progress()
             begun = [each for each in progress.values() if each.chunks_there]

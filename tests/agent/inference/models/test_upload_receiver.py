@@ -11,8 +11,8 @@ from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.core.config.device_config import NeighbourConfig
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.errors import ContentStoreFullError
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant, read_manifest
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
@@ -48,7 +48,7 @@ def on_the_desk(directory, version="1", file="dense.tflite", *, base=None, big=T
     if big:
         contents[Kind.EDGETPU] = BIG
     variants = tuple(
-        Variant(kind=kind, content=content_of(data)) for kind, data in contents.items()
+        Variant(kind=kind, content=digests_of(data)) for kind, data in contents.items()
     )
     made = msgspec.structs.replace(made, variants=variants)
     tried = make_deltas(made, contents, [base] if base else [])
@@ -111,14 +111,14 @@ async def test_only_missing_files_and_deltas_are_uploaded(tmp_path):
         await give(at, first)
         second = on_the_desk(tmp_path / "desk", "2", base=first)
         contents = {Kind.TFLITE: second.read(Kind.TFLITE), Kind.EDGETPU: bytes(changed)}
-        variants = tuple(Variant(kind=k, content=content_of(d)) for k, d in contents.items())
+        variants = tuple(Variant(kind=k, content=digests_of(d)) for k, d in contents.items())
         made = msgspec.structs.replace(second.draft, version="2", variants=variants, deltas=())
         made, deltas = add_deltas(made, make_deltas(made, contents, [first]))
         write_package(tmp_path / "desk" / "2", made, contents, deltas)
         (delta,) = made.deltas
         done = await give(at, read_package(tmp_path / "desk" / "2"), 2)
         assert done == UploadResult("a", delta.content.size_bytes)
-        assert store_of(a).read(content_of(bytes(changed)).sha256) == changed
+        assert store_of(a).read(digests_of(bytes(changed)).sha256) == changed
 
 
 @pytest.mark.slow
@@ -390,7 +390,7 @@ async def test_new_offer_replaces_the_current_one():
                 fetching.remove(content)
 
     def check_manifest(sent):
-        return SimpleNamespace(manifest=SimpleNamespace(contents=(content_of(sent),), deltas=()))
+        return SimpleNamespace(manifest=SimpleNamespace(contents=(digests_of(sent),), deltas=()))
 
     served = {}
     calls = SimpleNamespace(serve=served.__setitem__)
@@ -418,7 +418,7 @@ async def test_exception_during_an_upload_is_logged(caplog):
             raise ZeroDivisionError("a defect")
 
     def check_manifest(sent):
-        return SimpleNamespace(manifest=SimpleNamespace(contents=(content_of(sent),), deltas=()))
+        return SimpleNamespace(manifest=SimpleNamespace(contents=(digests_of(sent),), deltas=()))
 
     served = {}
     calls = SimpleNamespace(serve=served.__setitem__)

@@ -3,7 +3,7 @@
 from random import Random
 
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Draft, Variant
 from tests.agent.inference.models.manifests import manifest
 
@@ -21,5 +21,5 @@ def changed(count, seed=2):
 def draft(version, **files):
     kinds = {Kind(name): data for name, data in files.items()}
     fields = {name: getattr(manifest(), name) for name in Draft.__struct_fields__}
-    variants = tuple(Variant(kind=kind, content=content_of(data)) for kind, data in kinds.items())
+    variants = tuple(Variant(kind=kind, content=digests_of(data)) for kind, data in kinds.items())
     return Draft(**fields | {"version": version, "variants": variants}), kinds

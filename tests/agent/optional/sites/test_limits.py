@@ -5,7 +5,7 @@ import hashlib
 
 import pytest
 
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_agent.optional.sites.cli.backbone import BackbonePublishCache
 from flockmq_agent.optional.sites.gateway.importer import DELIVERY_BYTES_S, SiteImporter
@@ -46,7 +46,7 @@ def test_all_devices_together_get_a_bounded_amount():
 
 async def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
     data = b"weights" * 100
-    content = content_of(data)
+    content = digests_of(data)
 
     async def story():
         rollout = VersionImporter(None, lambda *_: None)
@@ -64,7 +64,7 @@ async def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
 
 async def test_file_is_fetched_for_a_version_while_the_one_before_still_waits_for_it():
     data = b"weights" * 100
-    content = content_of(data)
+    content = digests_of(data)
     part = SiteMessage(f"{FILES_PREFIX}{content.sha256}/0", data)
 
     def listen(_, start):
@@ -76,7 +76,7 @@ async def test_file_is_fetched_for_a_version_while_the_one_before_still_waits_fo
 
 
 async def test_file_that_does_not_come_holds_up_no_other():
-    gone, wanted = content_of(b"gone"), content_of(b"wanted")
+    gone, wanted = digests_of(b"gone"), digests_of(b"wanted")
 
     listening = []
     rollout = VersionImporter(None, lambda topic_filter, _: listening.append(topic_filter))

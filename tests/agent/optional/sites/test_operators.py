@@ -9,7 +9,7 @@ import pytest
 from flockmq_agent.contract.errors import ModelUnusable, NoDevice, SettingError
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting_to_sites
 from flockmq_agent.fleet.settings.setting import read_setting
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import read_manifest
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites

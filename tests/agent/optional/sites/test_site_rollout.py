@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -34,16 +34,16 @@ class Broker:
 
     def version(self, data, name="forecast"):
         """Publish a version with this file."""
-        content = content_of(data)
+        content = digests_of(data)
         draft = manifest(name=name, variants=(Variant(kind=Kind.TFLITE, content=content),))
         package = SimpleNamespace(folder=None, read_content={content.sha256: data}.get)
         asyncio.run(publish_to_sites(self, package, draft, ["all"], days=1))
 
     def file(self, data):
         """Return a file as a gateway puts it together, which may lack parts."""
-        topic = f"{FILES_PREFIX}{content_of(data).sha256}/"
+        topic = f"{FILES_PREFIX}{digests_of(data).sha256}/"
         parts = {each.removeprefix(topic): part for each, part in self.retained.items()}
-        return b"".join(parts.get(str(index), b"") for index in range(content_of(data).count))
+        return b"".join(parts.get(str(index), b"") for index in range(digests_of(data).count))
 
 
 class Connection:
@@ -96,7 +96,7 @@ def test_next_command_completes_an_interrupted_upload(broker):
 @pytest.mark.slow
 def test_file_that_was_half_deleted_is_put_there_again(broker):
     broker.version(OLD)
-    broker.parts_left = content_of(NEW).count + 1
+    broker.parts_left = digests_of(NEW).count + 1
     with pytest.raises(NoDevice):
         broker.version(NEW)
     assert len(broker.file(OLD)) not in {0, len(OLD)}

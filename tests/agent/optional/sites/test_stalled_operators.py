@@ -13,7 +13,7 @@ from flockmq_agent.core.signed_documents import backbone, signer
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting_to_sites
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant, read_manifest
 from flockmq_agent.inference.models.publishing import site_rollout
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
@@ -65,7 +65,7 @@ class Story:
         """Publish a version or a setting to all sites. Return the error's text; empty without one."""
         access, self._publishing = Access(self.broker, identity, client), identity
         data = file_of(value)
-        variant = Variant(kind=Kind.TFLITE, content=content_of(data))
+        variant = Variant(kind=Kind.TFLITE, content=digests_of(data))
         draft = manifest(name="forecast", version=value, variants=(variant,))
         package = SimpleNamespace(folder=None, read_content=lambda _: data)
         try:
@@ -99,7 +99,7 @@ class Story:
         return True
 
     def is_whole(self, version):
-        content = content_of(file_of(version))
+        content = digests_of(file_of(version))
         topics = (f"{FILES_PREFIX}{content.sha256}/{index}" for index in range(content.count))
         return b"".join(self.broker.retained.get(each, b"") for each in topics) == file_of(version)
 
@@ -180,7 +180,7 @@ async def test_killed_command_leaves_whole_files_and_the_next_one_tidies_up(oper
         assert all(map(story.is_whole, story.values("model")))
         assert not await story.publish("model", story.bert, "old")
         assert (set(story.values("model")), story.is_whole("old")) == ({"old"}, True)
-        assert story.parts() == content_of(file_of("old")).count
+        assert story.parts() == digests_of(file_of("old")).count
         return error
 
     await each_write(operators, monkeypatch, tell)
@@ -222,4 +222,4 @@ async def test_list_without_a_usable_counter_blocks_nothing(operators, monkeypat
     files = json.loads(story.broker.retained[LIST])["files"]
     story.broker.retained[LIST] = json.dumps({"files": files} | counter).encode()
     assert not await story.publish("model", story.anna, "aaa")
-    assert (story.is_whole("aaa"), story.parts()) == (True, content_of(file_of("aaa")).count)
+    assert (story.is_whole("aaa"), story.parts()) == (True, digests_of(file_of("aaa")).count)

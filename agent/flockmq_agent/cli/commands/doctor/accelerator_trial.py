@@ -27,7 +27,7 @@ from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu, explain_crash
-from flockmq_agent.inference.models.content import read_model, sha256_of
+from flockmq_agent.inference.models.file_digests import read_model, sha256_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -18,7 +18,7 @@ from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import ModelUnusable, NoDevice
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
 from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,

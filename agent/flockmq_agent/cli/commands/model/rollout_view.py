@@ -16,7 +16,7 @@ from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.local_topics import READERS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, Status, decode
 from flockmq_agent.contract.payloads.problem import READER
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
 from flockmq_broker.api.security import (
     ManifestSignatureError,

@@ -30,10 +30,10 @@ from flockmq_agent.core.interfaces.backend import (
 )
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind, kind_of
 from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
 from flockmq_agent.inference.models.cutting.tensor_matching import cut_at_same_values
 from flockmq_agent.inference.models.cutting.tflite_file import TfliteFile
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import (
     STAGES_MAX,
     TENSOR_NAME_MAX,
@@ -193,7 +193,7 @@ def cut(
                 if backend.output.is_float
                 else TensorInfo(backend.output.shape, "float32"),
             ),
-            variants=(Variant(kind=kind, content=content_of(piece)),),
+            variants=(Variant(kind=kind, content=digests_of(piece)),),
             sample=_sample(described, backend, span, values),
             needs=plan.needs,
             tensors=tensors_of(backend)
@@ -217,7 +217,7 @@ def cut(
     for name, data in compiled:
         _add_compiled(stages, name, data, has_softmax=draft.usage.softmax is not None)
         pieces.append(data)
-    contents = {content_of(piece).sha256: piece for piece in pieces}
+    contents = {digests_of(piece).sha256: piece for piece in pieces}
     try:
         cut_draft = msgspec.structs.replace(draft, stages=tuple(stages))
     except ValueError as error:
@@ -264,7 +264,7 @@ def _add_compiled(stages: list[Stage], name: str, data: bytes, *, has_softmax: b
         is_converted = has_softmax and stage is stages[-1]
         gives = stage.output.shape == output.shape if is_converted else stage.output.fits(output)
         if stage.input.fits(taken) and gives and not stage.variant(Kind.EDGETPU):
-            variant = Variant(kind=Kind.EDGETPU, content=content_of(data))
+            variant = Variant(kind=Kind.EDGETPU, content=digests_of(data))
             stages[number] = msgspec.structs.replace(stage, variants=(*stage.variants, variant))
             return
     raise ModelUnusable(
@@ -368,6 +368,6 @@ def _add_file(draft: Draft, stage: Stage, kind: Kind, piece: bytes, usage: Usage
     tolerance = max(stage.sample.tolerance, SLACK * max_difference)
     return msgspec.structs.replace(
         stage,
-        variants=(*stage.variants, Variant(kind=kind, content=content_of(piece))),
+        variants=(*stage.variants, Variant(kind=kind, content=digests_of(piece))),
         sample=msgspec.structs.replace(stage.sample, tolerance=tolerance),
     )

@@ -20,7 +20,7 @@ from flockmq_broker.api.runtime import get_logger, run_to_completion
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
     from flockmq_agent.inference.models.manifest import Delta
     from flockmq_agent.inference.models.packages.package_folder import PackageFolder
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
@@ -49,13 +49,13 @@ class ModelLibrary:
         self._fetcher = DeltaFetcher(transfers, store)
         self._protecting = asyncio.Lock()
 
-    def is_here(self, content: Content) -> bool:
+    def is_here(self, content: FileDigests) -> bool:
         """Return whether the file is on this device."""
         return self._store.holds(content.sha256) or self._files.holds(content.sha256)
 
     async def read(
         self,
-        content: Content,
+        content: FileDigests,
         deltas: Sequence[Delta] = (),
         decayed: Callable[[], None] = lambda: None,
     ) -> bytes:
@@ -88,7 +88,7 @@ class ModelLibrary:
             await self._fetcher.fetch(content, deltas)
             return await asyncio.to_thread(self._store.read, content.sha256)
 
-    async def fetch_until_available(self, content: Content, deltas: Sequence[Delta]) -> None:
+    async def fetch_until_available(self, content: FileDigests, deltas: Sequence[Delta]) -> None:
         """Fetch a file, however long it takes. Retry after disk errors, too."""
         while True:
             try:
@@ -98,7 +98,7 @@ class ModelLibrary:
             else:
                 return
 
-    async def make_available(self, content: Content) -> bool:
+    async def make_available(self, content: FileDigests) -> bool:
         """Copy a file from the package folder to the store if necessary. Return whether the store has it.
 
         Raises:
@@ -107,7 +107,7 @@ class ModelLibrary:
         await run_to_completion(asyncio.to_thread(self._import_files, (content.sha256,)))
         return self._store.holds(content.sha256)
 
-    async def fetch(self, content: Content, deltas: Sequence[Delta] = ()) -> None:
+    async def fetch(self, content: FileDigests, deltas: Sequence[Delta] = ()) -> None:
         """Fetch a file into the store, where neighbours can fetch it too.
 
         Raises:
@@ -119,7 +119,7 @@ class ModelLibrary:
         """Accept chunks that an operator uploads under this device's name."""
         self._transfers.uploader = device
 
-    def chunks_there(self, content: Content, deltas: Sequence[Delta] = ()) -> int:
+    def chunks_there(self, content: FileDigests, deltas: Sequence[Delta] = ()) -> int:
         """Return how many chunks of a file in progress, and of its deltas, have arrived."""
         return self._fetcher.chunks_there(content, *(delta.content for delta in deltas))
 

@@ -19,7 +19,7 @@ from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.contract.limits import AT_MS_MAX
 from flockmq_agent.contract.payloads.base import Sha256
 from flockmq_agent.inference.engine.model_kinds import Kind  # noqa: TC001 - msgspec reads the annotations
-from flockmq_agent.inference.models.content import read_model, sha256_of
+from flockmq_agent.inference.models.file_digests import read_model, sha256_of
 from flockmq_agent.inference.models.manifest import (
     MANIFEST_BYTES_MAX,
     Draft,

@@ -31,7 +31,7 @@ from flockmq_agent.inference.engine.runtimes.registry import find_runtime
 from flockmq_agent.inference.engine.runtimes.tflite import FLEX_REMEDY
 from flockmq_agent.inference.engine.tensors.bound_inputs import FeedbackMismatchError, bind
 from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
-from flockmq_agent.inference.models.content import content_of, read_model
+from flockmq_agent.inference.models.file_digests import digests_of, read_model
 from flockmq_agent.inference.models.manifest import (
     EXPECTED_MAX,
     LABELS_MAX,
@@ -223,7 +223,7 @@ def pack(
             inputs=(tensor_of("input", backend.input),) if backend.plain else (),
             outputs=(tensor_of("output", backend.output),) if backend.plain else (),
             variants=tuple(
-                Variant(kind=kind, content=content_of(data)) for kind, (_, data) in files.items()
+                Variant(kind=kind, content=digests_of(data)) for kind, (_, data) in files.items()
             ),
             sample=make_sample(described, backend),
             rollout=described.rollout,

@@ -13,7 +13,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import COMPILED_KINDS, Kind
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.limits import DELTA_FRACTION_MAX, DELTAS_MAX
 from flockmq_agent.inference.models.manifest import Delta, Draft
 from flockmq_agent.inference.models.transfer.delta import make_delta
@@ -113,8 +113,8 @@ def _try(kind: Kind, base: Package, data: bytes) -> DeltaAttempt:
     if result is None:
         reason = f"it would be larger than {DELTA_FRACTION_MAX:.0%} of the file"
         return DeltaAttempt(kind, version, len(data), none, b"", reason)
-    old_sha256, sha256 = content_of(old).sha256, content_of(data).sha256
-    delta = Delta(base=old_sha256, target=sha256, content=content_of(result))
+    old_sha256, sha256 = digests_of(old).sha256, digests_of(data).sha256
+    delta = Delta(base=old_sha256, target=sha256, content=digests_of(result))
     return DeltaAttempt(kind, version, len(data), delta, result, "")
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.access import Connection, FleetAccess
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
 
 _T = TypeVar("_T")
 
@@ -96,7 +96,7 @@ class DeviceCalls:
             "another device"
         )
 
-    async def find_receivers(self, name: str, content: Content) -> AsyncIterator[str]:
+    async def find_receivers(self, name: str, content: FileDigests) -> AsyncIterator[str]:
         """Yield the devices that may store a model's files, the best first.
 
         Other devices are probed only if the first one does not store the files.

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.access import Connection, FleetAccess
     from flockmq_agent.core.signed_documents.backbone import BackboneSession
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
     from flockmq_agent.inference.models.manifest import Draft, Manifest
     from flockmq_agent.inference.models.packages.package import Package
 
@@ -163,7 +163,7 @@ def _chunk_topic(sha256: str, index: int) -> str:
     return f"{FILES_PREFIX}{sha256}/{index}"
 
 
-def _ends(content: Content) -> set[str]:
+def _ends(content: FileDigests) -> set[str]:
     """Return the topics of the first and the last chunk of a file."""
     return {_chunk_topic(content.sha256, index) for index in (0, content.count - 1)}
 

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.errors import TransferError
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.limits import OFFER_IDLE_S
 from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError
 from flockmq_broker.api.runtime import get_logger, run_while_progressing, start_task
@@ -29,7 +29,7 @@ from flockmq_broker.api.runtime import get_logger, run_while_progressing, start_
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
     from flockmq_agent.inference.models.manifest import Delta, Manifest
     from flockmq_agent.inference.models.packages.library import ModelLibrary
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
@@ -117,7 +117,7 @@ class UploadReceiver:
             self._task = start_task(self._fetch(missing, manifest), name)
         return OfferReply(digests)
 
-    async def _fetch(self, missing: list[Content], manifest: Manifest) -> None:
+    async def _fetch(self, missing: list[FileDigests], manifest: Manifest) -> None:
         for content in missing:
             try:
                 await self._fetch_while_progressing(content, manifest.deltas)
@@ -126,7 +126,7 @@ class UploadReceiver:
                 logger.warning("%s: the upload failed: %s", self._device, self._failure)
                 return
 
-    async def _fetch_while_progressing(self, content: Content, deltas: Sequence[Delta]) -> None:
+    async def _fetch_while_progressing(self, content: FileDigests, deltas: Sequence[Delta]) -> None:
         """Fetch a file. Raises TimeoutError if chunks stop arriving."""
         await run_while_progressing(
             self._library.fetch(content, deltas),

@@ -22,7 +22,7 @@ from flockmq_broker.api.runtime import get_logger, run_while_progressing
 
 if TYPE_CHECKING:
     from flockmq_agent.inference.engine.failover_client import FailoverClient
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
     from flockmq_agent.inference.models.packages.library import ModelLibrary
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
@@ -94,7 +94,7 @@ class VersionFetcher:
         self._compiled_problem = ""
         return {compiled.kind: file}
 
-    async def _fetch(self, accepted: AcceptedManifest, content: Content) -> ModelFile:
+    async def _fetch(self, accepted: AcceptedManifest, content: FileDigests) -> ModelFile:
         """Return a required file, waiting until it is fetched. Raises RetryLaterError."""
         if not await asyncio.to_thread(self._library.is_here, content):
             text = f"fetching {content.size_bytes:,} bytes from other devices"
@@ -106,7 +106,7 @@ class VersionFetcher:
             self._reporter.publish(accepted, "missing", str(error))
             raise RetryLaterError(FETCH_RETRY_S) from None
 
-    async def _read(self, accepted: AcceptedManifest, content: Content) -> ModelFile:
+    async def _read(self, accepted: AcceptedManifest, content: FileDigests) -> ModelFile:
         """Return a file, waiting until it is fetched. Raises TransferError."""
         decayed = partial(self._decayed, accepted)
         data = await self._library.read(content, accepted.manifest.deltas, decayed)

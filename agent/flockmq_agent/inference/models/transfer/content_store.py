@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.inference.models.content import Content, content_of, sha256_of
 from flockmq_agent.inference.models.errors import (
     ContentDamagedError,
     ContentMissingError,
@@ -32,6 +31,7 @@ from flockmq_agent.inference.models.errors import (
     ContentTooLargeError,
     DiskFailed,
 )
+from flockmq_agent.inference.models.file_digests import FileDigests, digests_of, sha256_of
 from flockmq_agent.inference.models.limits import MODEL_BYTES_MAX, STORE_BYTES_MAX
 from flockmq_agent.inference.models.transfer.partial_file import PartialFile
 from flockmq_broker.api.errors import SecretUnusable
@@ -74,7 +74,7 @@ class ContentStore:
         self._opening = threading.Lock()
         """Held by `open`, because a concurrent `open` could evict the file that is being opened."""
         self._entries: dict[str, _Entry] = {}
-        self._contents: dict[str, Content] = {}
+        self._contents: dict[str, FileDigests] = {}
         self._open: set[str] = set()
         consequence = "the files of the previous model version may be evicted"
         self._protected = StoredValue(
@@ -95,7 +95,7 @@ class ContentStore:
         entry = self._entries.get(sha256)
         return entry is not None and entry.whole
 
-    def content(self, sha256: str) -> Content | None:
+    def content(self, sha256: str) -> FileDigests | None:
         """Return the digests of a complete file; None if the file or its chunk digests are missing."""
         return self._contents.get(sha256) if self.holds(sha256) else None
 
@@ -119,7 +119,7 @@ class ContentStore:
                 f"{self._directory / sha256} is damaged or missing; its bad chunks are fetched again"
             )
         if sha256 not in self._contents:
-            self._describe(content_of(data))
+            self._describe(digests_of(data))
         return data
 
     def read_unchecked(self, sha256: str) -> bytes:
@@ -167,7 +167,7 @@ class ContentStore:
 
     # Writing.
 
-    def check(self, content: Content) -> None:
+    def check(self, content: FileDigests) -> None:
         """Check that a file of this size can be stored at all.
 
         Raises:
@@ -179,7 +179,7 @@ class ContentStore:
                 f"the file has {content.size_bytes} bytes; this device stores at most {limit_bytes}"
             )
 
-    def open(self, content: Content) -> PartialFile:
+    def open(self, content: FileDigests) -> PartialFile:
         """Start or continue a file in progress. Call `release` afterwards.
 
         Raises:
@@ -191,7 +191,7 @@ class ContentStore:
         with self._opening:
             return self._open_partial(content)
 
-    def _open_partial(self, content: Content) -> PartialFile:
+    def _open_partial(self, content: FileDigests) -> PartialFile:
         name = content.sha256
         path = self._directory / f"{name}.part"
         try:
@@ -286,7 +286,7 @@ class ContentStore:
             raise self._failed(error) from None
         self._update_entry(name, whole=True)
 
-    def add(self, data: bytes, chunk_bytes: int = 0) -> Content:
+    def add(self, data: bytes, chunk_bytes: int = 0) -> FileDigests:
         """Store a complete file that was created on this device or imported from a package.
 
         Args:
@@ -297,11 +297,11 @@ class ContentStore:
             ValueError: The file is empty or too large.
             TransferError: As `open`.
         """
-        content = content_of(data, chunk_bytes)
+        content = digests_of(data, chunk_bytes)
         self.add_checked(content, data)
         return content
 
-    def add_checked(self, content: Content, data: bytes) -> None:
+    def add_checked(self, content: FileDigests, data: bytes) -> None:
         """Store bytes that the caller has already checked against the size and digest in `content`.
 
         Raises:
@@ -353,7 +353,7 @@ class ContentStore:
         for name in self._entries:
             with contextlib.suppress(OSError, ValueError, RecursionError):
                 written = (self._directory / f"{name}.json").read_bytes()
-                content = msgspec.json.decode(written, type=Content)
+                content = msgspec.json.decode(written, type=FileDigests)
                 if content.sha256 == name:
                     self._contents[name] = content
         described = self._directory.glob("*.json")
@@ -362,7 +362,7 @@ class ContentStore:
             with contextlib.suppress(OSError):  # leftovers only waste space
                 path.unlink()
 
-    def _evict_for(self, content: Content) -> None:
+    def _evict_for(self, content: FileDigests) -> None:
         """Evict the least recently used files, complete or partial, until the new one fits."""
         with self._lock:
             pinned = self._open.union({content.sha256}, *self.protected)
@@ -389,14 +389,14 @@ class ContentStore:
         for name in evicted:
             self._evict(name)
 
-    def _lacking_bytes(self, content: Content) -> int:
+    def _lacking_bytes(self, content: FileDigests) -> int:
         """Return how many bytes of free disk space are lacking for a file. Raises OSError."""
         entry = self._entries.get(content.sha256)
         reserved_bytes = entry.size_bytes if entry is not None else 0
         disk = os.statvfs(self._directory)
         return content.size_bytes - reserved_bytes - disk.f_bavail * disk.f_frsize
 
-    def _describe(self, content: Content) -> None:
+    def _describe(self, content: FileDigests) -> None:
         """Rewrite a file's lost chunk digests, so that neighbours can fetch its chunks."""
         with contextlib.suppress(OSError):
             self._write_digests(content)
@@ -429,7 +429,7 @@ class ContentStore:
         with contextlib.suppress(FileNotFoundError):
             (self._directory / name).unlink()
 
-    def _write_digests(self, content: Content) -> None:
+    def _write_digests(self, content: FileDigests) -> None:
         """Write the digests of a file's chunks. Not synced, since they can be computed again."""
         path = self._directory / f"{content.sha256}.json"
         unfinished = path.with_suffix(".json.new")  # `_scan` deletes leftovers

@@ -21,7 +21,7 @@ from flockmq_broker.api.runtime import get_logger, run_to_completion, run_while_
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
     from flockmq_agent.inference.models.manifest import Delta
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.inference.models.transfer.transfers import Transfers
@@ -47,7 +47,7 @@ class DeltaFetcher:
         self._failed: Counter[str] = Counter()
         self._last_failure = ""
 
-    async def fetch(self, content: Content, deltas: Iterable[Delta] = ()) -> bytes | None:
+    async def fetch(self, content: FileDigests, deltas: Iterable[Delta] = ()) -> bytes | None:
         """Fetch a file into the store. Return at once if it is there.
 
         Args:
@@ -75,7 +75,7 @@ class DeltaFetcher:
         await self._transfers.fetch(content)
         return None
 
-    def chunks_there(self, *contents: Content) -> int:
+    def chunks_there(self, *contents: FileDigests) -> int:
         """Return how many chunks of these files in progress have arrived."""
         progress = self._transfers.progress()
         return sum(
@@ -93,7 +93,7 @@ class DeltaFetcher:
             last_failure=self._last_failure,
         )
 
-    async def _by_delta(self, content: Content, delta: Delta) -> bytes | None:
+    async def _by_delta(self, content: FileDigests, delta: Delta) -> bytes | None:
         """Try one delta. Return the file's bytes if it is now in the store, or None."""
         try:
             await self._fetch_delta(delta.content)
@@ -107,7 +107,7 @@ class DeltaFetcher:
         self._saved_bytes += content.size_bytes - delta.content.size_bytes
         return data
 
-    def _apply(self, content: Content, delta: Delta) -> bytes:
+    def _apply(self, content: FileDigests, delta: Delta) -> bytes:
         """Make a file from its base, store it, and return its bytes. Blocks; call it in a thread."""
         store = self._store
         changes = store.read(delta.content.sha256)
@@ -122,7 +122,7 @@ class DeltaFetcher:
         store.add_checked(content, data)
         return data
 
-    async def _fetch_delta(self, content: Content) -> None:
+    async def _fetch_delta(self, content: FileDigests) -> None:
         """Fetch a delta, and give up when chunks stop arriving."""
         fetch = self._transfers.fetch(content)
         try:

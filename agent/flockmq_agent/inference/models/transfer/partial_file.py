@@ -19,7 +19,7 @@ from flockmq_agent.inference.models.limits import SLICE_BYTES
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
 
 
 class PartialFile:
@@ -33,7 +33,7 @@ class PartialFile:
         DiskFailed: The disk is full, or cannot be read or written.
     """
 
-    def __init__(self, path: Path, content: Content) -> None:
+    def __init__(self, path: Path, content: FileDigests) -> None:
         self.path = path
         self.content = content
         self.have = 0

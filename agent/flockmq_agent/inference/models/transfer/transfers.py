@@ -53,7 +53,7 @@ from flockmq_broker.api.topics import chunk_topic, parse
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
 
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
     from flockmq_agent.inference.models.transfer.chunks import Chunk
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.inference.models.transfer.partial_file import PartialFile
@@ -155,7 +155,7 @@ class Transfers:
         node.watch_links(self._on_link)
         calls.serve(SERVICE, self._serve)
 
-    async def fetch(self, content: Content) -> None:
+    async def fetch(self, content: FileDigests) -> None:
         """Fetch a file into the store. Return at once if it is already there.
 
         Raises:
@@ -191,7 +191,7 @@ class Transfers:
 
     # Fetching.
 
-    async def _pull(self, content: Content) -> None:
+    async def _pull(self, content: FileDigests) -> None:
         store = self._store
         partial = await run_to_completion(asyncio.to_thread(store.open, content), store.release)
         try:
@@ -409,13 +409,13 @@ class Transfers:
         have = encode_bitmap(self._have(content), content.count)
         return msgspec.json.encode(ChunkReply(have, tuple(coming)))
 
-    def _have(self, content: Content) -> int:
+    def _have(self, content: FileDigests) -> int:
         pull = self._pulls.get(content.sha256)
         if pull is not None:
             return pull.puller.have
         return (1 << content.count) - 1 if self._store.holds(content.sha256) else 0
 
-    def _read(self, content: Content, index: int) -> bytes | None:
+    def _read(self, content: FileDigests, index: int) -> bytes | None:
         pull = self._pulls.get(content.sha256)
         if pull is None:
             return self._store.chunk(content.sha256, index)
@@ -426,7 +426,9 @@ class Transfers:
             pull.puller.on_chunk_lost(index)
         return data
 
-    def _send_chunk(self, peer: str, content: Content, index: int, have: int, data: bytes) -> bool:
+    def _send_chunk(
+        self, peer: str, content: FileDigests, index: int, have: int, data: bytes
+    ) -> bool:
         """Send a chunk, or only the bitmap if `data` is empty. Return False if too much is in transit."""
         topic = chunk_topic(
             site=self._site,

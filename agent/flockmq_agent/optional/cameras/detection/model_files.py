@@ -14,7 +14,7 @@ import numpy as np
 from flockmq_agent.contract.errors import AgentError, ModelMissing, SensorError
 from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
 from flockmq_agent.inference.engine.versions import ModelFile
-from flockmq_agent.inference.models.content import read_model, sha256_of
+from flockmq_agent.inference.models.file_digests import read_model, sha256_of
 from flockmq_agent.inference.models.label_files.label_notations import Labels, labels_of
 from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX

@@ -13,7 +13,7 @@ from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS
-from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.packing.builder import load
 from flockmq_agent.optional.learning.cli.examples import find_examples, read_examples
 from flockmq_agent.optional.learning.label_space import FEATURES_MAX, LabelFileError, LabelSpace
@@ -121,7 +121,7 @@ def add_labels(
         for label, paths in find_examples(options.folder).items()
     }
     labels = PackedLabels(LabelSpace.fitted(features).encode(), _test(features))
-    return msgspec.structs.replace(draft, labels_file=content_of(labels.data)), labels
+    return msgspec.structs.replace(draft, labels_file=digests_of(labels.data)), labels
 
 
 def _output(backend: Backend, name: str) -> int:

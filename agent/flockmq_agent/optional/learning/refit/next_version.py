@@ -12,8 +12,8 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.cutting.stages import StagePlan, cut
+from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant
 from flockmq_agent.inference.models.packing.builder import (
     VersionDescription,
@@ -90,7 +90,7 @@ def next_version(package: Package, version: str, classes: Array, change: Array) 
         old,
         version=version,
         variants=tuple(
-            Variant(kind=at, content=content_of(content)) for at, content in contents.items()
+            Variant(kind=at, content=digests_of(content)) for at, content in contents.items()
         ),
         sample=msgspec.structs.replace(sample, tolerance=tolerance),
         deltas=(),

@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 from flockmq_agent.contract.errors import AgentError, ModelMissing
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
-from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.limits import CHUNK_BYTES_MAX
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
@@ -34,7 +34,7 @@ from flockmq_broker.api.security import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.file_digests import FileDigests
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
     from flockmq_broker.api.node import BrokerNode
@@ -109,7 +109,7 @@ class VersionImporter:
         await upload(self._access, fleet, payload, manifest, files)
         self._node.publish_nowait(topic, payload)
 
-    async def fetch(self, content: Content) -> bytes:
+    async def fetch(self, content: FileDigests) -> bytes:
         """Fetch a file from the backbone.
 
         Raises:
@@ -118,7 +118,7 @@ class VersionImporter:
         async with self._fetching.setdefault(content.sha256, asyncio.Lock()):
             return await self._fetch(content)
 
-    async def _fetch(self, content: Content) -> bytes:
+    async def _fetch(self, content: FileDigests) -> bytes:
         chunks = self._chunks[content.sha256] = dict.fromkeys(range(content.count), b"")
         topic_filter = f"{FILES_PREFIX}{content.sha256}/+"
         self._listen(topic_filter, True)  # noqa: FBT003 - the callback is called by position

@@ -1,9 +1,9 @@
 """Identifies a model file by its digest and the digests of its chunks.
 
 Chunks have 60 KiB, or more if there would otherwise be more than CHUNKS_MAX. Each chunk is checked against its own
-digest when it arrives, and the complete file against its digest before it is used. A `Content` comes from a signed
-manifest. One with contradictory numbers raises `ValueError`, or `msgspec.ValidationError` when it is decoded.
-Source: SHA-256, FIPS 180-4; chunk digests in the manifest as in Uptane and SUIT.
+digest when it arrives, and the complete file against its digest before it is used. The digests come from a signed
+manifest. A `FileDigests` with contradictory numbers raises `ValueError`, or `msgspec.ValidationError` when it is
+decoded. Source: SHA-256, FIPS 180-4; chunk digests in the manifest as in Uptane and SUIT.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ DIGEST_BYTES: Final = 32
 _DIGESTS_CHARACTERS_MAX: Final = (CHUNKS_MAX * DIGEST_BYTES + 2) // 3 * 4
 
 
-class Content(msgspec.Struct, frozen=True, gc=False):
-    """The digests of a file, as stored in JSON."""
+class FileDigests(msgspec.Struct, frozen=True, gc=False):
+    """The size of a file, its digest and those of its chunks. A manifest has them in the field `content`."""
 
     sha256: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
     """Digest of the whole file, in hex."""
@@ -110,7 +110,7 @@ def read_model(path: Path, bytes_max: int = MODEL_BYTES_MAX) -> bytes:
     return data
 
 
-def content_of(data: bytes, chunk_bytes: int = 0) -> Content:
+def digests_of(data: bytes, chunk_bytes: int = 0) -> FileDigests:
     """Compute the digests of a file. Takes 1.5 ms a megabyte; call it in a thread for large files.
 
     Args:
@@ -134,4 +134,4 @@ def content_of(data: bytes, chunk_bytes: int = 0) -> Content:
     view = memoryview(data)
     pieces = (view[at : at + chunk_bytes] for at in range(0, len(data), chunk_bytes))
     digests = b"".join(hashlib.sha256(piece).digest() for piece in pieces)
-    return Content(sha256_of(data), len(data), chunk_bytes, base64.b64encode(digests).decode())
+    return FileDigests(sha256_of(data), len(data), chunk_bytes, base64.b64encode(digests).decode())

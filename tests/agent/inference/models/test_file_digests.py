@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.inference.models.content import Content, content_of, read_model
+from flockmq_agent.inference.models.file_digests import FileDigests, digests_of, read_model
 from flockmq_agent.inference.models.limits import (
     CHUNK_BYTES_MAX,
     CHUNK_BYTES_MIN,
@@ -21,7 +21,7 @@ from flockmq_agent.inference.models.limits import (
 )
 def test_chunks_cover_the_file_and_match_their_digests(size_bytes):
     data = Random(1).randbytes(size_bytes)
-    content = content_of(data)
+    content = digests_of(data)
     assert content.sha256 == hashlib.sha256(data).hexdigest()
     pieces = []
     for index, digest in enumerate(content.digests()):
@@ -37,7 +37,7 @@ def test_chunks_cover_the_file_and_match_their_digests(size_bytes):
     "size_bytes", [CHUNKS_MAX * CHUNK_BYTES_MIN, CHUNKS_MAX * CHUNK_BYTES_MIN + 1, MODEL_BYTES_MAX]
 )
 def test_large_file_has_larger_chunks_and_three_fit_in_a_manifest(size_bytes):
-    content = content_of(bytes(size_bytes))
+    content = digests_of(bytes(size_bytes))
     assert content.count <= CHUNKS_MAX
     assert content.chunk_bytes <= CHUNK_BYTES_MAX
     assert 3 * len(msgspec.json.encode(content)) < 60_000
@@ -46,12 +46,12 @@ def test_large_file_has_larger_chunks_and_three_fit_in_a_manifest(size_bytes):
 @pytest.mark.parametrize("size_bytes", [0, MODEL_BYTES_MAX + 1])
 def test_empty_or_oversized_file_is_rejected(size_bytes):
     with pytest.raises(ValueError, match="a model must have 1 to"):
-        content_of(bytes(size_bytes))
+        digests_of(bytes(size_bytes))
 
 
 def test_content_survives_encoding():
-    content = content_of(Random(2).randbytes(100_000))
-    assert msgspec.json.decode(msgspec.json.encode(content), type=Content) == content
+    content = digests_of(Random(2).randbytes(100_000))
+    assert msgspec.json.decode(msgspec.json.encode(content), type=FileDigests) == content
 
 
 @pytest.mark.parametrize(
@@ -72,15 +72,15 @@ def test_content_survives_encoding():
     ids=str,
 )
 def test_contradictory_content_is_rejected(change):
-    fields = msgspec.to_builtins(content_of(Random(2).randbytes(100_000))) | change
+    fields = msgspec.to_builtins(digests_of(Random(2).randbytes(100_000))) | change
     with pytest.raises(msgspec.ValidationError):
-        msgspec.json.decode(msgspec.json.encode(fields), type=Content)
+        msgspec.json.decode(msgspec.json.encode(fields), type=FileDigests)
 
 
 def test_too_many_chunks_are_rejected_before_hashing(monkeypatch):
     monkeypatch.setattr(hashlib, "sha256", lambda *_: pytest.fail("a digest was taken"))
     with pytest.raises(ValueError, match="the limit is"):
-        content_of(bytes(CHUNKS_MAX + 1), 1)
+        digests_of(bytes(CHUNKS_MAX + 1), 1)
 
 
 def test_oversized_file_is_not_read_completely(tmp_path):
