@@ -86,8 +86,6 @@ class ClientHooks(Protocol):
 class CrossingHooks(Protocol):
     """The port's rules for messages, subscriptions and wills: see `Crossing`."""
 
-    own: dict[int, bool]
-
     def publish(
         self,
         session: Session | None,
@@ -110,6 +108,9 @@ class CrossingHooks(Protocol):
         source: MessageSource | None,
     ) -> Targets[Any]:
         """Narrow the subscribers of a routed message."""
+
+    def forget_routed(self) -> None:
+        """Forget who has published this turn's messages, now that all of them are routed."""
 
     def hides(self, session: Session, topic: str) -> bool:
         """Return whether the fleet's messages on a topic do not reach a session."""

@@ -1,51 +1,52 @@
-"""The embedded MQTT broker: its listeners, and its interface to the node.
+"""The MQTT server that is embedded in each device, for clients of MQTT 3.1, 3.1.1 and 5.
 
-Decides: which listeners are opened, and the order in which components start and stop. Every message passes through the
-node (`Ingress`). If amqtt's authentication or topic-access plugins are configured, they are asked about plain clients
-(`admission/plugins.py`).
+Unlike a stand-alone broker, it does not pass a message from publisher to subscriber by itself. Every publish goes to
+the node, which hands back the messages of the whole fleet. A message at QoS 1 takes these steps:
 
-Assumes: a running event loop, asyncio's or uvloop's. On failure: `start` raises `CannotListen` or `PluginError` and
-leaves nothing open. After the start, a client's fault disconnects only that client.
+1. A `Connection` reads the PUBLISH. If the client may write that topic, the node gets it (`Ingress.client_publish`).
+2. The node calls `route`, here and on every other device that the mesh reaches. The `Router` queues the message for the
+   sessions whose filters match.
+3. At the end of its turn, the node stores what `take_changes` returns, and calls `flush`, which writes to the clients.
+4. When the disk has synced, the node calls `on_synced`, and the publisher gets its PUBACK.
 
-This server also serves the clients of amqtt's listeners (`amqtt_port/`). Why amqtt's own code does not: see
-`connection.py`, `sessions/router.py` and `sessions/session.py`; `tests/broker/server/clients/test_against_amqtt.py`
+A neighbouring device connects like any client. Its connection then becomes a link, whose frames go to
+`links/manager.py` instead of the router.
+
+This server also serves the clients of amqtt's listeners (`amqtt_port/`). `connection.py`, `sessions/router.py` and
+`sessions/session.py` explain why amqtt's own code does not, and `tests/broker/server/clients/test_against_amqtt.py`
 shows each defect.
+
+It needs a running event loop, asyncio's or uvloop's. A client's fault disconnects only that client.
 """
 
 from __future__ import annotations
 
-import asyncio
-import errno
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refused, Unfinished
+from flockmq_broker.base.errors import Refused, Unfinished
 from flockmq_broker.base.eviction import describe_common_prefix
-from flockmq_broker.base.files.os_errors import error_text
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
-from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
+from flockmq_broker.security.users.users_file import Anonymous, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.password_logins import PasswordLogins
 from flockmq_broker.server.clients.client_list import count_connected
 from flockmq_broker.server.clients.connection import Connection
+from flockmq_broker.server.clients.listeners import ServerListeners
 from flockmq_broker.server.clients.sessions import persistence, subscriptions
-from flockmq_broker.server.clients.sessions.history_coverage import HistoryCoverage
 from flockmq_broker.server.clients.sessions.rights import SessionRights
 from flockmq_broker.server.clients.sessions.router import Router
+from flockmq_broker.server.clients.users_watcher import UsersWatcher
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import BrokerStatistics
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
 from flockmq_broker.server.transport.proxies import Proxies
-from flockmq_broker.server.transport.sockets import is_any_ipv6, is_ipv4, listen_on
 from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
-    import socket
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_broker.mesh.events import ValueReplaced
@@ -65,35 +66,15 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges, StoredLog
     from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
 
-logger = get_logger(__name__)
 
 AMQTT_VALUES: Final = "amqtt value "
 """The prefix under which the delivery log stores the private values of amqtt's port."""
-_TCP: Final = "TCP"
-_WEBSOCKET: Final = "WebSocket"
-_TLS: Final = "TLS"
-_USERS_CHECK_S: Final = 1.0  # a removed user stays connected for about this long
-_USERS_SETTLE_S: Final = 0.05
-"""Time for a program that rewrites the users file in place, as `mosquitto_passwd` does. Users who are missing from a
-half-written file would be disconnected. An estimate."""
-
-
-class Listener(Protocol):
-    """The common interface of asyncio's server, that of `websockets`, and `TlsListener`."""
-
-    @property
-    def sockets(self) -> Iterable[socket.socket]:
-        """The listening sockets."""
-
-    def close(self) -> None:
-        """Stop accepting connections."""
-
-    async def wait_closed(self) -> None:
-        """Return when the listener is closed."""
 
 
 class EmbeddedBroker:
-    """An MQTT broker whose messages all pass through the node (`Ingress`).
+    """The node's interface to the MQTT server.
+
+    It constructs the listeners, the authenticator and the router, and starts and stops them in the right order.
 
     Args:
         ingress: The node.
@@ -107,10 +88,10 @@ class EmbeddedBroker:
         users: The users who may log in by name and password; with None, names are ignored.
         plugins: amqtt's plugins for plain clients: options by the dotted path of the class.
         proxies: The addresses and networks that may name their clients by the PROXY protocol.
-        proxy_header_required: Whether they must.
+        proxy_header_required: Whether connections from `proxies` must begin with a PROXY header.
         limits: The broker's limits.
         sessions: The stored persistent sessions.
-        log: The stored delivery log; with None, the log is only in memory.
+        log: The stored delivery log, in which messages wait for absent or slow subscribers; None keeps it in memory.
 
     Raises:
         PluginError: A plugin cannot be imported, or is of a kind that cannot work here.
@@ -135,12 +116,6 @@ class EmbeddedBroker:
         log: StoredLog | None = None,
     ) -> None:
         limits = limits or Limits()
-        self._addresses = {_TCP: (host, port)}
-        if websocket_port is not None:
-            self._addresses[_WEBSOCKET] = (host, websocket_port)
-        if tls is not None:
-            self._addresses[_TLS] = (tls.host, tls.port)
-        self._listeners: dict[str, Listener] = {}
         self._links = links
         self.amqtt: PortHooks | None = None
         """amqtt's port, which starts and closes with this broker."""
@@ -151,6 +126,8 @@ class EmbeddedBroker:
             for name, value in (() if log is None else log.values.items())
             if name.startswith(AMQTT_VALUES)
         }
+
+        # The sessions, as they were stored.
         self._router = Router(
             ingress,
             device,
@@ -161,31 +138,44 @@ class EmbeddedBroker:
             on_clock_set=self.on_clock_set,
         )
         self.log = self._router.log
-        self._taken_log: LogChanges | None = None
+        self._taken_log: LogChanges | None = None  # put back if the commit fails
         persistence.restore(self._router, sessions)
         if log is not None:
             self._router.records.restore(log.values, self._router.sessions)
         self._will_replicator = WillReplicator(
             self._router.wills, links, device, limits, secured=tls is not None
         )
-        self.route = self._router.route  # bound directly, to save a call per message
+        self.route = self._router.route
+        """Delivers a message to the subscribed sessions. It is bound directly, to save a call per message."""
         # mypyc cannot infer the types of these two where compiled modules read them.
         self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = self._router.trie
         """The topic filters of all subscribers."""
         self.counters: Counters = self._router.counters
         counters = self.counters
+
+        # The sockets.
         self._connections = ConnectionTable(limits, counters, self._router.slices)
         self.proxies = Proxies(proxies, self._connections, is_required=proxy_header_required)
-        self._trust = tls.trust if tls is not None else None
+        self.listeners = ServerListeners(
+            self._connections,
+            self.proxies,
+            self._new_connection,
+            host=host,
+            port=port,
+            websocket_port=websocket_port,
+            tls=tls,
+        )
+
+        # Who may connect, and with which rights.
+        trust = tls.trust if tls is not None else None
         self._bundle_authenticator = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
-        self._users_version = 0  # the version that was applied to the sessions
-        self._rights = SessionRights(self._router, self._users, self._trust)
+        self._rights = SessionRights(self._router, self._users, trust)
         self._logins = None if users is None else PasswordLogins(users.users, limits, counters)
         self._plugins = self._load_plugins(plugins, limits) if plugins else None
         self.has_login_plugin = self._plugins is not None and self._plugins.authenticates
         self._authenticator = ClientAuthenticator(
-            self._trust,
+            trust,
             self._logins,
             Anonymous.DEVICE if users is None else users.anonymous,
             self._plugins,
@@ -193,15 +183,172 @@ class EmbeddedBroker:
             counters,
         )
         self.admission = Admission(
-            self._authenticator, self._trust, self._users, self._logins, self._connections
+            self._authenticator, trust, self._users, self._logins, self._connections
         )
+        self._users_watcher = (
+            None
+            if users is None
+            else UsersWatcher(users.users, self.sessions, self._authenticator, self.recheck_rights)
+        )
+
+    # Start and stop.
+
+    async def start(self) -> None:
+        """Start the plugins and open the listeners. If a listener cannot be opened, the others are closed again.
+
+        Raises:
+            PortInUse: Another program uses one of the ports.
+            CannotListen: An address cannot be used for another reason.
+            PluginError: A plugin does not start.
+        """
+        if self._plugins is not None:
+            await self._plugins.start()
+        try:
+            await self.listeners.start()
+        except BaseException:
+            for connection in list(self._connections.open):
+                connection.drop("the broker cannot start")
+            await self.listeners.close()
+            if self._plugins is not None:
+                await self._plugins.close()
+            raise
+        self._router.start()
+        self._rights.check_identities()  # users may have been removed while the device was off
+        if self.amqtt is not None:
+            await self.amqtt.start()
+
+    async def shutdown(self) -> None:
+        """Close the listeners, then every connection. The clients' wills are left to the next start.
+
+        Does nothing if the broker is not running.
+        """
+        if not self.listeners.open:
+            return
+        self.listeners.stop_accepting()
+        self.proxies.close()
+        self._router.begin_shutdown()
+        self._will_replicator.close()
+        if self.amqtt is not None:
+            await self.amqtt.close()
+        await self._connections.close_all("the broker is shutting down")
+        self._rights.close()
+        self._router.close()
+        if self._logins is not None:
+            self._logins.close()
+        await self.listeners.close()
+        if self._plugins is not None:
+            await self._plugins.close()
+
+    def _new_connection(self) -> Connection:
+        return Connection(self._connections, self._router, self._authenticator, self._links)
+
+    # The end of a turn, in the order in which the node calls.
+
+    def take_changes(self) -> SessionChanges | None:
+        """Return the changes of persistent sessions, which must be stored before the next `flush`; None without any.
+
+        The node stores them in one commit with its positions in the mesh's streams. So after a crash, a message is
+        either queued in its sessions or fetched again, but never both.
+        """
+        self._router.writes.prepare()
+        log = self.log.take() if self.log.entries.is_changed else None
+        self._taken_log = log
+        journal = self._router.journal
+        is_idle = log is None and not (journal.changes or journal.whole or journal.binding)
+        return (
+            None if is_idle else journal.take(partial(persistence.describe_all, self._router), log)
+        )
+
+    def changes_lost(self) -> None:
+        """Record that the last `take_changes` result was not stored. The next one will describe all sessions."""
+        self._router.journal.on_store_failed()
+        if self._taken_log is not None:
+            self.log.entries.put_back(self._taken_log)
+
+    def flush(self, result: TurnResult) -> None:
+        """Write the buffer of every session that has something to send, at the end of a turn."""
+        self._router.flush(result)
+        if self._will_replicator.due:
+            self._will_replicator.send()
+
+    def on_synced(self, durable: int) -> None:
+        """Acknowledge the publishes of turns up to `durable`, which are now synced to disk."""
+        self._router.writes.on_synced(durable)
+
+    # Other events of the node.
+
+    def on_link(self, peer: str, *, up: bool) -> None:
+        """Note that a link came up or went down. Neighbours take part in work queues, and replicate clients' wills."""
+        self._router.shares.on_link(up=up)
+        self._will_replicator.on_link(peer, up=up)
+
+    def on_replaced(self, event: ValueReplaced) -> None:
+        """Note that another device has replaced the retained value on a guarded topic."""
+        self._router.wills.on_replaced(event)
+
+    def on_clock_set(self) -> None:
+        """Note that the wall clock was set, as on a Raspberry Pi after each boot."""
+        persistence.on_clock_set(self._router)
+
+    def _on_clock_corrected(self, correction: Correction) -> None:
+        self._router.ingress.report_early_expiry(correction)
+        if correction.postponed_ms:
+            persistence.postpone_expiries(self._router, correction.postponed_ms)
+
+    def report_shared_messages(self) -> None:
+        """Report which messages of shared subscriptions are done, before the links close."""
+        self._router.shares.report()
+
+    # Changes of users, certificates and rights.
+
+    async def watch_users(self) -> None:
+        """Watch the users file until cancelled, and apply its changes to the sessions."""
+        if self._users_watcher is not None:
+            await self._users_watcher.watch()
+
+    def reload_users(self) -> None:
+        """Read the users file even if it seems unchanged, and apply it to the sessions."""
+        if self._users_watcher is not None:
+            self._users_watcher.reload()
+
+    def recheck_rights(self) -> None:
+        """Apply the current users and topic rights to all sessions, subscriptions, backlogs and wills."""
+        self._rights.check_identities()
+        self._rights.check_topics()
+
+    def judge_again(self) -> None:
+        """Recheck all certificates: disconnect invalid ones, and end the sessions and wills of revoked members."""
+        if self._bundle_authenticator is not None:
+            for peer in self._bundle_authenticator.revoked_devices():
+                self._will_replicator.revoke(peer)
+        self._rights.check_identities()
+
+    # amqtt's port and plugins.
+
+    def connection_at(self, connections: ConnectionTable, client: ClientHooks) -> Connection:
+        """Return a new connection for one of amqtt's listeners."""
+        return Connection(connections, self._router, self._authenticator, self._links, client)
+
+    def take_amqtt_values(self) -> dict[str, bytes]:
+        """Return the stored private values of amqtt's port by topic, once."""
+        values, self._amqtt_values = self._amqtt_values, {}
+        return values
+
+    def publish_for_plugin(self, topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
+        """Publish an amqtt plugin's message through the node, like any other message."""
+        try:
+            with suppress(Unfinished):  # a plugin gets no acknowledgement
+                self._router.publisher.publish(None, topic, payload, qos, retained=retained)
+        except Refused:
+            self.counters.refused += 1
+        self._router.ingress.request_flush()
 
     def _load_plugins(self, plugins: Mapping[str, Mapping[str, object]], limits: Limits) -> Plugins:
         from flockmq_broker.server.admission.plugins import Plugins  # noqa: PLC0415 - amqtt takes long to import
 
         return Plugins(plugins, self.publish_for_plugin, limits.plugin_answer_s, self.counters)
 
-    # Called by the node.
+    # Sessions and subscriptions, for the node's features.
 
     @property
     def router(self) -> Router:
@@ -224,7 +371,10 @@ class EmbeddedBroker:
         return self._router.sessions
 
     def keep_membership(self, name: str, topic_filter: str) -> Callable[[], None]:
-        """Keep a program's membership of a shared subscription: see `subscriptions.py`."""
+        """Let a shared subscription collect messages for a program, even while that program is not running.
+
+        Returns the function to call when the program leaves.
+        """
         return subscriptions.keep_membership(self._router, name, topic_filter)
 
     def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> LogReader:
@@ -233,14 +383,7 @@ class EmbeddedBroker:
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
-        logged_filters = list(filters)
-        reader = self._router.log_reader(ReaderKind.PAST, "", logged_filters, keep_s)
-        self._router.backlogs.history_coverage = HistoryCoverage(self.log, reader, logged_filters)
-
-    def take_amqtt_values(self) -> dict[str, bytes]:
-        """Return the stored private values of amqtt's port by topic, once."""
-        values, self._amqtt_values = self._amqtt_values, {}
-        return values
+        self._router.keep_past(filters, keep_s)
 
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""
@@ -248,7 +391,7 @@ class EmbeddedBroker:
 
     @property
     def site(self) -> str:
-        """The only site whose topics are delivered from the mesh; empty for all. Other sites' topics need `named`."""
+        """The only site whose topics are delivered from the mesh; empty for all. See `node/site_filter.py`."""
         return self._router.trie.site
 
     def set_site_filter(self, site: str) -> None:
@@ -259,100 +402,7 @@ class EmbeddedBroker:
         """Yield the filters of all clients that begin with these levels."""
         return self._router.trie.below(*levels)
 
-    def on_link(self, peer: str, *, up: bool) -> None:
-        """Note that the link to a neighbour came up or went down."""
-        self._router.shares.on_link(up=up)
-        self._will_replicator.on_link(peer, up=up)
-
-    def on_replaced(self, event: ValueReplaced) -> None:
-        """Note that another device has replaced the retained value on a guarded topic."""
-        self._router.wills.on_replaced(event)
-
-    def take_changes(self) -> SessionChanges | None:
-        """Return the changes of persistent sessions, which must be stored before the next `flush`."""
-        self._router.writes.prepare()
-        log = self.log.take() if self.log.entries.is_changed else None
-        self._taken_log = log
-        journal = self._router.journal
-        is_idle = log is None and not (journal.changes or journal.whole or journal.binding)
-        return (
-            None if is_idle else journal.take(partial(persistence.describe_all, self._router), log)
-        )
-
-    def report_shared_messages(self) -> None:
-        """Report which messages of shared subscriptions are done, before the links close."""
-        self._router.shares.report()
-
-    def changes_lost(self) -> None:
-        """Record that the last `take_changes` result was not stored. The next one will describe all sessions."""
-        self._router.journal.on_store_failed()
-        if self._taken_log is not None:
-            self.log.entries.put_back(self._taken_log)
-
-    def _on_clock_corrected(self, correction: Correction) -> None:
-        self._router.ingress.report_early_expiry(correction)
-        if correction.postponed_ms:
-            persistence.postpone_expiries(self._router, correction.postponed_ms)
-
-    def on_clock_set(self) -> None:
-        """Note that the wall clock was set, as on a Raspberry Pi after each boot."""
-        persistence.on_clock_set(self._router)
-
-    def flush(self, result: TurnResult) -> None:
-        """Write the buffer of every session that has something to send, at the end of a turn."""
-        if not result.unfinished:
-            self._router.publisher.own.clear()
-            self._router.publisher.unrouted.clear()
-            if self._router.narrows and self._router.crossing is not None:
-                self._router.crossing.own.clear()
-        self._router.writes.flush(result)
-        if self._will_replicator.due:
-            self._will_replicator.send()
-
-    def on_synced(self, durable: int) -> None:
-        """Acknowledge the publishes of turns up to `durable`, which are now synced to disk."""
-        self._router.writes.on_synced(durable)
-
-    async def watch_users(self) -> None:
-        """Watch the users file until cancelled, and apply its changes to the sessions."""
-        if self._users is None:
-            return
-        while True:
-            await asyncio.sleep(_USERS_CHECK_S)
-            self._users.refresh()
-            if self._users.version != self._users_version:
-                await asyncio.sleep(_USERS_SETTLE_S)
-                self._users.refresh()
-                self._apply_users(self._users)
-
-    def reload_users(self) -> None:
-        """Read the users file even if it seems unchanged, and apply it to the sessions."""
-        if self._users is not None:
-            self._users.refresh(force=True)
-            self._apply_users(self._users)
-
-    def _apply_users(self, users: Users) -> None:
-        self._users_version = users.version
-        if users.problem:
-            logger.error("changes of the users file are not applied: %s", users.problem)
-        logger.info("%d users may log in by password", len(users))
-        self.recheck_rights()
-        for session in list(self.sessions.values()):
-            # A client that was admitted without an ACL gets its rules when it connects again.
-            if session.output is not None and not self._authenticator.is_current(session.client):
-                session.output.drop("an ACL applies to it now", ADMINISTRATIVE_ACTION)
-
-    def judge_again(self) -> None:
-        """Recheck all certificates: disconnect invalid ones, and end the sessions and wills of revoked members."""
-        if self._bundle_authenticator is not None:
-            for peer in self._bundle_authenticator.revoked_devices():
-                self._will_replicator.revoke(peer)
-        self._rights.check_identities()
-
-    def recheck_rights(self) -> None:
-        """Apply the current users and topic rights to all sessions, subscriptions, backlogs and wills."""
-        self._rights.check_identities()
-        self._rights.check_topics()
+    # Statistics and ports.
 
     def statistics(self) -> BrokerStatistics:
         """Return the current gauges, and a copy of the counters."""
@@ -376,159 +426,20 @@ class EmbeddedBroker:
     @property
     def port(self) -> int:
         """The TCP port. Available after `start`."""
-        return self._listening_port(_TCP)
+        return self.listeners.port
 
     @property
     def websocket_port(self) -> int:
         """The WebSocket port. Available after `start`, if there is such a listener."""
-        return self._listening_port(_WEBSOCKET)
+        return self.listeners.websocket_port
 
     @property
     def link_port(self) -> int:
         """The port that neighbours dial: the TLS port if there is one. Available after `start`."""
-        return self._listening_port(_TCP if self._trust is None else _TLS)
+        return self.listeners.link_port
 
     @property
     def ports(self) -> frozenset[int]:
         """All ports on which the broker listens. Available after `start`."""
         at_amqtt = () if self.amqtt is None else self.amqtt.ports.values()
-        return frozenset((*map(self._listening_port, self._listeners), *at_amqtt))
-
-    def _listening_port(self, listener: str) -> int:
-        if listener not in self._listeners:
-            _, chosen = self._addresses[listener]
-            if chosen:
-                return chosen
-            raise NotStarted(
-                "the port is known only while the broker is running; read it inside `async with`"
-            )
-        port: int = next(iter(self._listeners[listener].sockets)).getsockname()[1]
-        return port
-
-    # Start and stop.
-
-    async def start(self) -> None:
-        """Start the plugins and open the listeners.
-
-        Raises:
-            PortInUse: Another program uses one of the ports.
-            CannotListen: An address cannot be used for another reason.
-            PluginError: A plugin does not start.
-        """
-        if self._plugins is not None:
-            await self._plugins.start()
-        try:
-            for name, (host, port) in self._addresses.items():
-                self._listeners[name] = await self._listen(name, host, port)
-        except BaseException:
-            for connection in list(self._connections.open):
-                connection.drop("the broker cannot start")
-            await self._close_listeners()
-            if self._plugins is not None:
-                await self._plugins.close()
-            raise
-        if (past := self.log.readers.get((ReaderKind.PAST, ""))) is not None and not past.is_used:
-            self.log.close(past)
-        self._router.wills.start(self._router.sessions)
-        self._router.shares.start()
-        self._router.expiry.start(self._router.sessions.values())
-        self._router.sys_topics.start()
-        self._rights.check_identities()  # users may have been removed while the device was off
-        if self.amqtt is not None:
-            await self.amqtt.start()
-
-    async def shutdown(self) -> None:
-        """Close the listeners, then every connection. The clients' wills are left to the next start.
-
-        Does nothing if the broker is not running.
-        """
-        if not self._listeners:
-            return
-        for listener in self._listeners.values():
-            listener.close()
-        self.proxies.close()
-        self._router.wills.close()
-        self._will_replicator.close()
-        self._router.shares.close()
-        if self.amqtt is not None:
-            await self.amqtt.close()
-        await self._connections.close_all("the broker is shutting down")
-        self._router.expiry.close()
-        self._router.backlogs.close()
-        self._rights.close()
-        self.log.store_counts()
-        self._router.sys_topics.close()
-        if self._logins is not None:
-            self._logins.close()
-        await self._close_listeners()
-        if self._plugins is not None:
-            await self._plugins.close()
-
-    async def _close_listeners(self) -> None:
-        for listener in self._listeners.values():
-            listener.close()
-            await listener.wait_closed()
-        self._listeners.clear()
-
-    async def _listen(self, name: str, host: str, port: int) -> Listener:
-        address: dict[str, Any] = {"host": host or None, "port": port}
-        try:
-            if name == _TLS and self._trust is not None:
-                from flockmq_broker.server.admission.tls_listener import TlsListener  # noqa: PLC0415 - a device without an identity saves 0.3 MB
-
-                tls = TlsListener(
-                    self._trust,
-                    self._trust.server,
-                    self._connections,
-                    self._new_tls_connection,
-                    self.proxies,
-                )
-                tls.listen(host, port)
-                self.serve_keys = tls.serve_keys
-                return tls
-            # Create the socket here: on `::` asyncio would listen on IPv6 only, and for any address it starts a
-            # resolver, which takes 0.4 MB.
-            if is_any_ipv6(host) or is_ipv4(host):
-                address = {"sock": listen_on(host, port)}
-            listener = await self._serve(name, address)
-            if "sock" in address and (second := self.proxies.second_socket(address["sock"])):
-                self._listeners[f"{name} on ::1"] = await self._serve(name, {"sock": second})
-        except OSError as error:
-            if "sock" in address:
-                address["sock"].close()
-            if error.errno == errno.EADDRINUSE:
-                raise PortInUse(name, host or "*", port) from None
-            raise CannotListen(name, host or "*", port, error_text(error)) from None
-        return listener
-
-    async def _serve(self, name: str, address: dict[str, Any]) -> Listener:
-        if name == _WEBSOCKET:
-            from flockmq_broker.server.transport.websocket import listen_for_websockets  # noqa: PLC0415 - it takes 20 ms
-
-            return await listen_for_websockets(
-                self._connections, self.proxies, self._new_connection, address
-            )
-        return await asyncio.get_running_loop().create_server(
-            lambda: self.proxies.before(self._new_connection()), reuse_address=True, **address
-        )
-
-    def _new_connection(self) -> Connection:
-        return Connection(self._connections, self._router, self._authenticator, self._links)
-
-    def connection_at(self, connections: ConnectionTable, client: ClientHooks) -> Connection:
-        """Return a new connection for one of amqtt's listeners."""
-        return Connection(connections, self._router, self._authenticator, self._links, client)
-
-    def _new_tls_connection(self) -> Connection:
-        connection = self._new_connection()
-        connection.is_tls = True
-        return connection
-
-    def publish_for_plugin(self, topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
-        """Publish an amqtt plugin's message through the node, like any other message."""
-        try:
-            with suppress(Unfinished):  # a plugin gets no acknowledgement
-                self._router.publisher.publish(None, topic, payload, qos, retained=retained)
-        except Refused:
-            self._router.counters.refused += 1
-        self._router.ingress.request_flush()
+        return frozenset((*self.listeners.ports, *at_amqtt))

@@ -52,7 +52,7 @@ class DatagramServer:
         except OSError as error:
             self._why_not = f"it cannot open UDP port {node.link_port}: {error_text(error)}"
             return
-        node.clients.serve_keys(lambda: KeyGrant(self._trust, self._add))
+        node.clients.listeners.serve_keys(lambda: KeyGrant(self._trust, self._add))
         node.datagrams.send_with(self._send)
 
     def judge_again(self) -> None:

@@ -92,7 +92,7 @@ async def device(tmp_path, transport):
         return pumps[-1]
 
     async with running(tls=fleet.tls("self"), websocket=True) as node:
-        for listener in node.broker._listeners.values():
+        for listener in node.broker.listeners.open.values():
             for listening in listener.sockets:  # accepted ones inherit it
                 listening.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, KERNEL_BYTES)
         try:

@@ -122,7 +122,7 @@ async def test_neighbours_get_their_handshake_before_unknown_addresses(fleet):
     tls = fleet.tls("self")
     async with running(limits=limits, tls=tls) as node:
         assert await served(fleet, node, "b", "127.0.0.2", "mesh-b")  # takes the turn of 100 s
-        listener = node.broker._listeners["TLS"]
+        listener = node.broker.listeners.open["TLS"]
         async with half_open(node, 7) as unknown, half_open(node, 1, "127.0.0.2") as neighbour:
             for _, writer in (*unknown, *neighbour):
                 writer.write(hello())
@@ -267,7 +267,7 @@ async def test_connection_is_closed_if_its_handshake_has_no_time_to_begin(fleet)
     limits = Limits(handshakes_per_s=0.01)
     async with running(limits=limits, tls=fleet.tls("self")) as node:
         assert await served(fleet, node)  # takes the turn of 100 s
-        listener = node.broker._listeners["TLS"]
+        listener = node.broker.listeners.open["TLS"]
         async with half_open(node, 1) as [(_, writer)]:
             writer.write(hello())
             await until(lambda: listener._queue and not listener._queue._silent, "its first bytes")

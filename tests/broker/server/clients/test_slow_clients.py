@@ -157,7 +157,7 @@ async def test_messages_queued_while_a_client_was_away_do_not_make_it_slow() -> 
 @pytest.mark.slow
 async def test_publisher_that_never_reads_is_disconnected() -> None:
     async with running(limits=Limits(unsent_bytes_max=50_000)) as node, AsyncExitStack() as stack:
-        for listener in node.broker._listeners.values():
+        for listener in node.broker.listeners.open.values():
             for listening in listener.sockets:  # or the kernel takes two million answers
                 listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
         pub = await stack.enter_async_context(client(node))
@@ -240,7 +240,7 @@ async def test_port_in_use_is_reported_and_leaves_no_listener_open() -> None:
         half = EmbeddedBroker(FakeNode(), FakeNode(), "x", port=0, websocket_port=taken)
         with pytest.raises(PortInUse):
             await half.start()
-        assert half._listeners == {}
+        assert half.listeners.open == {}
         await half.shutdown()
 
 

@@ -52,7 +52,7 @@ async def connection(tmp_path, transport):
     fleet = FleetIdentities(tmp_path)
     async with running(tls=fleet.tls("self"), websocket=True) as node:
         broker, context = node.broker, None
-        for listener in broker._listeners.values():
+        for listener in broker.listeners.open.values():
             for listening in listener.sockets:  # accepted ones inherit it
                 listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32_768)
         if transport == "tls":

@@ -19,7 +19,7 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, User, Users, UsersAt, change_users
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
-from flockmq_broker.server.clients import broker as embedded_broker
+from flockmq_broker.server.clients import users_watcher
 from flockmq_broker.server.limits import Limits
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.server.clients.clients import Browser, browser, by_tls, line, run
@@ -203,7 +203,7 @@ async def test_client_cannot_take_over_another_users_session(path) -> None:
 
 @pytest.mark.parametrize("change", ["removed", "password", "role"])
 async def test_removed_or_changed_user_is_disconnected(path, monkeypatch, change) -> None:
-    monkeypatch.setattr(embedded_broker, "_USERS_CHECK_S", 0.01)
+    monkeypatch.setattr(users_watcher, "_USERS_CHECK_S", 0.01)
     async with (
         running(users=at(path, Anonymous.VIEWER)) as node,
         client(node, "one", username="bob", password=SECRET) as bob,
@@ -228,7 +228,7 @@ async def test_removed_or_changed_user_is_disconnected(path, monkeypatch, change
 
 
 async def test_damaged_users_file_keeps_logins_and_connections(path, monkeypatch, caplog) -> None:
-    monkeypatch.setattr(embedded_broker, "_USERS_CHECK_S", 0.01)
+    monkeypatch.setattr(users_watcher, "_USERS_CHECK_S", 0.01)
     async with (
         running(users=at(path)) as node,
         client(node, "one", username="bob", password=SECRET) as bob,

@@ -104,7 +104,7 @@ class Crossing(MessageTap):
         self, router: Router, rules: CrossingRules, backlog: Backlog, values: PrivateValues
     ) -> None:
         self.rules = rules
-        self.own: dict[int, bool] = {}
+        self._own: dict[int, bool] = {}
         """By the stamp of each message that the inside has published in this turn: whether the node is to deliver it to
         the inside too. If not, the inside gets a private message instead."""
         self._router = router
@@ -218,7 +218,7 @@ class Crossing(MessageTap):
         finally:
             self._returning = None
         if self._router.narrows:
-            self.own[clock] = returns
+            self._own[clock] = returns
         if not is_whole and is_silent:
             self.retain(topic, payload, qos, stores=True)
         elif not is_whole:
@@ -275,7 +275,7 @@ class Crossing(MessageTap):
             self._router.narrows, self._returning = True, False
             try:
                 clock = self._ingress.client_publish(topic, b"", min(qos, 1), retained=True)
-                self.own[clock] = False
+                self._own[clock] = False
             finally:
                 self._returning = None
         problem = f"a message on {topic[:80]!r} that is too large for the fleet; only amqtt's clients get it"
@@ -408,7 +408,7 @@ class Crossing(MessageTap):
             return targets
         returns = self._returning
         if returns is None and source is not None and source[0] == self._router.device:
-            returns = self.own.get(source[1])
+            returns = self._own.get(source[1])
         if returns is not None:
             self._announce_waiting(inside if returns else (), topic, payload, qos)
             return outside + inside if returns else outside
@@ -422,6 +422,10 @@ class Crossing(MessageTap):
         if not admitted or rule is None:
             return outside
         return outside + self._cross(inside, topic, payload, qos, rule, retained=retained)
+
+    def forget_routed(self) -> None:
+        """Forget who has published this turn's messages, now that all of them are routed."""
+        self._own.clear()
 
     def _inside(self, targets: Subscribers, topic: str) -> Subscribers:
         """Return the inside subscribers to which a message of the node may cross."""

@@ -25,8 +25,8 @@ from flockmq_broker.server.transport.proxies import Proxies, with_peer
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.server.clients.broker import Listener
     from flockmq_broker.server.clients.connection import Connection
+    from flockmq_broker.server.clients.listeners import Listener
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.transport.proxies import Peer
 

@@ -76,10 +76,9 @@ class ClientPublisher:
         self.crossing: CrossingHooks | None = None  # takes the messages of amqtt's clients
         # The session that is publishing right now, if it may skip its own messages (No Local, or a bridge).
         self._publishing: Session | None = None
-        # By clock: the publishers, among such sessions, of messages that the mesh has not routed back yet. The node
-        # clears this at the end of each turn, unless a large message is unfinished.
+        # By clock: the publishers, among such sessions, of messages that the mesh has not routed back yet.
         self.own: dict[int, str] = {}
-        # The sessions with messages that the mesh may not have routed back yet. It is cleared together with `own`.
+        # The sessions with messages that the mesh may not have routed back yet. They include those in `own`.
         self.unrouted: set[Session | None] = set()
 
     def publish(
@@ -139,6 +138,11 @@ class ClientPublisher:
         finally:
             self._publishing = None
         return SUCCESS
+
+    def forget_routed(self) -> None:
+        """Forget who has published this turn's messages, now that all of them are routed."""
+        self.own.clear()
+        self.unrouted.clear()
 
     def count_invalid(self, session: Session | None, problem: str) -> None:
         """Count a publish that cannot be forwarded, and log it unless the reason repeats the last one."""

@@ -42,6 +42,7 @@ from flockmq_broker.server.clients.sessions.backlogs import Backlogs
 from flockmq_broker.server.clients.sessions.client_publisher import ClientPublisher
 from flockmq_broker.server.clients.sessions.duplicate_ids import DuplicateIdDetector
 from flockmq_broker.server.clients.sessions.eviction import least_used
+from flockmq_broker.server.clients.sessions.history_coverage import HistoryCoverage
 from flockmq_broker.server.clients.sessions.migration_interface import (
     MessageTap,
     MigrationHooks,
@@ -67,7 +68,7 @@ from flockmq_broker.server.clients.wills.client_notice import (
     read_notice,
 )
 from flockmq_broker.server.clients.wills.registry import Wills
-from flockmq_broker.server.ingress import Ingress
+from flockmq_broker.server.ingress import Ingress, TurnResult
 from flockmq_broker.server.limits import TURN_SLICE_S, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.time_slices import TimeSlices
@@ -182,6 +183,27 @@ class Router:
         """Apply the rules of amqtt's port to its clients."""
         self.crossing = self.publisher.crossing = self.wills.crossing = crossing
         self.backlogs.hides = crossing.hides
+
+    def start(self) -> None:
+        """Start the timers of wills and sessions, and close a stored `$past/` reader that is no longer configured."""
+        if (past := self.log.readers.get((ReaderKind.PAST, ""))) is not None and not past.is_used:
+            self.log.close(past)
+        self.wills.start(self.sessions)
+        self.shares.start()
+        self.expiry.start(self.sessions.values())
+        self.sys_topics.start()
+
+    def begin_shutdown(self) -> None:
+        """Stop wills and shared subscriptions, which must not react when the broker itself closes the connections."""
+        self.wills.close()
+        self.shares.close()
+
+    def close(self) -> None:
+        """Stop the remaining timers, and store the log's counts. Call this after the connections have closed."""
+        self.expiry.close()
+        self.backlogs.close()
+        self.log.store_counts()
+        self.sys_topics.close()
 
     # Messages.
 
@@ -299,6 +321,18 @@ class Router:
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queues()
 
+    def flush(self, result: TurnResult) -> None:
+        """End a turn: forget who has published its messages, and write the sessions that have output.
+
+        The publishers are still needed while a large message is unfinished, since later messages wait behind it.
+        """
+        if not result.unfinished:
+            if self.publisher.unrouted:
+                self.publisher.forget_routed()
+            if self.narrows and self.crossing is not None:
+                self.crossing.forget_routed()
+        self.writes.flush(result)
+
     def all_access(self) -> list[TopicAccess]:
         """Return the access decisions of all clients that have any."""
         return [session.access for session in self.sessions.values() if session.access is not None]
@@ -370,6 +404,12 @@ class Router:
             self.trie.add(topic_filter, reader, 0)
         self.reader_filters += self.trie.count - before
         return reader
+
+    def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
+        """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
+        logged_filters = list(filters)
+        reader = self.log_reader(ReaderKind.PAST, "", logged_filters, keep_s)
+        self.backlogs.history_coverage = HistoryCoverage(self.log, reader, logged_filters)
 
     def _count_lost(self, kind: ReaderKind, name: str, messages: int, cause: LossCause) -> None:
         """Count lost messages as a problem, unless their session has expired and was removed."""
