@@ -27,7 +27,7 @@ from flockmq_broker.mesh.wire.bundle import Message, encode_body, lane_of
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.tags import with_tag
-from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.contract import delivery_policy
 from flockmq_broker.topics.topic_names import model_topic
 
 if TYPE_CHECKING:
@@ -100,7 +100,9 @@ class DishonestDevice(NodeRole):
     def _publish_unchecked(self, messages: list[tuple[str, bytes]]) -> None:
         """Publish without the checks of the node, which refuses what no device would accept."""
         for topic, payload in messages:
-            qos, retained, _, priority, lifetime_ms, rank = place(topic, payload, 0, retained=False)
+            qos, retained, _, priority, lifetime_ms, rank = delivery_policy(
+                topic, payload, 0, retained=False
+            )
             with contextlib.suppress(MeshFullError):
                 self.node._mesh.publish(
                     topic, payload, time.monotonic_ns(), qos=qos, retained=retained,

@@ -20,7 +20,7 @@ from flockmq_agent.optional.junctions.sensor import APPROACHES, Line, shipped_tr
 from flockmq_agent.sensors.obstacle_events import ObstacleTracker
 from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.topics import topic_names
-from flockmq_broker.topics.contract import Route, parse, place
+from flockmq_broker.topics.contract import Route, delivery_policy, parse
 from sim.network import WALL_MS
 
 if TYPE_CHECKING:
@@ -53,17 +53,17 @@ def publish(network: Network, device: str, messages: list[tuple[str, bytes]]) ->
     """Publish messages in one turn, as a node does."""
     mesh = network.devices[device].running
     for topic, payload in messages:
-        placed = place(topic, payload, 0, False)  # noqa: FBT003 - as `place` is called everywhere
-        unicast = placed.route is Route.UNICAST
+        policy = delivery_policy(topic, payload, 0, False)  # noqa: FBT003 - as `delivery_policy` is called everywhere
+        unicast = policy.route is Route.UNICAST
         mesh.publish(
             topic,
             payload,
             network.now_ns,
-            qos=placed.qos,
-            retained=placed.retained,
-            priority=placed.priority,
-            lifetime_ms=10_000 if unicast else placed.lifetime_ms,
-            rank=placed.rank,
+            qos=policy.qos,
+            retained=policy.retained,
+            priority=policy.priority,
+            lifetime_ms=10_000 if unicast else policy.lifetime_ms,
+            rank=policy.rank,
             to=parse(topic)["to"] if unicast else "",
         )
     network.turn(device)

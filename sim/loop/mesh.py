@@ -21,7 +21,7 @@ from flockmq_broker.mesh.limits import MS, TICK_MS
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import Lease, with_lease
 from flockmq_broker.node.leases import Leases
-from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.contract import delivery_policy
 from sim.loop.clock import call_at, now_s
 from sim.loop.plan import GATEWAY
 from sim.randomness import stream
@@ -177,7 +177,7 @@ class StandInNode:
 
     def _may_skip(self, topic: str, payload: bytes) -> bool:
         message = Message(
-            1, 0, place(topic, payload, 0, retained=False).lifetime_ms, 0, topic, payload
+            1, 0, delivery_policy(topic, payload, 0, retained=False).lifetime_ms, 0, topic, payload
         )
         return self._sampler.may_skip(0, message, time.monotonic_ns())
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.contract import delivery_policy
 from flockmq_broker.topics.topic_names import status_topic
 from sim.scenarios.rule_03 import BUG
 
@@ -67,15 +67,15 @@ def _publish_status(
     status = {"state": state, "incarnation": incarnation, "refutation": refutation, "by": by}
     payload = json.dumps(status).encode()
     topic = status_topic(site="site", device=device)
-    placed = place(topic, payload, 1, retained=True)
+    policy = delivery_policy(topic, payload, 1, retained=True)
     network.publish(
         by,
         topic,
         payload,
-        qos=placed.qos,
-        retained=placed.retained,
-        priority=placed.priority,
-        rank=placed.rank,
+        qos=policy.qos,
+        retained=policy.retained,
+        priority=policy.priority,
+        rank=policy.rank,
     )
 
 

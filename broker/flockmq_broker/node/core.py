@@ -24,7 +24,7 @@ from flockmq_broker.node.publisher import is_sent_reliably
 from flockmq_broker.node.statistics import NodeProgress
 from flockmq_broker.server.clients.client_list import list_clients, writers_of
 from flockmq_broker.storage.delivery_log.retention import LogCompactor
-from flockmq_broker.topics.contract import CALL_DEADLINE_MS, place
+from flockmq_broker.topics.contract import CALL_DEADLINE_MS, delivery_policy
 from flockmq_broker.topics.device_topics import is_operation
 from flockmq_broker.topics.retained_values import retained_values
 
@@ -673,5 +673,5 @@ class NodeCore:
 
 def _is_best_effort(topic: str, payload: bytes, qos: int, *, retained: bool) -> bool:
     """Return whether a message is never stored by the mesh: it has QoS 0, and is neither retained nor large."""
-    placed = place(topic, payload, qos, retained)
-    return not (placed.qos or placed.retained or is_large(payload))
+    policy = delivery_policy(topic, payload, qos, retained)
+    return not (policy.qos or policy.retained or is_large(payload))

@@ -31,7 +31,7 @@ from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import InvalidCertificateError, Moment
-from flockmq_broker.topics.contract import TABLE, place
+from flockmq_broker.topics.contract import TABLE, delivery_policy
 from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic, revocation_topic
 
 if TYPE_CHECKING:
@@ -216,7 +216,7 @@ class CredentialUpdater:
 
     def is_signed(self, topic: str, payload: bytes) -> bool:
         """Return whether a message on a topic that `needs_signature` is signed by an operator."""
-        rank = place(topic, payload, 1, True).rank  # noqa: FBT003 - `place` takes its arguments by position
+        rank = delivery_policy(topic, payload, 1, True).rank  # noqa: FBT003 - `delivery_policy` takes its arguments by position
         device = self._node.device
         return self._authenticator is not None and self._authenticator.may_publish(
             device, topic, payload, rank

@@ -25,15 +25,15 @@ def at_ns(stamp):
 def delivered(origin, at, topic, message, **changes):
     """A message as the node delivers it, its rank as the topic contract says."""
     payload = message if isinstance(message, bytes) else encode(message)
-    placed = contract.place(topic, payload, 0, retained=False)
+    policy = contract.delivery_policy(topic, payload, 0, retained=False)
     made = Delivered(
         origin,
         1,
         at,
-        placed.rank,
+        policy.rank,
         topic,
         payload,
-        retained=placed.retained,
+        retained=policy.retained,
         rebuild=False,
         published_ns=0
         if any(f"/{each}/" in topic for each in ("sensor", "inference", "link"))

@@ -8,7 +8,7 @@ from flockmq_agent.inference.models.manifest import encode_manifest
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.model_envelope import write_envelope
 from flockmq_broker.security.signing.model_key import ModelKey
-from flockmq_broker.topics.contract import COUNTER_MAX, place
+from flockmq_broker.topics.contract import COUNTER_MAX, delivery_policy
 from sim.network import WALL_MS
 from tests.agent.inference.models.manifests import manifest
 from tests.broker.mesh.tagged_fleet import TaggedFleet
@@ -33,8 +33,8 @@ def encoded_manifest(**changes):
 
 def publish(fleet, name, payload, **changes):
     """Publish on the manifest's topic, without the checks that a device's node makes."""
-    placed = place(TOPIC, payload, 1, retained=True)
-    options = {"qos": 1, "retained": True, "priority": 0, "rank": placed.rank} | changes
+    policy = delivery_policy(TOPIC, payload, 1, retained=True)
+    options = {"qos": 1, "retained": True, "priority": 0, "rank": policy.rank} | changes
     fleet.mesh(name).publish(TOPIC, payload, fleet.network.now_ns, **options)
     fleet.network.turn(name)
     fleet.network.run(5_000)

@@ -7,7 +7,7 @@ from flockmq_broker.mesh.interest.peer_mutes import HOLD_MS, RENEW_MS, PeerMutes
 from flockmq_broker.mesh.limits import MS, MUTES_MAX
 from flockmq_broker.mesh.spread.intake import BundleIntake
 from flockmq_broker.mesh.wire.control import Mutes
-from flockmq_broker.topics.contract import Route, place
+from flockmq_broker.topics.contract import Route, delivery_policy
 from sim import graphs
 from sim.device import NEVER_NS
 from sim.faults.plants import planted
@@ -120,11 +120,13 @@ def test_mutes_of_a_neighbour_are_bounded_and_expire():
 @pytest.mark.parametrize(("tracked", "duplicates"), [(b"true", 0), (b"false", 2), (b"[]", 2)])
 def test_only_events_of_untracked_obstacles_are_flooded(tracked, duplicates):
     network = muted("abcd", graphs.ring)
-    placed = place("flock/v1/s/obstacle/a/x", b'{"ttl_ms":9000,"tracked":%s}' % tracked, 0, False)
+    policy = delivery_policy(
+        "flock/v1/s/obstacle/a/x", b'{"ttl_ms":9000,"tracked":%s}' % tracked, 0, False
+    )
     counters = [mesh(network, name)._state.counters for name in "abcd"]
     before = sum(each["duplicates"] for each in counters)
     network.publish(
-        "a", "o", b"event", qos=1, priority=1, lifetime_ms=9_000, floods=placed.route is Route.FLOOD
+        "a", "o", b"event", qos=1, priority=1, lifetime_ms=9_000, floods=policy.route is Route.FLOOD
     )
     network.run(100)
     assert all(b"event" in network.payloads(name) for name in "abcd")

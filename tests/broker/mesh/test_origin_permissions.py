@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_broker.mesh.wire.control import Entries, Proofs
 from flockmq_broker.security.signing.strength import TagStrength
-from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.contract import delivery_policy
 from sim.network import Network
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
@@ -25,12 +25,12 @@ def fleet(tmp_path):
 
 def publish(fleet, name, topic, payload, **options):
     """Publish with the options of the topic contract, without ending the turn."""
-    placed = place(topic, payload, 1, retained=options.pop("retained", False))
+    policy = delivery_policy(topic, payload, 1, retained=options.pop("retained", False))
     options = {
-        "qos": placed.qos,
-        "retained": placed.retained,
-        "priority": int(placed.priority),
-        "rank": placed.rank,
+        "qos": policy.qos,
+        "retained": policy.retained,
+        "priority": int(policy.priority),
+        "rank": policy.rank,
     } | options
     return fleet.mesh(name).publish(topic, payload, fleet.network.now_ns, **options)
 
@@ -237,7 +237,7 @@ def test_proof_does_not_allow_a_forbidden_retained_value(fleet, state, allowed):
     fleet.network.turn("a")
     fleet.network.run(200)
     payload = status(state, by="a")
-    rank = place(STATUS_OF_B, payload, 1, retained=True).rank
+    rank = delivery_policy(STATUS_OF_B, payload, 1, retained=True).rank
     proof = fleet.forge(
         fleet.newest_bundle(lane=1),
         payload,

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.topics import contract, topic_names
-from flockmq_broker.topics.contract import Priority, Route, classify, parse, place
+from flockmq_broker.topics.contract import Priority, Route, classify, delivery_policy, parse
 from flockmq_broker.topics.topic_names import TopicError
 from tests.support.texts import CHARACTERS
 
@@ -110,19 +110,19 @@ def test_size_of_the_topic_cache_is_limited():
 
 
 def test_qos_and_retained_come_from_the_topic_table():
-    placed = place(BUILT["heartbeat"], b"{}", 2, retained=True)
-    assert placed == (0, False, Route.TREE, Priority.TELEMETRY, 3_000, 0)
-    placed = place(BUILT["count"], b"{}", 0, retained=False)
-    assert placed == (1, True, Route.TREE, Priority.NORMAL, 0, 0)
-    placed = place(BUILT["call"], b"{}", 0, retained=True)
-    assert placed == (1, False, Route.UNICAST, Priority.NORMAL, 0, 0)
+    policy = delivery_policy(BUILT["heartbeat"], b"{}", 2, retained=True)
+    assert policy == (0, False, Route.TREE, Priority.TELEMETRY, 3_000, 0)
+    policy = delivery_policy(BUILT["count"], b"{}", 0, retained=False)
+    assert policy == (1, True, Route.TREE, Priority.NORMAL, 0, 0)
+    policy = delivery_policy(BUILT["call"], b"{}", 0, retained=True)
+    assert policy == (1, False, Route.UNICAST, Priority.NORMAL, 0, 0)
 
 
 @pytest.mark.parametrize("qos", [0, 1, 2])
 @pytest.mark.parametrize("retained", [False, True])
 def test_other_topics_are_sent_as_published(qos, retained):
-    assert place("home/k", b"\xff", qos, retained) == (qos, retained, "tree", 2, 0, 0)
-    assert place("local/k", b"", qos, retained) == (qos, retained, "local", 2, 0, 0)
+    assert delivery_policy("home/k", b"\xff", qos, retained) == (qos, retained, "tree", 2, 0, 0)
+    assert delivery_policy("local/k", b"", qos, retained) == (qos, retained, "local", 2, 0, 0)
 
 
 @pytest.mark.parametrize(
@@ -144,8 +144,8 @@ def test_other_topics_are_sent_as_published(qos, retained):
     ],
 )
 def test_obstacle_lifetime_comes_from_the_payload_or_the_default(payload, lifetime_ms):
-    placed = place(BUILT["obstacle"], payload, 0, retained=True)
-    assert placed == (1, False, Route.FLOOD, Priority.URGENT, lifetime_ms, 0)
+    policy = delivery_policy(BUILT["obstacle"], payload, 0, retained=True)
+    assert policy == (1, False, Route.FLOOD, Priority.URGENT, lifetime_ms, 0)
 
 
 @pytest.mark.parametrize(
@@ -169,8 +169,8 @@ def test_obstacle_lifetime_comes_from_the_payload_or_the_default(payload, lifeti
     ],
 )
 def test_rank_comes_from_the_payload(name, payload, rank):
-    placed = place(BUILT[name], payload, 0, retained=False)
-    assert placed == (1, True, Route.TREE, Priority.CONTROL, 0, rank)
+    policy = delivery_policy(BUILT[name], payload, 0, retained=False)
+    assert policy == (1, True, Route.TREE, Priority.CONTROL, 0, rank)
 
 
 @given(st.tuples(st.integers(0, 2**32 - 1), st.integers(0, 2**24 - 1)), st.data())
@@ -185,9 +185,9 @@ def test_status_rank_orders_by_incarnation_then_refutation(pair, data):
     st.binary(max_size=40) | st.text(CHARACTERS, max_size=40).map(str.encode),
 )
 def test_place_never_raises_for_a_payload(name, payload):
-    placed = place(BUILT[name], payload, 1, retained=True)
-    assert placed.lifetime_ms >= 0
-    assert placed.rank >= 0
+    policy = delivery_policy(BUILT[name], payload, 1, retained=True)
+    assert policy.lifetime_ms >= 0
+    assert policy.rank >= 0
 
 
 @given(st.dictionaries(st.sampled_from(["ttl_ms", "counter", "x"]), st.integers(-5, 4_000_000)))
@@ -195,10 +195,10 @@ def test_place_agrees_with_a_simple_parser(fields):
     payload = json.dumps(fields).encode()
     ttl_ms = fields.get("ttl_ms", 0)
     expected = ttl_ms if 1 <= ttl_ms <= 3_600_000 else 10_000
-    assert place(BUILT["obstacle"], payload, 1, retained=False).lifetime_ms == expected
+    assert delivery_policy(BUILT["obstacle"], payload, 1, retained=False).lifetime_ms == expected
     counter = fields.get("counter", 0)
-    placed = place(BUILT["model"], manifest(counter=counter), 1, retained=True)
-    assert placed.rank == max(0, counter)
+    policy = delivery_policy(BUILT["model"], manifest(counter=counter), 1, retained=True)
+    assert policy.rank == max(0, counter)
 
 
 @pytest.mark.parametrize("bad", ["", "J-1", "a/b", "+", "#", "a b", 33 * "a", "é", "a\n"])
@@ -290,15 +290,15 @@ def test_invalid_topic_names_are_rejected(topic, reason):
 def test_program_cannot_publish_on_an_invalid_topic():
     classify("flock/v1/+/x")  # as when it arrives from another device
     with pytest.raises(TopicError, match="wildcard"):
-        place("flock/v1/+/x", b"", 0, False)
+        delivery_policy("flock/v1/+/x", b"", 0, False)
 
 
 def test_value_on_an_invalid_topic_of_an_older_device_can_be_deleted():
     topic = "a\tb"
     classify(topic)  # as when it arrives from that device
     with pytest.raises(TopicError):
-        place(topic, b"x", 1, True)
-    assert place(topic, b"", 1, True).retained
+        delivery_policy(topic, b"x", 1, True)
+    assert delivery_policy(topic, b"", 1, True).retained
 
 
 def test_valid_topic_names_are_accepted():

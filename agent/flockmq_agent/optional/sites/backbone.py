@@ -51,7 +51,7 @@ from flockmq_broker.api.mqtt import (
 from flockmq_broker.api.node import BridgeStatistics, ClaimTopics
 from flockmq_broker.api.runtime import HostLookup, error_text, get_logger, start_task
 from flockmq_broker.api.security import needs_signature, validity_of
-from flockmq_broker.api.topics import classify, is_publishable, place
+from flockmq_broker.api.topics import classify, delivery_policy, is_publishable
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -458,4 +458,4 @@ class BackboneConnection:
 
 def _rank(topic: str, payload: bytes) -> int:
     """Return the counter of a signed document."""
-    return place(topic, payload, 1, True).rank  # noqa: FBT003 - `place` takes its arguments by position
+    return delivery_policy(topic, payload, 1, True).rank  # noqa: FBT003 - `delivery_policy` takes its arguments by position

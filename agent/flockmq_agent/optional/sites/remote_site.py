@@ -13,7 +13,7 @@ from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.optional.sites.messages import PREFIX, decode_summary, summary_topic
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.node import MS, wall_ms_of
-from flockmq_broker.api.topics import Delivered, classify, parse, place
+from flockmq_broker.api.topics import Delivered, classify, delivery_policy, parse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -167,4 +167,4 @@ class RemoteSiteView:
 
 def _is_state(topic: str, payload: bytes) -> bool:
     """Return whether a message is retained."""
-    return place(topic, payload, 1, True).retained  # noqa: FBT003 - `place` takes its arguments by position
+    return delivery_policy(topic, payload, 1, True).retained  # noqa: FBT003 - `delivery_policy` takes its arguments by position

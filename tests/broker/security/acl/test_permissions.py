@@ -4,7 +4,7 @@ import pytest
 
 from flockmq_broker.security.acl.permissions import client_may_publish, origin_may_publish
 from flockmq_broker.security.identity.member import Identity, Role
-from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.contract import delivery_policy
 
 OPERATOR = Identity("town", "desk", Role.OPERATOR)
 VIEWER = Identity("town", "screen", Role.VIEWER)
@@ -70,14 +70,16 @@ def test_no_client_may_publish_on_topics_of_links(topic):
 )
 def test_messages_that_a_device_may_originate(topic, payload, allowed):
     assert (
-        origin_may_publish("lot-1", topic, payload, place(topic, payload, 1, retained=True).rank)
+        origin_may_publish(
+            "lot-1", topic, payload, delivery_policy(topic, payload, 1, retained=True).rank
+        )
         is allowed
     )
 
 
 def test_report_of_a_lost_device_needs_the_rank_of_its_incarnation():
     topic, payload = "flock/v1/town/status/lot-2", LOST % (b"lost", b"lot-1", 7)
-    rank = place(topic, payload, 1, retained=True).rank
+    rank = delivery_policy(topic, payload, 1, retained=True).rank
     assert [origin_may_publish("lot-1", topic, payload, rank + more) for more in (-1, 0, 1)] == [
         False, True, False,
     ]  # fmt: skip

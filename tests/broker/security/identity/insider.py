@@ -16,7 +16,7 @@ from flockmq_broker.mesh.wire.control import Entries, encode_control
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY
 from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.node.node import BrokerNode
-from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.contract import delivery_policy
 
 COMMAND = "local/command/"
 
@@ -45,7 +45,9 @@ class Insider:
         """Publish (topic, payload, rank) in one turn, also on topics that the node would refuse; rank is optional."""
         for topic, payload, *claimed in messages:
             data = payload.encode()
-            qos, retained, _, priority, lifetime_ms, rank = place(topic, data, 1, retained=False)
+            qos, retained, _, priority, lifetime_ms, rank = delivery_policy(
+                topic, data, 1, retained=False
+            )
             node._mesh.publish(
                 topic, data, time.monotonic_ns(), qos=qos, retained=retained,
                 priority=priority, lifetime_ms=lifetime_ms, rank=claimed[0] if claimed else rank,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from flockmq_broker.api.node import MS
-from flockmq_broker.api.topics import Priority, place
+from flockmq_broker.api.topics import Priority, delivery_policy
 
 MESSAGE_OVERHEAD_BYTES: Final = 40
 """Headers of MQTT, TLS and TCP for a message, without its topic."""
@@ -35,13 +35,13 @@ class SiteMessage(NamedTuple):
     @property
     def qos(self) -> int:
         """The QoS with which the message is delivered: 0 for readings, which may be lost, and at most 1."""
-        return min(1, place(self.topic, self.payload, 1, True).qos)  # noqa: FBT003 - `place` takes its arguments by position
+        return min(1, delivery_policy(self.topic, self.payload, 1, True).qos)  # noqa: FBT003 - `delivery_policy` takes its arguments by position
 
     @property
     def is_best_effort(self) -> bool:
         """Whether the message may be lost, because the next one on its topic soon replaces it, as with readings."""
-        placed = place(self.topic, self.payload, 1, True)  # noqa: FBT003 - `place` takes its arguments by position
-        return not (placed.qos or placed.retained)
+        policy = delivery_policy(self.topic, self.payload, 1, True)  # noqa: FBT003 - `delivery_policy` takes its arguments by position
+        return not (policy.qos or policy.retained)
 
 
 class _Queued(NamedTuple):
@@ -70,9 +70,9 @@ class ConflatingOutbox:
 
     def put(self, message: SiteMessage, now_ns: int) -> None:
         """Add a message."""
-        placed = place(message.topic, message.payload, 1, True)  # noqa: FBT003 - `place` takes its arguments by position
-        lane = self._lanes[placed.priority]
-        expires_ns = now_ns + placed.lifetime_ms * MS if placed.lifetime_ms else 0
+        policy = delivery_policy(message.topic, message.payload, 1, True)  # noqa: FBT003 - `delivery_policy` takes its arguments by position
+        lane = self._lanes[policy.priority]
+        expires_ns = now_ns + policy.lifetime_ms * MS if policy.lifetime_ms else 0
         waiting = lane.setdefault(message.topic, [])
         if self._is_behind and waiting:
             self._discard(waiting)

@@ -14,7 +14,7 @@ import msgspec
 
 from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
 from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX
-from flockmq_broker.api.topics import Placement, Priority, place, topic_matcher
+from flockmq_broker.api.topics import DeliveryPolicy, Priority, delivery_policy, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -60,10 +60,10 @@ class LastValueCache:
     def put(self, message: SiteMessage, now_ns: int) -> bool:
         """Cache a message. Return False if it is a duplicate, out of date, or no longer subscribed to."""
         topic, payload, clock = message
-        placed = place(topic, payload, 1, True)  # noqa: FBT003 - `place` takes its arguments by position
-        if not (placed.retained or placed.qos):
+        policy = delivery_policy(topic, payload, 1, True)  # noqa: FBT003 - `delivery_policy` takes its arguments by position
+        if not (policy.retained or policy.qos):
             return True
-        before, (order, is_live) = self._entries.get(topic), _read(message, placed)
+        before, (order, is_live) = self._entries.get(topic), _read(message, policy)
         if before is None:
             if self._matchers is not None and not any(m(topic) for m in self._matchers):
                 return False  # without a subscription the entry would go stale
@@ -74,7 +74,7 @@ class LastValueCache:
                 return False
             self._bytes -= len(topic) + len(before.payload)
             del self._entries[topic]  # reinsert at the end of the eviction order
-        expires_ns = now_ns + placed.lifetime_ms * MS if placed.lifetime_ms else 0
+        expires_ns = now_ns + policy.lifetime_ms * MS if policy.lifetime_ms else 0
         self._entries[topic] = _Entry(payload, expires_ns, clock, order, is_live)
         self._bytes += len(topic) + len(payload)
         while self._bytes > BYTES_MAX or len(self._entries) > RETAINED_ENTRIES_MAX:
@@ -102,15 +102,15 @@ class LastValueCache:
             self._bytes -= len(topic) + len(self._entries.pop(topic).payload)
 
 
-def _read(message: SiteMessage, placed: Placement) -> tuple[tuple[int, int], bool]:
+def _read(message: SiteMessage, policy: DeliveryPolicy) -> tuple[tuple[int, int], bool]:
     """Return the sort key of a value, and whether the value is live rather than a tombstone.
 
     The key is (0, 0) for unordered values, of which the last to arrive wins.
     """
-    if placed.priority is Priority.URGENT:  # only obstacles are urgent; their events have versions
+    if policy.priority is Priority.URGENT:  # only obstacles are urgent; their events have versions
         try:
             event = _event(message.payload)
         except (ValueError, RecursionError):
             return (0, 0), True
         return (event.version, 0), event.state != "gone"
-    return (placed.rank, message.clock) if message.clock else (0, 0), bool(message.payload)
+    return (policy.rank, message.clock) if message.clock else (0, 0), bool(message.payload)
