@@ -91,7 +91,7 @@ class _Output:
             router.wills.discard(held)
         self._node.request_flush()
 
-    def is_heard_since(self, since_s):
+    def is_seen_since(self, since_s):
         return bool(self._program.device) and self._program.connections == self._number
 
     def on_taken_over(self):

@@ -108,7 +108,7 @@ class GatewayElection:
         """Since when this device has been connected to the foreign broker; None: it is not."""
         self._last_active = ""
         """The device that was active last; empty if none is known."""
-        self._has_heard_others = False
+        self._has_seen_others = False
         self._last_connected_ns = now_ns
 
     def on_claim(self, device: str, payload: bytes, now_ns: int) -> Claim | None:
@@ -120,7 +120,7 @@ class GatewayElection:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             self.invalid += 1
             return None
-        self._has_heard_others = True
+        self._has_seen_others = True
         if claim.state == "active":
             self._last_active = device
         if claim.state == "gone":
@@ -150,7 +150,7 @@ class GatewayElection:
             if (
                 was_away
                 and self._last_active == self._device
-                and self._has_heard_others
+                and self._has_seen_others
                 and not others
             ):
                 self._listen_until_ns = now_ns + LISTEN_MS * MS

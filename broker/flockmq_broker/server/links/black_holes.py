@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 LARGE_BYTES: Final = 536
 """Every path carries segments of this size (RFC 9293)."""
-HEARD_MS: Final = 1_000
+RECENT_MS: Final = 1_000
 """A neighbour that hears nothing pings twice in this time. After an outage the last packet is 2 s old."""
 YOUNG_S: Final = 8.0
 """A link that stalls at once ends within this time: its longest time-out, and the exchange of digests."""
@@ -38,11 +38,11 @@ class BlackHoles:
     def on_link_down(self, peer: str, state: TcpState, lived_s: float, now_s: float) -> None:
         """Check the last TCP state of a link for the signs of a black hole."""
         is_stuck = state.stuck_bytes > LARGE_BYTES
-        sends_in_vain = is_stuck and state.data_ago_ms < HEARD_MS
+        sends_in_vain = is_stuck and state.data_ago_ms < RECENT_MS
         waits_in_vain = (
             state.has_gap
             and not state.stuck_bytes
-            and state.acknowledged_ago_ms < HEARD_MS < state.data_ago_ms
+            and state.acknowledged_ago_ms < RECENT_MS < state.data_ago_ms
         )
         self._young_stall_s = _since(self._young_stall_s, now_s - YOUNG_S)
         if sends_in_vain or waits_in_vain or (is_stuck and peer in self._young_stall_s):

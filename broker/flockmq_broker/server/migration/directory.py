@@ -59,10 +59,10 @@ class SessionDirectory:
         """All rows: by session key, then by device and lineage."""
         self._listed: dict[str, set[tuple[int, int]]] = {}
         """By device, least recently updated first: the keys and lineages that it lists."""
-        self._heard_from: set[str] = set()
+        self._seen_devices: set[str] = set()
         """The devices that have sent a notice since the start. Bounded by the number of names in the mesh."""
         self._not_merging: set[str] = set()
-        """The devices in `_heard_from` that run release 0.4.0."""
+        """The devices in `_seen_devices` that run release 0.4.0."""
         self._count = 0
         self._changed: dict[int, DirectoryRow] = {}
         self._is_whole_due = self._asks = self._is_scheduled = False
@@ -112,7 +112,7 @@ class SessionDirectory:
         These are the devices that list it, and those that once did and have sent no notice since the start.
         """
         listing = {device for device, _ in self.rows(name.key, name.line)}
-        return (name.others - self._heard_from | listing) - {self._host.device}
+        return (name.others - self._seen_devices | listing) - {self._host.device}
 
     # This device's list.
 
@@ -211,7 +211,7 @@ class SessionDirectory:
             notice = _decode(payload)
         except (ValueError, RecursionError):  # msgspec's errors are ValueErrors
             return
-        self._heard_from.add(sender)
+        self._seen_devices.add(sender)
         (self._not_merging.discard if notice.merges else self._not_merging.add)(sender)
         if notice.whole:
             self._forget(sender)

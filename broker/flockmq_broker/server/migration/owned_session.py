@@ -189,13 +189,13 @@ class OwnedSession:
     def silent_s(self) -> float | None:
         """Seconds since the client last sent data; None if it is not connected."""
         output = self.session.output
-        return None if output is None else asyncio.get_running_loop().time() - output.heard_s
+        return None if output is None else asyncio.get_running_loop().time() - output.last_seen_s
 
     async def sends_again(self) -> bool:
         """Wait until the client sends another packet (True) or its connection ends (False)."""
         output, since_s = self.session.output, asyncio.get_running_loop().time()
         while output is not None and self.session.output is output:
-            if output.heard_s > since_s:
+            if output.last_seen_s > since_s:
                 return True
             await asyncio.sleep(TICK_S)
         return False

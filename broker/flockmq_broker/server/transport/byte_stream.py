@@ -416,7 +416,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
             return 0
         return self._transport.get_write_buffer_size()
 
-    def is_heard_since(self, since_s: float) -> bool:
+    def is_seen_since(self, since_s: float) -> bool:
         """Return whether the peer has shown a sign of life since a loop time. If not, start to probe it."""
         if self._transport is None or self._is_closed:
             return False

@@ -32,8 +32,8 @@ def probes(monkeypatch):
 async def replace(node, properties=b"", left_ms=None):
     """Let another device publish the client's will, later than the client was heard."""
     loop = asyncio.get_running_loop()
-    heard_s = loop.time()
-    await until(lambda: loop.time() > heard_s, "a later time")
+    last_seen_s = loop.time()
+    await until(lambda: loop.time() > last_seen_s, "a later time")
     node.retained[TOPIC] = (b"offline", 1)
     former = RetainedEntry(0, 1, "self", b"online", 1, properties)
     expires_ns = None if left_ms is None else time.monotonic_ns() + left_ms * MS

@@ -186,7 +186,7 @@ async def test_connection_that_a_load_balancer_keeps_open_is_no_second_client(si
     await site.boot("ab")
     client = await site.subscribed("a")
     old = client._wire
-    old._connection.is_heard_since = lambda _: True  # its TCP peer answers
+    old._connection.is_seen_since = lambda _: True  # its TCP peer answers
     client.vanish()
     client.address = "192.0.2.8"
     await site.publish("b", [b"0"])

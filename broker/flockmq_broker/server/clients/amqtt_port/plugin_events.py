@@ -85,13 +85,15 @@ class PluginEvents:
         plugins = [
             plugin for plugin in broker.plugins_manager.plugins if not _is_mute_logger(plugin)
         ]
-        self._heard = {
+        self._handled_events = {
             event
             for event in (*BrokerEvents, *MQTTEvents)
             if any(getattr(plugin, f"on_{event}", None) for plugin in plugins)
         }
-        self.hears_packets = not self._heard.isdisjoint(MQTTEvents)
-        self.hears_messages = bool(self._heard & {*_MESSAGE_EVENTS, BrokerEvents.RETAINED_MESSAGE})
+        self.hears_packets = not self._handled_events.isdisjoint(MQTTEvents)
+        self.hears_messages = bool(
+            self._handled_events & {*_MESSAGE_EVENTS, BrokerEvents.RETAINED_MESSAGE}
+        )
         self.wants_all_messages = any(
             hasattr(type(plugin), f"on_{event}") for plugin in plugins for event in _MESSAGE_EVENTS
         )
@@ -100,7 +102,7 @@ class PluginEvents:
             hasattr(type(plugin), f"on_{BrokerEvents.MESSAGE_RECEIVED}") for plugin in plugins
         )
         """Whether a plugin's class has the method in which it might change a payload."""
-        self.reads_values = BrokerEvents.RETAINED_MESSAGE in self._heard or any(
+        self.reads_values = BrokerEvents.RETAINED_MESSAGE in self._handled_events or any(
             type(plugin).__module__ not in _MODULES_WITHOUT_VALUES for plugin in plugins
         )
         """Whether a plugin may read amqtt's table of retained values, which must then be kept up to date."""
@@ -270,7 +272,7 @@ class PluginEvents:
 
     async def _fire_now(self, event: BrokerEvents, login: PluginSession, **details: object) -> None:
         """Fire an event, and let its handlers begin before the next event changes the tables."""
-        if event in self._heard:
+        if event in self._handled_events:
             await self._fire(event, client_id=login.client_id, **details)
             await asyncio.sleep(0)
 
@@ -310,7 +312,7 @@ class PluginEvents:
 
     def on_queued(self, absent: Session, topic: str, payload: bytes, qos: int) -> None:
         """Note that a message is queued for an absent client."""
-        if BrokerEvents.RETAINED_MESSAGE in self._heard:
+        if BrokerEvents.RETAINED_MESSAGE in self._handled_events:
             client_id = absent.sent_id.removesuffix(APART_SUFFIX)
             self._add_effect(
                 client_id, RetainedApplicationMessage(None, topic, payload, qos), is_listed=False
@@ -318,7 +320,7 @@ class PluginEvents:
 
     def on_value(self, topic: str, payload: bytes, qos: int, *, is_listed: bool) -> None:
         """Note that a value is retained or deleted. If it `is_listed`, amqtt's table changes, too."""
-        if is_listed or BrokerEvents.RETAINED_MESSAGE in self._heard:
+        if is_listed or BrokerEvents.RETAINED_MESSAGE in self._handled_events:
             self._add_effect(
                 None, RetainedApplicationMessage(None, topic, payload, qos), is_listed=is_listed
             )
@@ -389,13 +391,13 @@ class PluginEvents:
         self, login: PluginSession | None, kind: int, flags: int, body: bytes, *, mqtt5: bool
     ) -> None:
         """Note that another packet has arrived."""
-        if MQTTEvents.PACKET_RECEIVED in self._heard:
+        if MQTTEvents.PACKET_RECEIVED in self._handled_events:
             arguments = MQTTEvents.PACKET_RECEIVED, login, kind, flags, body, mqtt5
             self._post(self._fire_packet, *arguments, data_bytes=len(body))
 
     def on_written(self, login: PluginSession | None, data: bytes, *, mqtt5: bool) -> None:
         """Note that whole packets were sent."""
-        if MQTTEvents.PACKET_SENT in self._heard:
+        if MQTTEvents.PACKET_SENT in self._handled_events:
             self._post(self._fire_written, login, data, mqtt5, data_bytes=len(data))
 
     async def _fire_connect(self, login: PluginSession) -> None:

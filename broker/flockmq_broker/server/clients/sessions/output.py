@@ -30,8 +30,8 @@ class SessionOutput(Protocol):
         """Hand the session to a new connection of the same client, and close."""
 
     @property
-    def heard_s(self) -> float:
+    def last_seen_s(self) -> float:
         """The loop time at which the client last sent data."""
 
-    def is_heard_since(self, since_s: float) -> bool:
+    def is_seen_since(self, since_s: float) -> bool:
         """Return whether the client has shown a sign of life since a loop time. If not, start to probe it."""

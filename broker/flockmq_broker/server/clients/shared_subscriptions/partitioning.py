@@ -56,12 +56,12 @@ class Divisions:
         return is_new
 
     def await_members(self, devices: Iterable[str], now_s: float, wait_s: float) -> None:
-        """Hold back messages whose division includes one of these devices until it is `heard`, for at most `wait_s`."""
+        """Hold back messages whose division includes one of these devices until `on_members`, for at most `wait_s`."""
         self._awaited = {name: due_s for name, due_s in self._awaited.items() if due_s > now_s}
         for name in islice(devices, ORIGINS_MAX - len(self._awaited)):
             self._awaited.setdefault(name, now_s + wait_s)
 
-    def heard(self, device: str) -> None:
+    def on_members(self, device: str) -> None:
         """Note that the members of a device are known."""
         self._awaited.pop(device, None)
 

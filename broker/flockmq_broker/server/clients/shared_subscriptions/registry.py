@@ -418,7 +418,7 @@ class SharedSubscriptions:
         if notice.members is not None:
             self._set_members(device, notice.members, time.monotonic() + LOST_S)
             if has_connected_members(notice.members):
-                self._divisions.heard(device)
+                self._divisions.on_members(device)
             for key, group in self._groups.items():
                 holds, _ = notice.members.get(key, (0, []))
                 if group.refused.on_announcement(device, holds, time.monotonic()):

@@ -16,7 +16,7 @@ from flockmq_broker.server.clients.wills.client_notice import ClientNotice
 from flockmq_broker.server.clients.wills.will import RegisteredWill
 
 FOR_GOOD: Final = 0
-"""The query id of an answer that holds on every device, since the client has connected after it was last heard."""
+"""The query id of an answer that holds on every device, since the client has connected after it was last seen."""
 
 
 class Answers:
@@ -37,7 +37,7 @@ class Answers:
         if registered_will.key not in self.keys:
             return False
         if not self._answered:
-            return query is not None and self._sent_s >= registered_will.heard_s
+            return query is not None and self._sent_s >= registered_will.last_seen_s
         return not self._answered.isdisjoint(
             {(registered_will.number, FOR_GOOD), (registered_will.number, query)}
         )

@@ -15,7 +15,7 @@ class LostConnection(msgspec.Struct, array_like=True):
     number: int
     """The will's id."""
     silent_ms: _Milliseconds
-    """The time since its client was last heard, or less if that is not known exactly."""
+    """The time since its client was last seen, or less if that is not known exactly."""
     age_ms: _Milliseconds | None
     """The time since its client connected; None if that is not known."""
 

@@ -10,7 +10,7 @@ Decides: when two connections are the same client.
   published the topic's value.
 
 A connection that is older than the lost one may be half open. It counts only once its client has shown a sign of life.
-A connection that began after the lost client was last heard counts even if it has ended: its client has said goodbye
+A connection that began after the lost client was last seen counts even if it has ended: its client has said goodbye
 here, or has left a newer will.
 
 A client that moves may take a moment to connect and publish, so a query stays open until the querying device publishes
@@ -175,7 +175,7 @@ class WillQueries:
             return True
         waited_s = time.monotonic() - query.received_s
         since_s = asyncio.get_running_loop().time() - waited_s
-        return registered_will.output is None or registered_will.output.is_heard_since(since_s)
+        return registered_will.output is None or registered_will.output.is_seen_since(since_s)
 
     def _with_other_will(self, queries: list[_Query]) -> set[str]:
         """Return the keys of the queries whose clients are connected here with another will or another id."""

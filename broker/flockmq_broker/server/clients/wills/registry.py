@@ -142,7 +142,7 @@ class Wills:
             output=output,
             connected=now,
             connected_s=now_s,
-            heard_s=now_s,
+            last_seen_s=now_s,
             salt=wall_ms_of(now) % FIRST_SERIAL,  # it is stored in place of a serial
         )
         registered_will = self._with_id(registered_will)
@@ -204,8 +204,10 @@ class Wills:
         released = None if self._closed else self._release(registered_will)
         if released is None:
             return
-        heard_s = max(released.heard_s, time.monotonic() - silent_s)
-        registered_will = released._replace(lost=self._clock_before(silent_s), heard_s=heard_s)
+        last_seen_s = max(released.last_seen_s, time.monotonic() - silent_s)
+        registered_will = released._replace(
+            lost=self._clock_before(silent_s), last_seen_s=last_seen_s
+        )
         self._due[registered_will.session] = registered_will
         if delay_s := min(registered_will.will.delay_s, session_s):
             loop = asyncio.get_running_loop()
@@ -413,7 +415,9 @@ class Wills:
 
         The neighbour has stored the will, and would otherwise publish it after its next start.
         """
-        has_moved = self._queries.has_connected_since(registered_will.key, registered_will.heard_s)
+        has_moved = self._queries.has_connected_since(
+            registered_will.key, registered_will.last_seen_s
+        )
         if has_moved:
             self._notify_mesh(
                 ClientNotice(
@@ -553,9 +557,7 @@ class Wills:
         """Assign a new id to a will that neighbours have published, once its client has proved to be alive."""
         if self._by_session.get(registered_will.session) is not registered_will:
             return
-        if registered_will.output is not None and not registered_will.output.is_heard_since(
-            since_s
-        ):
+        if registered_will.output is not None and not registered_will.output.is_seen_since(since_s):
             asyncio.get_running_loop().call_later(_RETRY_S, self._renew, registered_will, since_s)
             return
         renewed = self._with_id(registered_will._replace(serial=self._journal.next_serial()))
@@ -579,7 +581,7 @@ class Wills:
         """Restore the will of a stored pseudo-session. The will is due unless its client returns."""
         for registered_will in read_stored(stored):
             numbered = registered_will if registered_will.number else self._with_id(registered_will)
-            self._due[registered_will.session] = numbered._replace(heard_s=time.monotonic())
+            self._due[registered_will.session] = numbered._replace(last_seen_s=time.monotonic())
             self.size_bytes += registered_will.will.size_bytes
 
     def start(self, sessions: Container[str]) -> None:

@@ -82,7 +82,7 @@ class ReplacedValues:
         connected = [output for output in outputs if self._is_connected(output)]
         if not connected or not self._has_will(event):
             del self._waiting[topic]
-        elif any(output is None or output.is_heard_since(since_s) for output in connected):
+        elif any(output is None or output.is_seen_since(since_s) for output in connected):
             self._publish(event)
         else:
             asyncio.get_running_loop().call_later(next_s, self._check, topic)

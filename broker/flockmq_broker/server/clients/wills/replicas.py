@@ -85,7 +85,7 @@ class _Neighbour:
         self.timers: dict[str, asyncio.TimerHandle] = {}
         """By will key, while the link is down: the timer that takes the will over."""
         self.size_bytes = 0
-        self.heard_s = 0.0
+        self.last_seen_s = 0.0
         """The monotonic time of the neighbour's last message about wills or, if later, of its link's last frame."""
         self.query: int | None = None
         """The id of the query that was sent when the link last went down."""
@@ -175,7 +175,9 @@ class WillReplicator:
             if key not in neighbour.timers:
                 timer = loop.call_later(copy.wait_s, self._take_over, peer, key)
                 neighbour.timers[key] = timer
-        neighbour.heard_s = max(neighbour.heard_s, time.monotonic() - LINK_TIMEOUT_MS / 1000)
+        neighbour.last_seen_s = max(
+            neighbour.last_seen_s, time.monotonic() - LINK_TIMEOUT_MS / 1000
+        )
         wills = [self._registered_will(neighbour, copy) for copy in neighbour.copies.values()]
         neighbour.query = self._wills.search(wills)
 
@@ -277,10 +279,10 @@ class WillReplicator:
             # The neighbour has not restarted, so any will that its full list omits is no longer needed.
             changes.settled.extend((*neighbour.copies, *self._wills.taken_over_from(peer)))
         elif changes.everything:
-            # The neighbour has restarted, and no longer knows when it last heard the clients of its restored wills.
+            # The neighbour has restarted, and no longer knows when it last saw the clients of its restored wills.
             for copy in list(neighbour.copies.values()):
                 self._wills.cancel_if_moved_here(self._registered_will(neighbour, copy))
-        neighbour.boot, neighbour.heard_s = boot, time.monotonic()
+        neighbour.boot, neighbour.last_seen_s = boot, time.monotonic()
         for key in changes.settled:
             neighbour.drop(key)
         wills = [self._registered_will(neighbour, copy) for copy in changes.held]
@@ -304,7 +306,7 @@ class WillReplicator:
             int(copy.wait_s),
             0,
             copy.number,
-            heard_s=neighbour.heard_s,
+            last_seen_s=neighbour.last_seen_s,
         )
 
     def _may_publish(self, peer: str, copy: WillReplica) -> bool:

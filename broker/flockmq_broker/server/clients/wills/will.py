@@ -35,7 +35,9 @@ class RegisteredWill(NamedTuple):
     connected: int = 0  # the hybrid clock when its client connected
     lost: int = 0  # the hybrid clock when the client was last seen; 0: before the start
     connected_s: float | None = None  # the monotonic time when its client connected here
-    heard_s: float = 0.0  # a monotonic time after which the client was not heard on its connection
+    last_seen_s: float = (
+        0.0  # a monotonic time after which the client was not seen on its connection
+    )
     salt: int = 0  # part of the will's id, since serials start again after a restart
 
     @property
@@ -52,7 +54,7 @@ class RegisteredWill(NamedTuple):
     def connection(self, now_s: float) -> LostConnection:
         """Describe the will's connection for a query."""
         age_ms = None if self.connected_s is None else int((now_s - self.connected_s) * 1000)
-        return LostConnection(self.number, int((now_s - self.heard_s) * 1000), age_ms)
+        return LostConnection(self.number, int((now_s - self.last_seen_s) * 1000), age_ms)
 
     @property
     def neighbour(self) -> str:

@@ -68,7 +68,7 @@ class ProgressReporter:
         self._host, self._channel, self._directory = host, channel, directory
         self._sessions = sessions
         self._woken = asyncio.Event()
-        self._heard_s = time.monotonic()
+        self._last_seen_s = time.monotonic()
         """Monotonic time at which the replica holder was last known to be reachable."""
         self._declined_s: dict[str, float] = {}
         """By neighbour that declined or did not respond: the monotonic time of that request."""
@@ -118,7 +118,7 @@ class ProgressReporter:
         """Note that the link to a neighbour came up or went down."""
         self._declined_s.pop(peer, None)
         if peer == self._directory.replica_holder:
-            self._heard_s, self._is_reset = time.monotonic(), True
+            self._last_seen_s, self._is_reset = time.monotonic(), True
         if up:
             self.wake()
 
@@ -126,7 +126,7 @@ class ProgressReporter:
         """Replace an unreachable replica holder at once, for shutdown. Return whether one is reachable in time."""
         linked, directory = self._host.linked, self._directory
         if directory.replica_holder and directory.replica_holder not in linked:
-            self._heard_s = -math.inf
+            self._last_seen_s = -math.inf
             self.wake()
             await wait_until(
                 lambda: not linked or directory.replica_holder in {"", *linked}, ANSWER_S
@@ -151,12 +151,15 @@ class ProgressReporter:
             try:
                 if replica_holder in self._host.linked and replica_holder not in self._declined_s:
                     await self._report(replica_holder)
-                    self._heard_s = time.monotonic()
-                elif not replica_holder or time.monotonic() - self._heard_s > REPLICA_HOLDER_AWAY_S:
+                    self._last_seen_s = time.monotonic()
+                elif (
+                    not replica_holder
+                    or time.monotonic() - self._last_seen_s > REPLICA_HOLDER_AWAY_S
+                ):
                     await self._choose_replica_holder()
             except MigrationError:
                 self._is_reset = True
-                if time.monotonic() - self._heard_s > REPLICA_HOLDER_AWAY_S:
+                if time.monotonic() - self._last_seen_s > REPLICA_HOLDER_AWAY_S:
                     self._declined_s[replica_holder] = time.monotonic()
                 await asyncio.sleep(RETRY_S)
             if self._woken.is_set():
@@ -184,7 +187,7 @@ class ProgressReporter:
                         self._declined_s[name] = time.monotonic()
                     continue
                 self._directory.set_replica_holder(name)
-                self._heard_s, self._is_reset = time.monotonic(), True
+                self._last_seen_s, self._is_reset = time.monotonic(), True
                 self.wake()
                 return
         self._directory.set_replica_holder("")
