@@ -11,7 +11,7 @@ from flockmq_agent.cli.commands.messages.message_line import MessageLine
 from flockmq_agent.cli.commands.messages.recording import HEADER
 from flockmq_agent.cli.commands.model import comparison
 from flockmq_agent.cli.commands.model.comparison import Comparison
-from flockmq_agent.cli.commands.model.recorded_device import Moment, ReplayedResult
+from flockmq_agent.cli.commands.model.recorded_device import ModelRun, ReplayedResult
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.device import Device
 from flockmq_agent.inference.models.packing.builder import load
@@ -146,7 +146,7 @@ def compared(*differences):
     result = Comparison(tolerance=0.1)
     for at_s, by in differences:
         result.add(
-            Moment(at_s, [ReplayedResult({}, {"y": np.array([each])}) for each in (0.0, by)])
+            ModelRun(at_s, [ReplayedResult({}, {"y": np.array([each])}) for each in (0.0, by)])
         )
     return result
 

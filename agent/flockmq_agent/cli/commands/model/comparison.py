@@ -14,7 +14,7 @@ import numpy as np
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq_agent.cli.commands.model.recorded_device import Moment, ReplayedResult
+    from flockmq_agent.cli.commands.model.recorded_device import ModelRun, ReplayedResult
     from flockmq_agent.core.interfaces.backend import Array
 
 PROBLEMS_MAX: Final = 20
@@ -89,10 +89,10 @@ class Comparison(msgspec.Struct):
         by_size = sorted(self.differences, key=lambda difference: -difference.by)
         return sorted(by_size[:count], key=lambda difference: difference.from_s)
 
-    def add(self, moment: Moment) -> None:
+    def add(self, model_run: ModelRun) -> None:
         """Compare the decisions of one moment."""
-        one, other = moment.decisions
-        by, at_s = _distance(one, other), moment.at_s
+        one, other = model_run.decisions
+        by, at_s = _distance(one, other), model_run.at_s
         if by <= self.tolerance:
             return
         self.different_runs += 1

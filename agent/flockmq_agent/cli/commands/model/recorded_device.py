@@ -58,7 +58,7 @@ class ReplayedResult(NamedTuple):
     """Why the version gave no result."""
 
 
-class Moment(NamedTuple):
+class ModelRun(NamedTuple):
     """One run of the model."""
 
     at_s: float
@@ -146,7 +146,7 @@ class RecordedDevice:
         """Describe a value that the inputs need and the recording has not had; empty if there is none."""
         return self._versions[0][0].missing(self._world.snapshot())
 
-    def run(self, lines: Iterable[MessageLine]) -> Iterator[Moment]:
+    def run(self, lines: Iterable[MessageLine]) -> Iterator[ModelRun]:
         """Apply the messages in their order, and yield each run of the model."""
         for at_ms, batch in groupby(lines, lambda line: line.at_ms):
             at_ns = max(at_ms * 1_000_000, self._now_ns)
@@ -243,7 +243,7 @@ class RecordedDevice:
             self._poses.add_payload(message.payload, self._now_ns)
             world.own_pose = self._poses.own
 
-    def _decide(self, now_ns: int) -> Moment:
+    def _decide(self, now_ns: int) -> ModelRun:
         decisions = []
         for fields, backend in self._versions:
             fields.look(self._world, now_ns)
@@ -253,7 +253,7 @@ class RecordedDevice:
                 self._continued.discard(fields)
                 decisions.append(ReplayedResult({}, {}, error.reason))
         self._run_ns, self._floors = now_ns, self._world.floors()
-        return Moment((now_ns - self._start_ns) / 1e9, decisions, now_ns // 1_000_000)
+        return ModelRun((now_ns - self._start_ns) / 1e9, decisions, now_ns // 1_000_000)
 
     def _infer(self, fields: ValueFields, backend: Backend | None) -> ReplayedResult:
         """Run one version. Raises InferenceError."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.cli.commands.model.comparison import Difference
-    from flockmq_agent.cli.commands.model.recorded_device import Moment
+    from flockmq_agent.cli.commands.model.recorded_device import ModelRun
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.inference.models.packages.package import Package
@@ -50,13 +50,13 @@ class TrialReport(msgspec.Struct):
     runs: int = 0
     """How often the device would have run its model."""
 
-    def add(self, moment: Moment) -> None:
+    def add(self, model_run: ModelRun) -> None:
         """Count one run of the model."""
         self.runs += 1
-        for summary, decision in zip(self.versions, moment.decisions, strict=True):
-            summary.add(moment.at_s, decision)
+        for summary, decision in zip(self.versions, model_run.decisions, strict=True):
+            summary.add(model_run.at_s, decision)
         if self.comparison is not None:
-            self.comparison.add(moment)
+            self.comparison.add(model_run)
 
 
 def try_recording(
@@ -92,9 +92,9 @@ def try_recording(
             _writer(out) as write,
             progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), errors),
         ):
-            for moment in device.run(recording):
-                report.add(moment)
-                write(moment)
+            for model_run in device.run(recording):
+                report.add(model_run)
+                write(model_run)
     if not any(summary.results for summary in report.versions):
         raise RecordingError(f"{path} gives no result: {_why_no_result(report, device, config)}")
     report.seconds = device.seconds
@@ -119,10 +119,10 @@ def export_inputs(path: Path, config_path: Path, out: Path) -> TrialReport:
         _writer(out) as write,
         progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), sys.stderr),
     ):
-        for moment in device.run(recording):
-            report.add(moment)
-            if not moment.decisions[0].problem:
-                write(moment)
+        for model_run in device.run(recording):
+            report.add(model_run)
+            if not model_run.decisions[0].problem:
+                write(model_run)
     if not summary.results:
         out.unlink()
         raise RecordingError(f"{path} gives no inputs: {_why_no_result(report, device, config)}")
@@ -147,29 +147,29 @@ def _load(package: Package) -> Backend:
 
 
 @contextlib.contextmanager
-def _writer(path: Path | None) -> Iterator[Callable[[Moment], object]]:
+def _writer(path: Path | None) -> Iterator[Callable[[ModelRun], object]]:
     """Yield a function that writes a run to a new file, or that does nothing if there is no path."""
     if path is None:
         yield lambda _: None
         return
     try:
         with path.open("xb") as file:
-            yield lambda moment: file.write(_line_of(moment))
+            yield lambda model_run: file.write(_line_of(model_run))
     except FileExistsError:
         raise RecordingError(f"{path} exists already; choose another name") from None
     except OSError as error:
         raise RecordingError(f"{path} cannot be written: {error.strerror}") from None
 
 
-def _line_of(moment: Moment) -> bytes:
+def _line_of(model_run: ModelRun) -> bytes:
     line = {
-        "at_s": moment.at_s,
-        "at_ms": moment.at_ms,
+        "at_s": model_run.at_s,
+        "at_ms": model_run.at_ms,
         "inputs": json_values(
-            next((decision.inputs for decision in moment.decisions if decision.inputs), {})
+            next((decision.inputs for decision in model_run.decisions if decision.inputs), {})
         ),
-        "outputs": [json_values(decision.outputs) for decision in moment.decisions],
-        "problems": [decision.problem for decision in moment.decisions],
+        "outputs": [json_values(decision.outputs) for decision in model_run.decisions],
+        "problems": [decision.problem for decision in model_run.decisions],
     }
     return msgspec.json.encode(line) + b"\n"
 
