@@ -115,12 +115,12 @@ class Ledger(Watcher):
             positions = [(own.lane, own.position)]
             if rows[0].topic == PIECES_TOPIC:
                 piece, begun = read_piece(rows[0].payload), self._begun
-                if not piece.place:
+                if not piece.number:
                     begun[device, own.lane] = []
                 stored = begun.setdefault((device, own.lane), [])
-                if piece.place == len(stored):  # otherwise its stamp was corrected
+                if piece.number == len(stored):  # otherwise its stamp was corrected
                     stored.append((piece, own.position))
-                if len(stored) < piece.total or piece.place + 1 < piece.total:
+                if len(stored) < piece.total or piece.number + 1 < piece.total:
                     continue
                 rows = [join([each for each, _ in stored])]
                 positions = [(own.lane, position) for _, position in stored]

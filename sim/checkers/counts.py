@@ -58,7 +58,7 @@ class CountChecker(Checker):
                 count = sum(record is not None for record in records)
             elif messages[0].topic == PIECES_TOPIC:
                 piece = read_piece(messages[0].payload)
-                count = piece.place + 1 == piece.total
+                count = piece.number + 1 == piece.total
             else:
                 count = 0
             self._published.setdefault((device, own.lane), {})[own.position] = count

@@ -157,11 +157,11 @@ class MissingValues:
             self._clock, self._pieces = message.clock, {}
         try:
             piece = read_piece(message.payload)
-            self._pieces[piece.place] = piece
+            self._pieces[piece.number] = piece
             if len(self._pieces) < piece.total:
                 return
             pieces, self._pieces = self._pieces, {}
-            value = join([pieces[place] for place in sorted(pieces)])
+            value = join([pieces[number] for number in sorted(pieces)])
         except InvalidBundleError:
             self._state.counters["large_incomplete"] += 1
             return

@@ -92,10 +92,10 @@ def join_history(state: MeshState, header: Header, payload: bytes) -> Message | 
 def _span_of(state: MeshState, header: Header, payload: bytes) -> Span | None:
     """Return the range of all pieces of the message that a piece belongs to; None if the piece is invalid."""
     try:
-        place, total, _ = read_piece(payload)
+        number, total, _ = read_piece(payload)
     except InvalidBundleError:
-        place = total = header.sequence
-    before = header.sequence - place - 1
+        number = total = header.sequence
+    before = header.sequence - number - 1
     if before < 0:
         state.counters["large_incomplete"] += 1
         return None
@@ -145,8 +145,8 @@ def without_unfinished(own: list[OwnBundle]) -> list[OwnBundle]:
             except InvalidBundleError:
                 continue  # another topic, or damaged
             incarnation, sequence = bundle.position
-            if piece.place + 1 < piece.total:
-                first_pieces[lane] = (incarnation, sequence - piece.place)
+            if piece.number + 1 < piece.total:
+                first_pieces[lane] = (incarnation, sequence - piece.number)
     return [b for b in own if b.lane not in first_pieces or b.position < first_pieces[b.lane]]
 
 
@@ -158,8 +158,8 @@ def bundles_after(log: BundleLog, stream: Stream, position: Position) -> list[En
     if bundles and seems_piece(bundles[0].body):
         first = decode_body(bundles[0].header, bundles[0].body)[0]
         if is_hidden(first):
-            place = read_piece(first.payload).place
-            bundles = log.between(stream, (incarnation, sequence - place), end)
+            number = read_piece(first.payload).number
+            bundles = log.between(stream, (incarnation, sequence - number), end)
     return bundles
 
 

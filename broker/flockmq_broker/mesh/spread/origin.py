@@ -117,7 +117,7 @@ class _OpenBundle:
 class _LargeMessage:
     """A large message that is being published in pieces, over several turns."""
 
-    __slots__ = ("clock", "digest", "lifetime_ms", "message", "place", "size", "turn")
+    __slots__ = ("clock", "digest", "lifetime_ms", "message", "next_piece", "size", "turn")
 
     def __init__(self, message: Message, lifetime_ms: int, clock: int) -> None:
         self.message = message
@@ -127,7 +127,7 @@ class _LargeMessage:
         self.digest = start_digest(message.properties)
         """Running digest of the pieces so far, if neighbours need it as a proof. Hashing the whole message at once
         would take 3 ms (measured)."""
-        self.place = 0
+        self.next_piece = 0
         """The index of the next piece."""
         self.size = len(message.payload)
         self.turn = 0
@@ -364,19 +364,19 @@ class BundleBuilder:
         authenticator = self._authenticator
         signed = authenticator is not None and authenticator.requires_signature(lane)
         finished: list[FinishedBundle] = []
-        while len(finished) < at_most and large.place < total:
-            payload = cut_piece(message, large.place)
+        while len(finished) < at_most and large.next_piece < total:
+            payload = cut_piece(message, large.next_piece)
             bundle = self._internal_bundle(PIECES_TOPIC, payload, large.lifetime_ms, large.clock)
             if message.retained and signed:
-                if not large.place:
+                if not large.next_piece:
                     large.digest = start_digest(message.properties)
                 else:
                     large.digest.update(read_piece(payload).data)
-            large.place += 1
-            bundle.is_counted = large.place == total
+            large.next_piece += 1
+            bundle.is_counted = large.next_piece == total
             piece = self._finish(lane, bundle, streams, now_ns)
-            finished.append(piece._replace(following=total - large.place))
-        if large.place == total and finished:
+            finished.append(piece._replace(following=total - large.next_piece))
+        if large.next_piece == total and finished:
             if message.retained:
                 last = _OpenBundle()
                 last.messages.append(placeholder(message, large.digest.digest() if signed else b""))
@@ -430,7 +430,7 @@ class BundleBuilder:
         self.sampler.skipped.clear()  # receivers would take a repetition for news
         for _, bundle in self.full:
             if isinstance(bundle, _LargeMessage):
-                bundle.place = 0
+                bundle.next_piece = 0
 
     def restart_above(
         self, incarnation: int, unreplicated: list[EncodedBundle]

@@ -81,7 +81,7 @@ class FragmentAssembler:
         self._chunks[index] = data[_HEAD.size :]
         if len(self._chunks) < total:
             return None
-        whole = b"".join(self._chunks[place] for place in sorted(self._chunks))
+        whole = b"".join(self._chunks[at] for at in sorted(self._chunks))
         self._chunks, self._whole = {}, True
         kind, body = decode_record(whole)
         if kind == PART:
