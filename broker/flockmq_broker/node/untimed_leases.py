@@ -39,9 +39,9 @@ class QuickestDelivery:
             wall_ms: The time of publishing on the publisher's wall clock.
             seen_ms: The time of publishing on this device's clock, as far as the mesh knows it.
         """
-        offset_ms, passed_ms = float(seen_ms - sent_ms), sent_ms - self._sent_ms
-        if publisher == self._publisher and wall_ms - self._wall_ms < passed_ms + SUSPENDED_MS:
-            offset_ms = min(offset_ms, self._offset_ms + passed_ms / DRIFT_DIVISOR)
+        offset_ms, elapsed_ms = float(seen_ms - sent_ms), sent_ms - self._sent_ms
+        if publisher == self._publisher and wall_ms - self._wall_ms < elapsed_ms + SUSPENDED_MS:
+            offset_ms = min(offset_ms, self._offset_ms + elapsed_ms / DRIFT_DIVISOR)
         self._publisher, self._offset_ms = publisher, offset_ms
         self._sent_ms, self._wall_ms = sent_ms, wall_ms
         return sent_ms + int(offset_ms)

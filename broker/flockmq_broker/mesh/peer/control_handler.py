@@ -199,12 +199,12 @@ class ControlHandler:
             positions = log.positions(stream, (numbers[0], numbers[1]), (numbers[2], numbers[3]))
             peer.work_budget.charge(1 + WORK_RESEND * len(positions), "bundle requests", now_ns)
             if not peer.frame_builder.skips:
-                passed, low_water = (
+                peer_position, low_water = (
                     peer.progress.position(stream),
                     log.last_skipped.get(stream, START),
                 )
                 positions = [
-                    position for position in positions if not passed < position <= low_water
+                    position for position in positions if not peer_position < position <= low_water
                 ]
             if positions and lane == EVENTS_LANE and origin not in previewed:
                 previewed.add(origin)
@@ -336,13 +336,13 @@ class ControlHandler:
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         state = self._state
-        for origin, lane, passed, sequence, low_incarnation, low_sequence in digest.entries:
+        for origin, lane, incarnation, sequence, low_incarnation, low_sequence in digest.entries:
             if not (
                 (
                     (origin, lane) in state.reliable_streams
                     or _is_valid_reliable_stream(origin, lane)
                 )
-                and 0 <= passed < 2 * INCARNATION_KNOWN_MAX
+                and 0 <= incarnation < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= low_incarnation < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= sequence < INTEGER_MAX
                 and 0 <= low_sequence < INTEGER_MAX

@@ -35,5 +35,5 @@ class PeerClock:
 
     def at_least_ns(self, at_ns: int) -> int:
         """Return a lower bound of the other device's clock at the local time `at_ns`."""
-        passed_ns = at_ns - self._heard_ns
-        return max(0, self._sent_ns + passed_ns - abs(passed_ns) // DRIFT_DIVISOR)
+        elapsed_ns = at_ns - self._heard_ns
+        return max(0, self._sent_ns + elapsed_ns - abs(elapsed_ns) // DRIFT_DIVISOR)

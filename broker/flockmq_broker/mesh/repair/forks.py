@@ -117,7 +117,7 @@ def _enter(state: MeshState, first: Header, before: Position, now_ns: int) -> No
 
 def _open_holes(state: MeshState, stream: Stream, ends: list[Position], now_ns: int) -> None:
     for end in ends:
-        if (span := state.forks.take_passed_over(stream, end)) is not None:
+        if (span := state.forks.take_skipped(stream, end)) is not None:
             state.open_hole(stream, span[0], span[1], now_ns)
 
 

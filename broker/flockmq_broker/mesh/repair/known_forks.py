@@ -62,7 +62,7 @@ class KnownForks:
             after = (incarnation, 0)
         return [span for span in [*spans, (after, upto)] if span[0] < span[1]]
 
-    def take_passed_over(self, stream: Stream, end: Position) -> Span | None:
+    def take_skipped(self, stream: Stream, end: Position) -> Span | None:
         """Return the range up to `end` that this device has skipped at a fork, or None. Each range is returned once."""
         for incarnation, after in self._entered_from.get(stream, {}).items():
             if after < end < (incarnation, 0):

@@ -124,12 +124,12 @@ def run_housekeeping(state: MeshState, now_ns: int) -> None:
 def _review(state: MeshState, peer: Peer, origin: str) -> None:
     """Queue the newest obstacle events that a neighbour has moved past but lacks, or cannot request from this log."""
     stream = (origin, EVENTS_LANE)
-    passed, low_water = peer.progress.entries.get(stream, (START, START))
+    peer_position, low_water = peer.progress.entries.get(stream, (START, START))
     own_low_water = state.log.low_water_marks.get(stream, START)
     lacking = [
         bundle
         for bundle in state.newest_events.bundles(origin)
-        if bundle.position <= low_water or passed < bundle.position <= own_low_water
+        if bundle.position <= low_water or peer_position < bundle.position <= own_low_water
     ]
     _queue(state, peer, origin, lacking)
 

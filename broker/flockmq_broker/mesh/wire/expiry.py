@@ -74,17 +74,17 @@ def expiry_ms(properties: bytes) -> int:
     return max(1, interval_ms if lease is None else min(interval_ms, lease.left_ms))
 
 
-def reduce_expiry(properties: bytes, passed_ms: int) -> bytes:
+def reduce_expiry(properties: bytes, elapsed_ms: int) -> bytes:
     """Subtract the time that a message has waited from its message expiry interval and its lease, if it has them.
 
     The time is negative if the wall clock was set back, and then counts as 0.
     """
     if properties[:1] != _IDENTIFIER:
         return properties
-    passed_ms = max(0, passed_ms)
-    left_s = max(0, int.from_bytes(properties[1:_END], "big") - passed_ms // 1000)
+    elapsed_ms = max(0, elapsed_ms)
+    left_s = max(0, int.from_bytes(properties[1:_END], "big") - elapsed_ms // 1000)
     rest = properties[_END:]
-    if passed_ms and (lease := read_lease(properties)) is not None:
-        left = b"%07d" % max(0, lease.left_ms - passed_ms)
+    if elapsed_ms and (lease := read_lease(properties)) is not None:
+        left = b"%07d" % max(0, lease.left_ms - elapsed_ms)
         rest = properties[_END:_LEASE_AT] + left + properties[_LEFT_END:]
     return _IDENTIFIER + left_s.to_bytes(4, "big") + rest
