@@ -42,6 +42,14 @@ class InputIncomplete(InputMissing):
     """The input is not complete yet, for example because a sliding window is still filling."""
 
 
+class TooLate(InputRefused):
+    """The reading was older than its deadline when the model could run."""
+
+
+class StateTooOld(InputRefused):
+    """The state of other devices was older than allowed."""
+
+
 class ModelInfo(NamedTuple):
     """A loaded model: the SHA-256 of its file in hex, its size and its tensors.
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InputIncomplete
 from flockmq_agent.inference.local.windows import RUN_AT_SENSOR
-from flockmq_agent.inference.loop import DropCause
+from flockmq_agent.inference.loop_counters import DropCause
 from flockmq_broker.api.topics import READING_MS
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.engine.limits import LoopLimits
     from flockmq_agent.inference.local.input_adapter import Trigger
-    from flockmq_agent.inference.loop import LoopStatistics
+    from flockmq_agent.inference.loop_counters import LoopStatistics
 
 STREAM_QUEUE: Final = 4_096
 """Default length of the queue: two minutes of sound in frames of 30 ms, so that a recording may arrive at once."""

@@ -15,8 +15,8 @@ from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq_agent.inference.engine.loop_client import LoopClient
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
-    from flockmq_agent.inference.loop import LoopClient
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
 
 

@@ -19,7 +19,8 @@ from flockmq_agent.inference.engine.results import (
     NoModel,
     WorkerLost,
 )
-from flockmq_agent.inference.loop import DropCause, InferenceLoop
+from flockmq_agent.inference.loop import InferenceLoop
+from flockmq_agent.inference.loop_counters import DropCause
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
 
@@ -183,7 +184,7 @@ async def test_failed_inference_costs_one_decision_and_is_logged_once(error, sho
 
     client.after = fail_twice
     bench.loop.submit_nowait((0, 1))
-    with caplog.at_level(logging.WARNING, "flockmq.agent.inference.loop"):
+    with caplog.at_level(logging.WARNING, "flockmq.agent.inference.loop_counters"):
         await run(bench)
     assert bench.values == [40.0]
     assert bench.loop.statistics().failed == 2
@@ -247,7 +248,7 @@ async def test_no_decision_is_made_on_state_that_is_too_old(age_ns, decided, sta
 
     client.before = news_come_later
     bench.loop.submit_nowait((0, 1))
-    with caplog.at_level(logging.WARNING, "flockmq.agent.inference.loop"):
+    with caplog.at_level(logging.WARNING, "flockmq.agent.inference.loop_counters"):
         await run(bench)
     assert bench.values == decided
     statistics = bench.loop.statistics()
@@ -330,11 +331,11 @@ async def test_reading_that_is_submitted_during_a_queued_one_is_used_next():
 def test_readings_that_never_reached_the_loop_are_counted_by_cause():
     loop = Bench(ScriptedClient()).loop
     for _ in range(2):
-        loop.count_superseded(2)
-        loop.count_dropped(DropCause.NO_VERSION, 3)
-    loop.count_dropped(DropCause.DELAYED, 5, "it was late")
+        loop.counters.count_superseded(2)
+        loop.counters.count_dropped(DropCause.NO_VERSION, 3)
+    loop.counters.count_dropped(DropCause.DELAYED, 5, "it was late")
     assert not loop.problem
-    loop.count_dropped(DropCause.INVALID, 1, "it was invalid")
+    loop.counters.count_dropped(DropCause.INVALID, 1, "it was invalid")
     statistics = loop.statistics()
     assert (statistics.submitted, statistics.superseded, statistics.failed) == (4, 4, 0)
     assert statistics.dropped == {"no_version": 6, "delayed": 5, "invalid": 1}
@@ -377,7 +378,7 @@ async def test_failures_in_a_row_are_a_problem_but_a_window_that_fills_is_none(
         if attempt == "refused":
             loop.refuse_nowait(attempt)
         elif attempt == "dropped":
-            loop.count_dropped(DropCause.INVALID, 1, attempt)
+            loop.counters.count_dropped(DropCause.INVALID, 1, attempt)
         else:
             loop.submit_nowait(attempt)
             await run_until_idle(loop)

@@ -7,7 +7,7 @@ from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.results import InputIncomplete
 from flockmq_agent.inference.local.input_adapter import Trigger
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX, RECENT_NS, ReadingQueue
-from flockmq_agent.inference.loop import LoopStatistics
+from flockmq_agent.inference.loop_counters import LoopStatistics
 
 SECOND = 10**9
 HALF = QUEUE_BYTES_MAX // 2
