@@ -43,4 +43,4 @@ async def test_spare_learns_of_the_deletion_from_a_compacted_tombstone(folders):
 
 
 def test_streaming_package_still_feeds_its_state_back(folders):
-    assert read_package(folders / "sum-1").draft.usage.feedback == {"sum": "next"}
+    assert read_package(folders / "sum-1").draft.options.feedback == {"sum": "next"}

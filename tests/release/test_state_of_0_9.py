@@ -126,7 +126,7 @@ def test_lessons_enter_a_refit_only_if_the_device_has_opted_in(folders, has_opte
     package, lessons = read_package(folders / "small-1"), folders / "state" / "door" / "lessons"
     draft = package.draft
     sources = "", str(lessons), 0.0, has_opted_in
-    settings = FitterSettings(Kind.TFLITE, draft.usage, version_id(draft), *sources)
+    settings = FitterSettings(Kind.TFLITE, draft.options, version_id(draft), *sources)
     counted = DeviceFitter(settings, package.read(Kind.TFLITE), lambda _: None).do(
         Count(settings.version)
     )

@@ -229,7 +229,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
         helper = (await stack.enter_async_context(workbench.device(shares, "helper", pi))).device
         await until(lambda: runner(helper).served("m").id, "the helper's model")
         answers = [await over_http(helper, each) for each in kind.given]
-        if draft.usage.feedback:
+        if draft.options.feedback:
             assert "runs only in [model]" in printed and "runs only in [model]" in answers[0]
         else:
             kind.check(answers)

@@ -7,7 +7,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.cli.commands.model.usage import describe_usage
+from flockmq_agent.cli.commands.model.model_options import describe_model_options
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
@@ -212,5 +212,5 @@ async def test_second_model_is_refused_with_the_limit(workbench):
 def test_pack_names_the_output_of_a_detector_that_is_too_large_for_a_result():
     draft = SimpleNamespace(detection=Detection(format="yolo"))
     backend = SimpleNamespace(outputs=[TensorInfo((1, 84, 8400), "float32", name="output0")])
-    (note,) = describe_usage(draft, backend)
+    (note,) = describe_model_options(draft, backend)
     assert "output0 is too large to be published, with 705,600 values" in note

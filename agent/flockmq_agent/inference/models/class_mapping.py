@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import numpy.typing as npt
 
     from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.inference.engine.usage import Classes
+    from flockmq_agent.inference.engine.model_options import Classes
 
 MAPPINGS_MAX: Final = 128
 """Number of cached mappings: two versions of each of the 64 experts that `[ask]` may name."""

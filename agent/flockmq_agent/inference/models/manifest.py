@@ -14,9 +14,9 @@ outputs, other number types, or text), `inputs` and `outputs` are empty, and `te
 and 0.2.0, which cannot run such a model, refuse the manifest as unreadable and keep their current version. If they
 failed to load the model instead, they would stop the rollout.
 
-A version may declare its **usage** (`engine/usage.py`). Releases up to 0.7.0 would ignore that and run the model
-wrongly, so the encoding of such a version begins its variants with `RELEASE_MARKER`. They refuse it as unreadable, and
-quote it.
+A version may declare its **options** (`engine/model_options.py`). Releases up to 0.7.0 would ignore them and run the
+model wrongly, so the encoding of such a version begins its variants with `RELEASE_MARKER`. They refuse it as
+unreadable, and quote it.
 
 Contradictions are refused: two variants of a kind, a sample whose input does not fit the model, a delta for a file that
 no variant has, or a stage whose input differs from the preceding stage's output. Every field has a limit, so a reader
@@ -40,7 +40,7 @@ from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
+from flockmq_agent.inference.engine.model_options import AS_DECLARED, ModelOptions
 from flockmq_agent.inference.models.cases import CASES_MAX, Case
 from flockmq_agent.inference.models.file_digests import FileDigests
 from flockmq_agent.inference.models.limits import DELTAS_MAX
@@ -326,7 +326,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """The digests of the file of learned labels, for a model whose outputs are features; unset if there is none."""
     cases: Annotated[tuple[Case, ...], Meta(max_length=CASES_MAX)] = ()
     """The test cases that the version must pass, including those that the manifest inherits from its predecessor."""
-    declared: Usage | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="usage")
+    declared: ModelOptions | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="usage")
     """The package's settings for running the model, such as state, classes and softmax; unset if it has none."""
 
     def __post_init__(self) -> None:
@@ -352,22 +352,22 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         return self.tensors is None
 
     @property
-    def usage(self) -> Usage:
+    def options(self) -> ModelOptions:
         """How the model is meant to be run."""
-        usage = self.declared or AS_DECLARED
+        options = self.declared or AS_DECLARED
         if self.tensors is None or self.variant(Kind.TFLITE) is None:
-            return usage  # only TFLite's inputs and outputs have scales
+            return options  # only TFLite's inputs and outputs have scales
         forms = *self.tensors.inputs, *self.tensors.outputs
         integers = tuple(form.name for form in forms if form.dtype.endswith(_WIDE_INTEGERS))
-        return msgspec.structs.replace(usage, integers=integers) if integers else usage
+        return msgspec.structs.replace(options, integers=integers) if integers else options
 
     @property
     def results(self) -> tuple[TensorInfo, ...]:
         """The outputs as a device describes them after loading the version. A name is empty if it is unknown."""
         if self.tensors is None:
             name = self.tensor_names[0][1] if self.tensor_names else ""
-            return self.usage.describe_outputs([self.outputs[0].info._replace(name=name)])
-        return self.usage.describe_outputs(
+            return self.options.describe_outputs([self.outputs[0].info._replace(name=name)])
+        return self.options.describe_outputs(
             [
                 TensorInfo(
                     output.shape,
@@ -383,19 +383,19 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def why_not_shared(self) -> str:
         """Why other devices and `fleet.infer` cannot ask for the whole model; empty if they can."""
-        if self.usage.feedback:
+        if self.options.feedback:
             return FEEDBACK_NOT_SHARED
         return "" if self.is_single_tensor else NOT_SHARED
 
     def runs_like(self, other: "Draft") -> bool:
         """Return whether a worker that has loaded one of the versions also runs the other."""
-        return (self.variants, self.usage) == (other.variants, other.usage)
+        return (self.variants, self.options) == (other.variants, other.options)
 
-    def with_usage(self, **changes: Any) -> Self:
-        """Return the version with changed fields of its usage."""
-        usage = msgspec.structs.replace(self.declared or AS_DECLARED, **changes)
+    def with_options(self, **changes: Any) -> Self:
+        """Return the version with some of its options changed."""
+        options = msgspec.structs.replace(self.declared or AS_DECLARED, **changes)
         return msgspec.structs.replace(
-            self, declared=msgspec.UNSET if usage == AS_DECLARED else usage
+            self, declared=msgspec.UNSET if options == AS_DECLARED else options
         )
 
     @property

@@ -162,7 +162,8 @@ def _mappings(
 ) -> list[ClassMapping]:
     """Match a model's classes with those of each other model whose classes are matched by name."""
     own, *theirs = (
-        manifests[model].usage.classes if model in manifests else None for model in (name, *others)
+        manifests[model].options.classes if model in manifests else None
+        for model in (name, *others)
     )
     mappings = [
         class_mapping(own, classes) for classes in theirs if own is not None and classes is not None

@@ -14,12 +14,12 @@ from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_options import ModelOptions
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import (
     EdgeTpu,
     library_problem,
 )
-from flockmq_agent.inference.engine.usage import Usage
 from flockmq_agent.inference.engine.versions import ModelFile
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
@@ -395,7 +395,7 @@ async def test_yielding_the_edge_tpu_to_another_model_is_no_problem(tpu):
 
 async def test_edge_tpu_applies_the_softmax_of_the_package(tpu):
     async with FailoverClient(edge_tpu=tpu.preference()) as client:
-        client.use(await client.prepare(same_width(), usage=Usage(softmax=0)))
+        client.use(await client.prepare(same_width(), options=ModelOptions(softmax=0)))
         await until(lambda: not client.reason)
         np.testing.assert_allclose(
             await run(client), np.exp(DOUBLED) / np.exp(DOUBLED).sum(), rtol=1e-5

@@ -112,11 +112,11 @@ async def test_late_version_is_tried_again_with_more_time(tmp_path, models, monk
     first, second = good(models), good(models, "2", OTHER)
     prepare, tries = FailoverClient.prepare, []
 
-    async def late(self, files, check, begin, late_tries, usage):
+    async def late(self, files, check, begin, late_tries, options):
         tries.append(late_tries)
         if len(tries) < 4:
             raise LoadTimeoutError("the worker sent no reply within 30 s")
-        return await prepare(self, files, check, begin, late_tries, usage)
+        return await prepare(self, files, check, begin, late_tries, options)
 
     monkeypatch.setattr(FailoverClient, "prepare", late)
 

@@ -172,7 +172,7 @@ def test_operator_overrules_the_readers_for_one_rollback(tmp_path, monkeypatch):
 def test_rollback_undoes_a_version_that_has_only_another_usage(tmp_path, monkeypatch):
     desk = Desk(tmp_path, monkeypatch)
     for version, rate in (("1", 16_000), ("2", 8_000)):
-        draft = manifest(version=version).with_usage(constants={"sr": rate})
+        draft = manifest(version=version).with_options(constants={"sr": rate})
         signer = Signer(desk.identity, desk.fleet.retained)
         desk.add(sign_version(draft, desk.fleet, signer, days=1), "active")
     assert desk.roll_back() == "1"

@@ -53,7 +53,7 @@ def test_model_that_others_can_never_help_with_is_explained(stages, changes, why
         "name": "forecaster",
         "is_single_tensor": True,
         "why_not_shared": "",
-        "usage": DRAFT.usage,
+        "options": DRAFT.options,
         "inputs": DRAFT.inputs,
         "stages": DRAFT.stages,
     }

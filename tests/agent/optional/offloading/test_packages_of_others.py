@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from flockmq_agent.inference.engine.usage import Classes
+from flockmq_agent.inference.engine.model_options import Classes
 from flockmq_agent.inference.models.class_mapping import class_mapping
 from flockmq_agent.inference.models.manifest import Tensor
 from flockmq_agent.optional.offloading.other_models.comparison import (

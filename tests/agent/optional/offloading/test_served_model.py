@@ -9,8 +9,8 @@ import pytest
 
 from flockmq_agent.core.interfaces.backend import OutputNotFinite, TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_options import AS_DECLARED
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, WorkerLost
-from flockmq_agent.inference.engine.usage import AS_DECLARED
 from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError, ServedModel
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo, unpack
 from tests.support.waiting import DEADLINE_S, until
@@ -54,7 +54,7 @@ class Worker:
         variant = SimpleNamespace(content=SimpleNamespace(sha256=self.in_use.sha256))
         manifest = SimpleNamespace(
             is_single_tensor=True,
-            usage=AS_DECLARED,
+            options=AS_DECLARED,
             inputs=[tensor],
             outputs=[tensor],
             variants=[variant],

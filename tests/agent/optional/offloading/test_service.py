@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import NoAnswer
-from flockmq_agent.inference.engine.usage import AS_DECLARED
+from flockmq_agent.inference.engine.model_options import AS_DECLARED
 from flockmq_agent.inference.models.manifest import Tensor
 from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.optional.inference_server.limits import (
@@ -31,7 +31,7 @@ MANIFEST = SimpleNamespace(
     name="m",
     version="2",
     is_single_tensor=True,
-    usage=AS_DECLARED,
+    options=AS_DECLARED,
     why_not_shared="",
     tensors=None,
     inputs=[TENSOR],

@@ -154,8 +154,8 @@ def pack(
     with which each device tests the version before running it.
     """
     from flockmq_agent.cli.commands.model import pack as model
+    from flockmq_agent.cli.commands.model.model_options import parse_model_options
     from flockmq_agent.cli.commands.model.pack import DetectorOptions, ExampleOptions
-    from flockmq_agent.cli.commands.model.usage import parse_usage
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.inference.models.manifest import RolloutPolicy
     from flockmq_agent.inference.models.packing.builder import VersionDescription
@@ -169,9 +169,9 @@ def pack(
         error_factor_max=error_factor,
     )
     own_cases = () if cases is None else read_cases(cases)
-    usage = parse_usage(state or (), constant or (), mean, deviation)
+    model_options = parse_model_options(state or (), constant or (), mean, deviation)
     description = VersionDescription(
-        name, version, task, rollout, low, high, seed, tolerance, own_cases, usage
+        name, version, task, rollout, low, high, seed, tolerance, own_cases, model_options
     )
     folder = out or Path(f"{name}-{version}")
     detector_options = DetectorOptions(format, labels, size)

@@ -14,13 +14,13 @@ from msgspec.structs import replace
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.cuts import parse_stage, print_stages
-from flockmq_agent.cli.commands.model.package_names import find_package
-from flockmq_agent.cli.commands.model.usage import (
+from flockmq_agent.cli.commands.model.model_options import (
     check_pixels,
-    describe_usage,
+    describe_model_options,
     read_classes,
     softmax_position,
 )
+from flockmq_agent.cli.commands.model.package_names import find_package
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
@@ -113,20 +113,20 @@ def pack(
         models = prepare(models, detector)
     if length is not None:
         for at, (name, data) in enumerate(models):
-            fixed, usage = with_length(name, data, kind_of(data), length, described.usage)
-            models[at], described = (name, fixed), described._replace(usage=usage)
+            fixed, model_options = with_length(name, data, kind_of(data), length, described.options)
+            models[at], described = (name, fixed), described._replace(options=model_options)
     with without_info_lines() as errors, waiting("testing the model", errors):
         models, compiled = split_compiled(models) if cuts else (models, [])
         if softmax:  # the sample and the cases must see the probabilities
             logits, contents = pack_files(described._replace(cases=()), models)
             logits, backend = _with_classes(logits, contents, detector)
-            position = softmax_position(logits.usage, backend)
-            described = described._replace(usage=replace(described.usage, softmax=position))
+            position = softmax_position(logits.options, backend)
+            described = described._replace(options=replace(described.options, softmax=position))
         draft, contents = pack_files(described, models)
         if detector.format:
             draft = load_hook("describe detector")(draft, detector, models)
         draft, backend = _with_classes(draft, contents, detector)
-        check_pixels(draft.usage, backend.inputs)
+        check_pixels(draft.options, backend.inputs)
         trials = {
             kind: check_sample(draft, kind, data, f"the {kind} file")
             for kind, data in contents.items()
@@ -156,7 +156,7 @@ def pack(
     if labels is not None:
         labels.print_results()
     notes = [
-        *describe_usage(draft, backend),
+        *describe_model_options(draft, backend),
         *describe_random_outputs(draft.sample, backend.outputs),
     ]
     _print_created(draft, out, contents.get(Kind.ONNX, b""), notes)
@@ -173,9 +173,9 @@ def _with_classes(
 ) -> tuple[Draft, Backend]:
     """Load a version. Return it with a classifier's labels, if there are any, and the loaded model."""
     reference = next(kind for kind in SOURCE_KINDS if kind in contents)
-    backend = load(contents[reference], f"the {reference} file", reference, draft.usage)
+    backend = load(contents[reference], f"the {reference} file", reference, draft.options)
     if options.labels and not options.format:
-        draft = draft.with_usage(classes=read_classes(options.labels, backend.outputs))
+        draft = draft.with_options(classes=read_classes(options.labels, backend.outputs))
     return draft, backend
 
 

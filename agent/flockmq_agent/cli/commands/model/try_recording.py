@@ -140,9 +140,9 @@ def _load(package: Package) -> Backend:
     kind = next((kind for kind in SOURCE_KINDS if kind in package.paths), None)
     if kind is None:
         raise ModelUnusable(f"{package.folder} has no file that runs on the CPU")
-    usage = package.draft.usage
-    backend = load(package.read(kind), str(package.paths[kind]), kind, usage)
-    backend.state = usage.state_of(backend.state)
+    options = package.draft.options
+    backend = load(package.read(kind), str(package.paths[kind]), kind, options)
+    backend.state = options.state_of(backend.state)
     return backend
 
 

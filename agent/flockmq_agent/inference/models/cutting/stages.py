@@ -29,7 +29,7 @@ from flockmq_agent.core.interfaces.backend import (
     with_categories,
 )
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind, kind_of
-from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
+from flockmq_agent.inference.engine.model_options import AS_DECLARED, ModelOptions
 from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
 from flockmq_agent.inference.models.cutting.tensor_matching import cut_at_same_values
 from flockmq_agent.inference.models.cutting.tflite_file import TfliteFile
@@ -159,11 +159,11 @@ def cut(
     _check_plans(plans, len(tensors))
     kind, *others = (source_kind for source_kind in SOURCE_KINDS if source_kind in files)
     what, data = files[kind]
-    if draft.usage.state is StateKind.KEPT or any(draft.usage.bindings):
+    if draft.options.state is StateKind.KEPT or any(draft.options.bindings):
         raise ModelUnusable(
             f"{what} has state, a --constant or an input of variable length, so it cannot be cut"
         )
-    if draft.usage.has_wide_integers:
+    if draft.options.has_wide_integers:
         raise ModelUnusable(f"{what} is quantised with more than 8 bits, so it cannot be cut")
     if others and not draft.is_single_tensor:
         raise ModelUnusable(
@@ -173,9 +173,9 @@ def cut(
     keys = file.find(tensors)
     ends = [(file.source,), *((key,) for key in keys), file.results]
     pieces = [file.extract(taken[0], outputs) for taken, outputs in pairwise(ends)]
-    whole = load(data, what, kind, draft.usage)
+    whole = load(data, what, kind, draft.options)
     loaded = [load(piece, "a stage", kind) for piece in pieces[:-1]]
-    loaded.append(load(pieces[-1], "a stage", kind, draft.usage))  # it has the softmax
+    loaded.append(load(pieces[-1], "a stage", kind, draft.options))  # it has the softmax
     inputs = [_features(described, whole, number) for number in range(INPUTS)]
     run = _run(whole, loaded, inputs, (described.low, described.high))
     if not run.difference <= draft.sample.tolerance:
@@ -210,12 +210,12 @@ def cut(
         pieces += more
         stages = [
             _add_file(
-                draft, stage, other, piece, draft.usage if stage is stages[-1] else AS_DECLARED
+                draft, stage, other, piece, draft.options if stage is stages[-1] else AS_DECLARED
             )
             for stage, piece in zip(stages, more, strict=True)
         ]
     for name, data in compiled:
-        _add_compiled(stages, name, data, has_softmax=draft.usage.softmax is not None)
+        _add_compiled(stages, name, data, has_softmax=draft.options.softmax is not None)
         pieces.append(data)
     contents = {digests_of(piece).sha256: piece for piece in pieces}
     try:
@@ -223,7 +223,7 @@ def cut(
     except ValueError as error:
         raise ModelUnusable(str(error)) from None
     joined = tuple(tensor.name for tensor in loaded[-1].inputs[1:])
-    return StagedVersion(cut_draft.with_usage(joined=joined), contents, run.difference)
+    return StagedVersion(cut_draft.with_options(joined=joined), contents, run.difference)
 
 
 def split_compiled(
@@ -361,9 +361,9 @@ def _sample(
     return make_sample(own, backend, EXPECTED_MAX, levels.tobytes())
 
 
-def _add_file(draft: Draft, stage: Stage, kind: Kind, piece: bytes, usage: Usage) -> Stage:
+def _add_file(draft: Draft, stage: Stage, kind: Kind, piece: bytes, options: ModelOptions) -> Stage:
     """Add a file of another kind to a stage, and widen the sample's tolerance to cover its difference."""
-    backend = load(piece, f"the {kind} file of stage {stage.name}", kind, usage)
+    backend = load(piece, f"the {kind} file of stage {stage.name}", kind, options)
     max_difference = difference(manifest_of_stage(draft, stage), backend)
     tolerance = max(stage.sample.tolerance, SLACK * max_difference)
     return msgspec.structs.replace(

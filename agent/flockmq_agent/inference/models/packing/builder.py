@@ -27,10 +27,10 @@ from flockmq_agent.core.interfaces.backend import (
     with_categories,
 )
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind, kind_of
+from flockmq_agent.inference.engine.model_options import AS_DECLARED, ModelOptions
 from flockmq_agent.inference.engine.runtimes.registry import find_runtime
 from flockmq_agent.inference.engine.runtimes.tflite import FLEX_REMEDY
 from flockmq_agent.inference.engine.tensors.bound_inputs import FeedbackMismatchError, bind
-from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.file_digests import digests_of, read_model
 from flockmq_agent.inference.models.manifest import (
     EXPECTED_MAX,
@@ -91,7 +91,7 @@ class VersionDescription(NamedTuple):
     tolerance: float | None
     """The sample's tolerance; None uses the usual difference between runtimes."""
     cases: tuple[Case, ...] = ()
-    usage: Usage = AS_DECLARED
+    options: ModelOptions = AS_DECLARED
 
 
 def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:
@@ -112,7 +112,9 @@ def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:
     return [(path.name, data) for path, data in models if path not in weights]
 
 
-def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DECLARED) -> Backend:
+def load(
+    data: bytes, what: str, kind: Kind = Kind.TFLITE, options: ModelOptions = AS_DECLARED
+) -> Backend:
     """Load a model into this process.
 
     Raises:
@@ -133,7 +135,7 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DEC
             remedy = f"it has an input of variable length, so {LENGTH_REMEDY}"
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
     try:
-        backend = bind(backend, *usage.bindings, usage.softmax_output, usage.integers)
+        backend = bind(backend, *options.bindings, options.softmax_output, options.integers)
     except ModelRejected as error:
         raise ModelUnusable(f"{what} {error.reason}; correct --state or --constant") from None
     _show_sizes(backend, what)
@@ -203,13 +205,13 @@ def pack(
             "to try the sample"
         )
     name, data = files[reference]
-    usage = described.usage
-    if any(usage.bindings) and len(files) > 1:
+    options = described.options
+    if any(options.bindings) and len(files) > 1:
         raise ModelUnusable(
             "--state, --constant and --length refer to the tensors of one file; pack only that"
         )
-    backend = load(data, name, reference, usage)
-    if usage.state is StateKind.KEPT and backend.state is StateKind.NONE:
+    backend = load(data, name, reference, options)
+    if options.state is StateKind.KEPT and backend.state is StateKind.NONE:
         raise ModelUnusable(
             f"{name} has no internal state for --state keep to preserve; to feed an output back, write --state "
             "OUTPUT=INPUT"
@@ -230,9 +232,9 @@ def pack(
             tensor_names=_tensor_names(backend) if backend.plain else (),
             tensors=None if backend.plain else tensors_of(backend),
             cases=described.cases,
-            declared=usage,
-        ).with_usage(
-            state=usage.state_of(backend.state),
+            declared=options,
+        ).with_options(
+            state=options.state_of(backend.state),
             has_wide_integers=any(
                 tensor.is_wide_quantised for tensor in (*backend.inputs, *backend.outputs)
             ),
@@ -266,7 +268,7 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             find_runtime(kind)
         except RuntimeUnavailable as error:
             return f"not tried here: {error.reason}"
-    backend = load(data, what, kind, draft.usage)
+    backend = load(data, what, kind, draft.options)
     deviation, tolerance = difference(draft, backend), draft.sample.tolerance
     if not deviation <= tolerance:
         raise ModelUnusable(

@@ -4,7 +4,7 @@ An input's length is its last open dimension, and its other open dimensions beco
 unless no input has any other open one.
 
 The length is written into the file. But ONNX Runtime checks every branch of a model against fixed shapes, such as
-Silero VAD's for another sample rate. If it then refuses the file, the package's usage has the shapes instead.
+Silero VAD's for another sample rate. If it then refuses the file, the package's options have the shapes instead.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of, with_inputs
 
 if TYPE_CHECKING:
-    from flockmq_agent.inference.engine.usage import Usage
+    from flockmq_agent.inference.engine.model_options import ModelOptions
 
 
 def has_open_length(data: bytes, kind: Kind) -> bool:
@@ -31,15 +31,15 @@ def has_open_length(data: bytes, kind: Kind) -> bool:
 
 
 def with_length(
-    what: str, data: bytes, kind: Kind, length: int, usage: Usage
-) -> tuple[bytes, Usage]:
-    """Return a file and its usage with a fixed length in all inputs that are not fed back. Raises ModelUnusable."""
+    what: str, data: bytes, kind: Kind, length: int, options: ModelOptions
+) -> tuple[bytes, ModelOptions]:
+    """Return a file and its options with a fixed length in all inputs that are not fed back. Raises ModelUnusable."""
     if kind.traits.source:
-        return data, usage  # the compiler has fixed its shapes
+        return data, options  # the compiler has fixed its shapes
     shapes = {
         name: shape
         for name, shape in _open_shapes(data, kind).items()
-        if name not in usage.feedback
+        if name not in options.feedback
     }
     if not shapes:
         raise ModelUnusable(f"{what} has no input of variable length; remove --length")
@@ -56,13 +56,13 @@ def with_length(
         try:
             find_runtime().load(rewritten, 1)
         except InferenceError:
-            return data, msgspec.structs.replace(usage, shapes=fixed)
-        return rewritten, usage
+            return data, msgspec.structs.replace(options, shapes=fixed)
+        return rewritten, options
     changed = bytearray(data)
     for name, tensor in _tflite_inputs(changed).items():
         if name in fixed:
             tensor.ShapeAsNumpy()[:] = tensor.ShapeSignatureAsNumpy()[:] = fixed[name]
-    return bytes(changed), usage
+    return bytes(changed), options
 
 
 def _open_shapes(data: bytes, kind: Kind) -> dict[str, tuple[int, ...]]:

@@ -260,8 +260,8 @@ def _is_rejected(version: PublishedVersion, history: list[PublishedVersion]) -> 
 
 
 def _used_files(manifest: Manifest) -> tuple[object, ...]:
-    """Return what determines the results of a version: its variants, its labels and its usage."""
-    return manifest.variants, manifest.labels, manifest.usage
+    """Return what determines the results of a version: its variants, its labels and its options."""
+    return manifest.variants, manifest.labels, manifest.options
 
 
 def _package_of(old: Manifest, folder: Path | None) -> Package | None:

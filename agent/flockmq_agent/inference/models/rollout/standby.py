@@ -28,7 +28,7 @@ CHECK_S: Final = 5.0
 
 
 def loads_alike(loaded: Manifest, target: Manifest) -> bool:
-    """Return whether two manifests have the same files, usage, tensors and sample, so a worker can be reused."""
+    """Return whether two manifests have the same files, options, tensors and sample, so a worker can be reused."""
     return (
         loaded.runs_like(target)
         and loaded.tensors == target.tensors

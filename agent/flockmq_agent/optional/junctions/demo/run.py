@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
-from flockmq_agent.optional.junctions.demo.measure.usage import Usage
+from flockmq_agent.optional.junctions.demo.measure.usage import ResourceUsage
 from flockmq_agent.optional.junctions.demo.plan import DEVICES, LINKS, WATCHED
 from flockmq_agent.optional.junctions.demo.table import EVENTS, TableData, watch_command
 from flockmq_broker.api.errors import FlockmqError
@@ -93,7 +93,7 @@ class DemoRun:
         self._steps = steps
         self._seconds = seconds
         self._outcome = outcome
-        self._usage = Usage()
+        self._usage = ResourceUsage()
         self._board = TableData(port, recorder, page)
         self._fault = asyncio.Lock()
         """Held for the duration of a fault, so that faults of the scenario and of operators do not overlap."""

@@ -108,7 +108,7 @@ def add_labels(
             "--examples is for models that give features, not for those with --format"
         )
     kind = next(kind for kind in SOURCE_KINDS if kind in files)
-    backend = load(files[kind], f"the {kind} file", kind, draft.usage)
+    backend = load(files[kind], f"the {kind} file", kind, draft.options)
     at = _output(backend, options.output)
     features = {
         label: np.array(

@@ -185,9 +185,9 @@ def _print_accuracy(outcome: Outcome) -> None:
 
 def _warn_of_forgetting(outcome: Outcome, draft: Draft) -> int:
     """Warn if people's labels leave some classes out, and return their number."""
-    if draft.usage.classes is None or outcome.labelled_fraction < FORGETTING_FRACTION:
+    if draft.options.classes is None or outcome.labelled_fraction < FORGETTING_FRACTION:
         return 0
-    names = draft.usage.classes.names()
+    names = draft.options.classes.names()
     refitted = set(outcome.classes.tolist())
     others = [name.split(",")[0] for at, name in enumerate(names) if at not in refitted]
     if others:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
-    from flockmq_agent.inference.engine.usage import Usage
+    from flockmq_agent.inference.engine.model_options import ModelOptions
     from flockmq_agent.inference.models.packages.package import Package
 
 FILES_MAX: Final = 5_000
@@ -53,14 +53,16 @@ def refit_on_folder(package: Package, folder: Path, shape: tuple[int, int]) -> O
         ModelMissing: A file cannot be read.
         SensorError: A picture is damaged.
     """
-    usage, kind = package.draft.usage, cpu_variants(package.draft)[0].kind
+    options, kind = package.draft.options, cpu_variants(package.draft)[0].kind
     model, fractions_done = package.read(kind), [0.0]
     with (
         without_info_lines() as errors,
         progress(lambda: (f"reading {folder}", fractions_done[-1]), errors),
     ):
-        inputs = usage.describe_inputs(load(model, "the model", kind).inputs)
-        fitter = Fitter(kind, usage, model, _files_in(folder, usage, inputs), fractions_done.append)
+        inputs = options.describe_inputs(load(model, "the model", kind).inputs)
+        fitter = Fitter(
+            kind, options, model, _files_in(folder, options, inputs), fractions_done.append
+        )
     counted = fitter.count(teacher_share=0.0)
     if others := files_beside(folder):
         print_line(
@@ -81,9 +83,9 @@ def refit_on_folder(package: Package, folder: Path, shape: tuple[int, int]) -> O
     return Outcome(classes, change, {str(folder): counted}, {str(folder): verified})
 
 
-def _files_in(folder: Path, usage: Usage, inputs: Sequence[TensorInfo]) -> ExampleFiles:
+def _files_in(folder: Path, options: ModelOptions, inputs: Sequence[TensorInfo]) -> ExampleFiles:
     """Return the files in a folder's subfolders. Raises NoRefitError, ModelUnusable, ModelMissing."""
-    positions, by_folder = class_positions(usage), files_by_folder(folder)
+    positions, by_folder = class_positions(options), files_by_folder(folder)
     if not positions:
         raise NoRefitError("the package has no names for its classes; pack it with --labels")
     keys = {subfolder: label_key(subfolder.name) for subfolder in by_folder}

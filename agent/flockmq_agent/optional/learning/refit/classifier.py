@@ -9,13 +9,13 @@ import msgspec
 
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable, StateKind
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind
-from flockmq_agent.inference.engine.usage import AS_DECLARED
+from flockmq_agent.inference.engine.model_options import AS_DECLARED
 from flockmq_agent.optional.learning.refit.layers.linear import NoLinearLayerError
 from flockmq_agent.optional.learning.refit.layers.onnx_layer import onnx_layer
 from flockmq_agent.optional.learning.refit.layers.tflite_layer import tflite_layer
 
 if TYPE_CHECKING:
-    from flockmq_agent.inference.engine.usage import Usage
+    from flockmq_agent.inference.engine.model_options import ModelOptions
     from flockmq_agent.inference.models.manifest import Draft, Variant
     from flockmq_agent.optional.learning.refit.layers.linear import LinearLayer
 
@@ -31,24 +31,24 @@ def version_id(draft: Draft) -> str:
     return sha256(msgspec.json.encode((files[:1], draft.declared or AS_DECLARED))).hexdigest()
 
 
-def scores_output(usage: Usage) -> int:
+def scores_output(options: ModelOptions) -> int:
     """Return the position of the output with the scores."""
-    return usage.classes.output if usage.classes else 0
+    return options.classes.output if options.classes else 0
 
 
-def open_layer(data: bytes, kind: Kind, usage: Usage) -> LinearLayer:
+def open_layer(data: bytes, kind: Kind, options: ModelOptions) -> LinearLayer:
     """Return the last layer of a classifier's file, which a runtime has loaded before. Raises NoLinearLayerError."""
-    if usage.state is StateKind.KEPT or any(usage.bindings):
+    if options.state is StateKind.KEPT or any(options.bindings):
         raise NoLinearLayerError("it has state, a --constant or an input of variable length")
     try:
-        layer = (onnx_layer if kind is Kind.ONNX else tflite_layer)(data, scores_output(usage))
+        layer = (onnx_layer if kind is Kind.ONNX else tflite_layer)(data, scores_output(options))
     except RuntimeUnavailable:
         raise NoLinearLayerError(
             "its layers can only be read with LiteRT, which needs a 64-bit system"
         ) from None
     if layer.classes < 2:
         raise NoLinearLayerError("it has a single score, and a refit needs one for each class")
-    if not (layer.gives_probabilities or usage.classes or usage.softmax is not None):
+    if not (layer.gives_probabilities or options.classes or options.softmax is not None):
         raise NoLinearLayerError(
             "it has neither a softmax nor class names; if it is a classifier, pack it with --labels"
         )

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from flockmq_agent.core.interfaces.backend import Array
-    from flockmq_agent.inference.engine.usage import Usage
+    from flockmq_agent.inference.engine.model_options import ModelOptions
     from flockmq_agent.optional.learning.examples import StoredLesson
     from flockmq_agent.optional.learning.refit.answer_folder import StoredAnswer
 
@@ -58,7 +58,7 @@ class ExampleFiles(NamedTuple):
 
 
 def files_of_device(
-    lessons: str, answers: str, version: str, usage: Usage, *, uses_earlier_lessons: bool
+    lessons: str, answers: str, version: str, options: ModelOptions, *, uses_earlier_lessons: bool
 ) -> ExampleFiles:
     """Return people's lessons, the newest first, and then the teacher's answers for a version.
 
@@ -66,10 +66,10 @@ def files_of_device(
         lessons: The folder of lessons.
         answers: The folder of kept answers; empty if the device keeps none.
         version: The `version_id` of the version to refit.
-        usage: Has that version's class names.
+        options: That version's options, which have its class names.
         uses_earlier_lessons: Whether the device has opted in for the lessons without `for_refits`.
     """
-    folder, positions = ExampleFolder(Path(lessons)), class_positions(usage)
+    folder, positions = ExampleFolder(Path(lessons)), class_positions(options)
     files, unused, strangers = [], Counter[str](), Counter[str]()
 
     def read(lesson: StoredLesson, position: int) -> list[Example]:
@@ -100,14 +100,14 @@ def _read_answer(answer: StoredAnswer) -> list[Example]:
     return [] if stored is None else [Example(stored[0], stored[1].astype(np.float32))]
 
 
-def class_positions(usage: Usage) -> dict[str, int | None]:
+def class_positions(options: ModelOptions) -> dict[str, int | None]:
     """Return the class that each `label_key` names; None if it names several.
 
     A name such as "mouse, computer mouse" also answers to each of its synonyms, unless a class has that whole name.
     """
     whole: dict[str, int | None] = {}
     synonyms: dict[str, int | None] = {}
-    for position, name in enumerate(usage.classes.names() if usage.classes else ()):
+    for position, name in enumerate(options.classes.names() if options.classes else ()):
         for positions, words in ((whole, [name]), (synonyms, name.split(","))):
             for key in set(map(label_key, words)):
                 positions[key] = None if key in positions else position

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.inference.engine.model_kinds import Kind
-    from flockmq_agent.inference.engine.usage import Usage
+    from flockmq_agent.inference.engine.model_options import ModelOptions
     from flockmq_agent.optional.learning.refit.example_files import (
         Example,
         ExampleFile,
@@ -62,7 +62,7 @@ class Fitter:
 
     Args:
         kind: The format of the version's file.
-        usage: The version's usage.
+        options: The version's options.
         model: The version's file.
         examples: The examples' files.
         on_progress: Takes the fraction of the files that are done.
@@ -75,15 +75,15 @@ class Fitter:
     def __init__(
         self,
         kind: Kind,
-        usage: Usage,
+        options: ModelOptions,
         model: bytes,
         examples: ExampleFiles,
         on_progress: Callable[[float], None],
     ) -> None:
-        self._kind, self._usage, self._model = kind, usage, model
-        self._layer = layer = open_layer(model, kind, usage)
+        self._kind, self._options, self._model = kind, options, model
+        self._layer = layer = open_layer(model, kind, options)
         # The file that gives the features no longer matches its signature, and so has other names for its inputs.
-        self._inputs = usage.describe_inputs(load(model, "the model", kind).inputs)
+        self._inputs = options.describe_inputs(load(model, "the model", kind).inputs)
         self._unused = examples.unused.copy()
         usable = [*self._usable(examples.files, on_progress)][::-1]
         self._classes = Counter(example.candidate.best for example in usable)
@@ -125,7 +125,7 @@ class Fitter:
         """Test the file before and after a change. Raises ValueError with a clause, or InvokeFailed."""
         if not self._held_back:
             raise ValueError("it has too few examples")
-        rewritten = open_layer(self._model, self._kind, self._usage)
+        rewritten = open_layer(self._model, self._kind, self._options)
         rewritten.add(classes, change)
         targets = np.array([self._probabilities(example) for example in self._held_back])
         old, new = self._answers_of(self._model), self._answers_of(bytes(rewritten.data))
@@ -173,7 +173,7 @@ class Fitter:
         except ModelUnusable:
             return rows
         for row, example in zip(rows, self._held_back, strict=True):
-            scores = backend.run(self._arrays(example))[scores_output(self._usage)].ravel()
+            scores = backend.run(self._arrays(example))[scores_output(self._options)].ravel()
             if np.isfinite(scores).all():
                 row[:] = (
                     scores if self._layer.gives_probabilities else softmax(scores.astype(float))

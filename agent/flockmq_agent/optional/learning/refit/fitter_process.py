@@ -27,7 +27,7 @@ import numpy as np
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.model_kinds import Kind  # noqa: TC001 - msgspec reads the annotations
-from flockmq_agent.inference.engine.usage import Usage  # noqa: TC001 - msgspec reads the annotations
+from flockmq_agent.inference.engine.model_options import ModelOptions  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.inference.engine.worker.fork_server.process import worker_environment
 from flockmq_agent.optional.learning.refit.example_files import files_of_device
 from flockmq_agent.optional.learning.refit.fitter import Fitter
@@ -50,7 +50,7 @@ class FitterSettings(msgspec.Struct, frozen=True):
     """The version to refit, and where the device has its examples."""
 
     kind: Kind
-    usage: Usage
+    options: ModelOptions
     version: str
     """The version's `version_id`."""
     answers: str
@@ -71,10 +71,10 @@ class DeviceFitter:
             settings.lessons,
             settings.answers,
             settings.version,
-            settings.usage,
+            settings.options,
             uses_earlier_lessons=settings.uses_earlier_lessons,
         )
-        self._fitter = Fitter(settings.kind, settings.usage, model, files, on_progress)
+        self._fitter = Fitter(settings.kind, settings.options, model, files, on_progress)
         self._teacher_share = settings.teacher_share
 
     def do(self, job: Job) -> Result:

@@ -72,7 +72,7 @@ class AnswerKeeper:
 
     def _store(self, folder: AnswerFolder, version: str, answer: TeacherAnswer) -> bool:
         """Store an answer, and return whether it was new. Blocks."""
-        (tensor,) = answer.manifest.usage.describe_inputs([answer.manifest.inputs[0].info])
+        (tensor,) = answer.manifest.options.describe_inputs([answer.manifest.inputs[0].info])
         try:
             if not folder.add(version, answer.values, tensor, _probabilities(answer.scores)):
                 return False

@@ -1,6 +1,6 @@
 """Makes the next version of a package from a change of its last layer.
 
-The new version keeps the name, usage, cases, rollout policy and cuts of the old one, and has a delta from it. Files
+The new version keeps the name, options, cases, rollout policy and cuts of the old one, and has a delta from it. Files
 for an Edge TPU and shipped labels are left out, since they belong to the old weights.
 """
 
@@ -77,14 +77,14 @@ def next_version(package: Package, version: str, classes: Array, change: Array) 
     """
     old, contents = package.draft, {}
     for variant in cpu_variants(old):
-        layer = open_layer(package.read(variant.kind), variant.kind, old.usage)
+        layer = open_layer(package.read(variant.kind), variant.kind, old.options)
         layer.add(classes, change)
         contents[variant.kind] = bytes(layer.data)
     files = {kind: (f"the refitted {kind} file", data) for kind, data in contents.items()}
     kind, (what, data) = next(iter(files.items()))
     low, high, seed = old.sample.low, old.sample.high, old.sample.seed
     described = VersionDescription(old.name, version, old.task, old.rollout, low, high, seed, None)
-    sample = make_sample(described, load(data, what, kind, old.usage), data=old.sample.data)
+    sample = make_sample(described, load(data, what, kind, old.options), data=old.sample.data)
     tolerance = max(sample.tolerance, old.sample.tolerance)
     draft = msgspec.structs.replace(
         old,
@@ -123,10 +123,10 @@ def _common_layer(package: Package) -> LinearLayer:
 
 def _checked_layer(package: Package, kind: Kind) -> LinearLayer:
     """Return the last layer of a file. Raises NoLinearLayerError."""
-    data, usage = package.read(kind), package.draft.usage
-    outputs = load(data, str(package.paths[kind]), kind, usage).outputs
-    layer = open_layer(data, kind, usage)
-    if np.prod(outputs[scores_output(usage)].shape) != layer.classes:
+    data, options = package.read(kind), package.draft.options
+    outputs = load(data, str(package.paths[kind]), kind, options).outputs
+    layer = open_layer(data, kind, options)
+    if np.prod(outputs[scores_output(options)].shape) != layer.classes:
         raise NoLinearLayerError("its last layer scores several positions, as in a detector")
     if 2 * (layer.features + 1) > CHANGE_VALUES_MAX:
         raise NoLinearLayerError(

@@ -204,7 +204,7 @@ class RefitService:
         if self._process is None:
             variant = cpu_variants(manifest)[0]
             version = version_id(manifest)
-            settings = FitterSettings(variant.kind, manifest.usage, version, *self._sources)
+            settings = FitterSettings(variant.kind, manifest.options, version, *self._sources)
             try:
                 model = await self._library.read(variant.content, manifest.deltas)
                 starting = asyncio.to_thread(

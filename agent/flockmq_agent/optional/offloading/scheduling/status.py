@@ -46,7 +46,7 @@ def offload_targets(
     """
     if manifest is not None and manifest.why_not_shared and not (ask.stages and manifest.stages):
         return [OffloadTarget(manifest.name, "", why_not=manifest.why_not_shared)]
-    if manifest is not None and manifest.usage.state is StateKind.KEPT:
+    if manifest is not None and manifest.options.state is StateKind.KEPT:
         return [OffloadTarget(manifest.name, "", why_not="only this device has the model's state")]
     dtype = manifest.inputs[0].dtype if manifest is not None and manifest.is_single_tensor else ""
     if ask.teacher is not None:

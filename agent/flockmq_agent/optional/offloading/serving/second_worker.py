@@ -88,5 +88,5 @@ class SecondWorker:
         data = await self._library.read(variant.content, accepted.manifest.deltas)
         files = {variant.kind: ModelFile(data, variant.content.sha256)}
         return await self._client.prepare(
-            files, late_tries=late_tries, usage=accepted.manifest.usage
+            files, late_tries=late_tries, options=accepted.manifest.options
         )

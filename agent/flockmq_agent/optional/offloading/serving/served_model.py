@@ -331,7 +331,7 @@ class ServedModel:
                 "invalid", f"{self.name} takes a tensor of shape {shape}, not {packed.form.shape}"
             )
         version = _id(manifest)
-        key = b"" if manifest.usage.joined or self.streams else self._key(packed, version, caller)
+        key = b"" if manifest.options.joined or self.streams else self._key(packed, version, caller)
         cached = self._cache.get(key) if key else None
         if cached is not None:
             self._answered = self._client.in_use

@@ -7,13 +7,13 @@ import numpy as np
 
 from flockmq_agent.contract.payloads.base import Version
 from flockmq_agent.core.interfaces.backend import Array, TensorInfo
+from flockmq_agent.inference.engine.model_options import Classes, PixelScaling
 from flockmq_agent.inference.engine.tensors.image_input import PictureLayout, picture_layout
 from flockmq_agent.inference.engine.tensors.named_arrays import array_for
 from flockmq_agent.inference.engine.tensors.picture_tensor import (
     picture_as_input,
     says_how_to_scale,
 )
-from flockmq_agent.inference.engine.usage import Classes, PixelScaling
 from flockmq_agent.inference.models.manifest import Detection, Manifest, Tensor
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
 
@@ -33,8 +33,10 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def of(cls, manifest: Manifest) -> Self:
         """Return the interface of a single-tensor model."""
-        (taken,), (output,), usage = manifest.inputs, manifest.outputs, manifest.usage
-        return cls(manifest.version, taken, output, usage.pixels, usage.classes, manifest.detection)
+        (taken,), (output,), options = manifest.inputs, manifest.outputs, manifest.options
+        return cls(
+            manifest.version, taken, output, options.pixels, options.classes, manifest.detection
+        )
 
     @property
     def input_info(self) -> TensorInfo:

@@ -4,7 +4,7 @@ import numpy as np
 from ai_edge_litert import schema_py_generated as schema
 from onnx import TensorProto, helper, numpy_helper
 
-from flockmq_agent.inference.engine.usage import Classes, Usage
+from flockmq_agent.inference.engine.model_options import Classes, ModelOptions
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
@@ -17,7 +17,7 @@ SHAPE = (1, 16, 16, 3)
 FEATURES = 32
 COPIES = CHANGE_VALUES_MAX // len(NAMES) // FEATURES
 """Copies of the features that make a change as large as it may be."""
-USAGE = Usage(classes=Classes.of(0, NAMES), pixels=((128.0,), (128.0,)))
+MODEL_OPTIONS = ModelOptions(classes=Classes.of(0, NAMES), pixels=((128.0,), (128.0,)))
 OP = schema.BuiltinOperator
 
 _random = np.random.default_rng(1)
@@ -242,10 +242,10 @@ def _onnx_file(nodes, constants):
     return build(nodes, *ends, constants.items())
 
 
-def package(folder, *files, name="small", version="1", usage=USAGE, cases=()):
+def package(folder, *files, name="small", version="1", options=MODEL_OPTIONS, cases=()):
     """Write a package below a folder, and return it."""
     described = VersionDescription(
-        name, version, "animals", RolloutPolicy(), -1, 1, 1, None, cases, usage
+        name, version, "animals", RolloutPolicy(), -1, 1, 1, None, cases, options
     )
     write_package(folder / f"{name}-{version}", *pack(described, [(name, each) for each in files]))
     return read_package(folder / f"{name}-{version}")

@@ -7,12 +7,12 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.inference.engine.usage import Classes
+from flockmq_agent.inference.engine.model_options import Classes
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import load
 from flockmq_agent.optional.learning.cli import refit_folder
 from tests.agent.optional.learning.refit.classifiers import (
-    USAGE,
+    MODEL_OPTIONS,
     accuracy,
     onnx,
     package,
@@ -35,8 +35,8 @@ def save(folder, count, classes=None):
 def refit(tmp_path, call, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
-    def run(*more, file=None, usage=USAGE):
-        package(tmp_path, file or tflite("int8"), usage=usage)
+    def run(*more, file=None, options=MODEL_OPTIONS):
+        package(tmp_path, file or tflite("int8"), options=options)
         code, out, err = call(
             "model", "refit", "small-1", "--version", "2", "--examples", "photos", *more
         )
@@ -121,7 +121,7 @@ def test_bad_folder_gets_one_sentence(tmp_path, refit, spoil, sentence):
 def test_package_that_cannot_read_the_folder_gets_one_sentence(tmp_path, refit, change, sentence):
     save(tmp_path / "photos", 12)
 
-    code, _, said = refit(usage=msgspec.structs.replace(USAGE, **change))
+    code, _, said = refit(options=msgspec.structs.replace(MODEL_OPTIONS, **change))
 
     assert code and sentence in said
 

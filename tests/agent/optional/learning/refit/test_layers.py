@@ -3,7 +3,7 @@ import pytest
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import kind_of
-from flockmq_agent.inference.engine.usage import AS_DECLARED
+from flockmq_agent.inference.engine.model_options import AS_DECLARED
 from flockmq_agent.inference.models.packing.builder import load
 from flockmq_agent.optional.learning.refit.classifier import open_layer
 from flockmq_agent.optional.learning.refit.next_version import check_layers
@@ -11,8 +11,8 @@ from tests.agent.optional.learning.refit.classifiers import (
     FEATURES,
     FILES,
     LAYER,
+    MODEL_OPTIONS,
     OP,
-    USAGE,
     WEIGHTS,
     features_of,
     input_of,
@@ -25,7 +25,7 @@ from tests.support.paths import ROOT
 
 
 def opened(data):
-    return open_layer(data, kind_of(data), USAGE)
+    return open_layer(data, kind_of(data), MODEL_OPTIONS)
 
 
 def probabilities(logits):
@@ -93,4 +93,4 @@ def test_file_without_a_last_linear_layer_is_refused(tmp_path, files, reason):
 def test_model_that_is_no_classifier_is_refused(tmp_path, name, reason):
     data = (ROOT / f"tests/data/models/{name}.tflite").read_bytes()
     with pytest.raises(ModelUnusable, match=reason):
-        check_layers(package(tmp_path, data, usage=AS_DECLARED))
+        check_layers(package(tmp_path, data, options=AS_DECLARED))

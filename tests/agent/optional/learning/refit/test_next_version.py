@@ -36,7 +36,7 @@ def test_both_files_change_and_the_compiled_one_is_left_out(tmp_path):
 
     assert [each.kind for each in new.draft.variants] == [Kind.TFLITE, Kind.ONNX]
     assert [each.content.size_bytes < 1_000 for each in new.draft.deltas] == [True, True]
-    assert (new.draft.usage, new.draft.rollout) == (old.draft.usage, old.draft.rollout)
+    assert (new.draft.options, new.draft.rollout) == (old.draft.options, old.draft.rollout)
     assert new.draft.sample.expected[0] > old.draft.sample.expected[0]
 
 

@@ -17,7 +17,7 @@ WITHIN_S = 600
 def keep_answers(folder, draft, some, shown):
     """Store pictures with a teacher's answers, as a device does."""
     answers = AnswerFolder(folder / "answers")
-    (tensor,) = draft.usage.describe_inputs([draft.inputs[0].info])
+    (tensor,) = draft.options.describe_inputs([draft.inputs[0].info])
     for picture, best in zip(some, shown, strict=True):
         answers.add(version_id(draft), input_of(picture), tensor, np.eye(len(NAMES))[best])
 
@@ -25,7 +25,7 @@ def keep_answers(folder, draft, some, shown):
 def fitter_of(folder, package):
     draft, kind = package.draft, cpu_variants(package.draft)[0].kind
     sources = str(folder / "answers"), str(folder / "lessons"), 0.2
-    settings = FitterSettings(kind, draft.usage, version_id(draft), *sources)
+    settings = FitterSettings(kind, draft.options, version_id(draft), *sources)
     return DeviceFitter(settings, package.read(kind), lambda _: None)
 
 

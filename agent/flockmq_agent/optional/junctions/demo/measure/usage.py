@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 
-class Usage:
+class ResourceUsage:
     """Memory and CPU time by device."""
 
     def __init__(self) -> None:

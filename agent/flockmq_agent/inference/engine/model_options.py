@@ -51,7 +51,7 @@ class Classes(msgspec.Struct, frozen=True):
         return tuple(text.split("\n"))
 
 
-class Usage(
+class ModelOptions(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
     """A package's settings for running its model. Unknown fields are refused, so that none is silently ignored."""
@@ -77,7 +77,7 @@ class Usage(
     has_wide_integers: bool = False
     """Whether a tensor is quantised with more than 8 bits. This keeps out release 0.8.0, which ignores such scales."""
     integers: tuple[str, ...] = ()
-    """The tensors that the manifest declares as integers of more than 8 bits. `Draft.usage` derives this."""
+    """The tensors that the manifest declares as integers of more than 8 bits. `Draft.options` derives this."""
 
     @property
     def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:
@@ -109,5 +109,5 @@ class Usage(
         )
 
 
-AS_DECLARED: Final = Usage()
-"""The usage of a model whose package adds nothing to its file."""
+AS_DECLARED: Final = ModelOptions()
+"""The options of a model whose package adds nothing to its file."""

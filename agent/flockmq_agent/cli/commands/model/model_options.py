@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
 from flockmq_agent.core.interfaces.backend import StateKind
+from flockmq_agent.inference.engine.model_options import NAMES_BYTES_MAX, Classes, ModelOptions
 from flockmq_agent.inference.engine.tensors.image_input import picture_layout
 from flockmq_agent.inference.engine.tensors.named_arrays import real_range
 from flockmq_agent.inference.engine.tensors.outputs import (
@@ -16,7 +17,6 @@ from flockmq_agent.inference.engine.tensors.outputs import (
     published_tensors,
 )
 from flockmq_agent.inference.engine.tensors.softmax import row_length
-from flockmq_agent.inference.engine.usage import NAMES_BYTES_MAX, Classes, Usage
 from flockmq_agent.inference.models.cases import describe_tensors
 from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.inference.models.packing.scores import probe_scores
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 KEEP: Final = "keep"
 
 
-def parse_usage(
+def parse_model_options(
     states: Sequence[str], constants: Sequence[str], mean: str, deviation: str
-) -> Usage:
+) -> ModelOptions:
     """Parse the values of --state, --constant, --mean and --deviation. Raises ModelUnusable."""
     fed = [_pair("--state", state, f"OUTPUT=INPUT, or {KEEP}") for state in states if state != KEEP]
     fixed = [_pair("--constant", constant, "INPUT=VALUE") for constant in constants]
@@ -48,7 +48,7 @@ def parse_usage(
                 "--mean and --deviation refer to pixels from 0 to 255, and the deviation must be above 0; multiply "
                 "values such as 0.229 by 255"
             )
-    return Usage(
+    return ModelOptions(
         state=StateKind.KEPT if states else StateKind.NONE,
         feedback={name: output for output, name in fed},
         constants={name: _number(f"--constant {name}", value) for name, value in fixed},
@@ -82,11 +82,11 @@ def _colours(option: str, text: str) -> tuple[float, ...]:
     return tuple(_number(option, word) for word in words)
 
 
-def check_pixels(usage: Usage, inputs: Sequence[TensorInfo]) -> None:
+def check_pixels(options: ModelOptions, inputs: Sequence[TensorInfo]) -> None:
     """Raise ModelUnusable if there is a scaling of pixels that suits none of a model's inputs."""
-    if usage.pixels is None:
+    if options.pixels is None:
         return
-    colours = max(map(len, usage.pixels))
+    colours = max(map(len, options.pixels))
     if not any(layout and colours <= layout.channels for layout in map(picture_layout, inputs)):
         raise ModelUnusable(
             f"--mean and --deviation are for {'colour ' if colours > 1 else ''}pictures of a fixed size, but the model "
@@ -124,10 +124,10 @@ def _scores_in(tensor: TensorInfo) -> int:
     return row_length(tensor.shape) if is_rows and not tensor.is_text else 0
 
 
-def softmax_position(usage: Usage, backend: Backend) -> int:
+def softmax_position(options: ModelOptions, backend: Backend) -> int:
     """Return the output that --softmax refers to: the one with the classes, or the only one. Raises ModelUnusable."""
-    at = usage.classes.output if usage.classes else 0
-    if not usage.classes and (len(backend.outputs) > 1 or not _scores_in(backend.output)):
+    at = options.classes.output if options.classes else 0
+    if not options.classes and (len(backend.outputs) > 1 or not _scores_in(backend.output)):
         raise ModelUnusable(
             "--softmax needs one output with a row of scores, but the model gives "
             f"{describe_tensors(backend.outputs)}; add --labels, which selects that output"
@@ -141,7 +141,7 @@ def softmax_position(usage: Usage, backend: Backend) -> int:
     return at
 
 
-def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
+def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
     """Yield what an operator must know about a version's inputs, state and results."""
     if draft.detection.format:
         for tensor in published_tensors(backend.outputs)[1]:
@@ -150,7 +150,7 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
                 f"large to be published, with {math.prod(tensor.shape):,} values"
             )
         return
-    usage = draft.usage
+    options = draft.options
     for tensor in backend.inputs:
         if tensor.scale:
             low, high = real_range(tensor)
@@ -165,17 +165,17 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
                 f"{tensor.name} is quantised: "
                 f"results have real numbers from {low:.3g} to {high:.3g}, not {tensor.dtype}"
             )
-    if usage.state is StateKind.CLEARED:
+    if options.state is StateKind.CLEARED:
         yield f"the model's state is cleared before each inference; for a streaming model, add --state {KEEP}"
-    if usage.state is StateKind.KEPT:
+    if options.state is StateKind.KEPT:
         yield "the model keeps its state between inferences, so devices give it every reading in order"
-        if not usage.feedback:
+        if not options.feedback:
             yield "[ask] does not offload it, and a device with [share] keeps the state of one caller at a time"
-    if usage.joined:
-        yield f"stage {draft.stages[-1].name} takes {', '.join(usage.joined)} from inputs in [share] of its device"
+    if options.joined:
+        yield f"stage {draft.stages[-1].name} takes {', '.join(options.joined)} from inputs in [share] of its device"
     if draft.why_not_shared:
         yield f"helpers and fleet.infer do not run the whole model: {draft.why_not_shared}"
-    outputs = usage.describe_outputs(backend.outputs)
+    outputs = options.describe_outputs(backend.outputs)
     for at, tensor in enumerate(outputs):
         if tensor.softmax:
             yield f"a softmax turns the logits in {tensor.name} into probabilities"
