@@ -13,7 +13,7 @@ from flockmq_broker.server.clients.wills.registry import Wills
 from flockmq_broker.server.migration.coordinator import SessionMigration
 from flockmq_broker.server.migration.merging.history import SessionHistory
 from flockmq_broker.server.migration.merging.selection import MergeSelection
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.commits import Commits
 from sim.faults.plants import PlantedBug, returns
@@ -46,7 +46,7 @@ def _skips_empty(original: Any) -> Any:
 
 def _names_a_loss(original: Any) -> Any:
     def bug(self: Router, session: Session, output: object) -> None:
-        self.log.lose(ReaderKind.CLIENT, session.client_id, 1, (0, 0), LossCause.EXPIRED)
+        self.log.lose(CursorKind.CLIENT, session.client_id, 1, (0, 0), LossCause.EXPIRED)
         original(self, session, output)
 
     return bug

@@ -74,7 +74,7 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.election.claims import Claim
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.server.clients.broker import EmbeddedBroker
-    from flockmq_broker.storage.delivery_log.reader import LogReader
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.topics.delivered import Delivered
 
 __all__ = ["Bridge", "BridgeAt", "BridgeStatistics", "Filter"]
@@ -202,15 +202,15 @@ class Bridge(Extension):
         if log.runs is None:  # shared by all bridges
             log.runs = RunTracker(device, lambda: owner.incarnation)
             owner.watch_events(log.on_event)
-        reader, reader_with_keep = _readers(at.name, filters, via, owner.clients)
-        self._gaps = GapFiller(log, reader_with_keep, self._call_source, self._keeps_readings)
+        cursor, cursor_with_keep = _cursors(at.name, filters, via, owner.clients)
+        self._gaps = GapFiller(log, cursor_with_keep, self._call_source, self._keeps_readings)
         owner.watch_events(self._gaps.on_event)
         self._backlogs = [
-            Backlog(log, reader, self._progress),
-            Backlog(log, reader_with_keep, self._progress, self._gaps),
+            Backlog(log, cursor, self._progress),
+            Backlog(log, cursor_with_keep, self._progress, self._gaps),
         ]
         self._backlogs[0].follows_keep_to = _when_keep_was_removed(
-            filters, reader, reader_with_keep
+            filters, cursor, cursor_with_keep
         )
         self._outward = OutwardForwarder(
             filters,
@@ -472,7 +472,7 @@ class Bridge(Extension):
 
     def _is_stuck(self, now_ns: int) -> bool:
         """Return whether a backlog's position has not advanced for a claim's lifetime."""
-        positions = [backlog.reader.position for backlog in self._backlogs if backlog.waiting]
+        positions = [backlog.cursor.position for backlog in self._backlogs if backlog.waiting]
         if not set(positions) & set(self._last_positions[0]):
             self._last_positions = positions, now_ns
         return now_ns - self._last_positions[1] > CLAIM_MS * MS
@@ -640,42 +640,42 @@ def _in_mesh(filters: tuple[Filter, ...], prefixes: TopicPrefixes) -> tuple[Filt
     )
 
 
-def _readers(
+def _cursors(
     name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker
-) -> list[LogReader]:
-    """Return two log readers: for the filters without `keep`, and for the filters with `keep`.
+) -> list[LogCursor]:
+    """Return two log cursors: for the filters without `keep`, and for the filters with `keep`.
 
     They are separate so that a week's backlog of `keep` messages delays no other message. Both always exist, in this
     order, since messages may be pending from before the filters were changed.
     """
 
-    def open_reader(reader_name: str, *, has_keep: bool) -> LogReader:
+    def open_cursor(cursor_name: str, *, has_keep: bool) -> LogCursor:
         def wants(topic: str, qos: int, via: int) -> bool:
             return via != mark and filters.is_logged_in(topic, qos, has_keep=has_keep)
 
         own = [rule for rule in filters.outward if (rule.keep_s > 0) is has_keep]
         keep_s = max((rule.keep_s for rule in own), default=0.0)
-        reader = broker.log_reader(reader_name, [rule.topic_filter for rule in own], keep_s)
-        reader.wants, reader.allows_batching = wants, True
-        return reader
+        cursor = broker.log_cursor(cursor_name, [rule.topic_filter for rule in own], keep_s)
+        cursor.wants, cursor.allows_batching = wants, True
+        return cursor
 
-    return [open_reader(name, has_keep=False), open_reader(f"{name} (keep)", has_keep=True)]
+    return [open_cursor(name, has_keep=False), open_cursor(f"{name} (keep)", has_keep=True)]
 
 
 def _when_keep_was_removed(
-    filters: BridgeFilters, reader: LogReader, reader_with_keep: LogReader
+    filters: BridgeFilters, cursor: LogCursor, cursor_with_keep: LogCursor
 ) -> int:
     """Return where the log ended when a filter last lost its `keep`; 0 if no older message is pending.
 
-    To detect this, the filters with `keep` are stored in the notes of the reader without `keep`.
+    To detect this, the filters with `keep` are stored in the notes of the cursor without `keep`.
     """
-    before, position = reader.read_notes(tuple[list[str], int]) or ([], 0)
+    before, position = cursor.read_notes(tuple[list[str], int]) or ([], 0)
     now = [rule.topic_filter for rule in filters.outward if rule.keep_s]
     if not set(before) <= set(now):
-        position = reader_with_keep.end
-    if not reader_with_keep.waiting or reader_with_keep.position >= position:
+        position = cursor_with_keep.end
+    if not cursor_with_keep.waiting or cursor_with_keep.position >= position:
         position = 0
-    reader.store_notes((now, position) if now or position else None)
+    cursor.store_notes((now, position) if now or position else None)
     return position
 
 

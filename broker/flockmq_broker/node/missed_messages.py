@@ -21,7 +21,7 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.node.lanes import may_travel_on
 from flockmq_broker.node.statistics import MissedMessages
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -113,14 +113,14 @@ class GapSubscribers:
                 matched_filter(f) for f, qos in session.subscriptions.items() if qos & QOS_MASK
             )
             if _any_on_lane(filters, gap.lane) and not _has(session, stream, gap.after, gap.upto):
-                yield _name(ReaderKind.CLIENT, session.client_id)
-        for reader in self._router.log.readers.values():
-            if reader.kind is ReaderKind.BRIDGE and _any_on_lane(reader.filters, gap.lane):
-                yield _name(reader.kind, reader.name)
+                yield _name(CursorKind.CLIENT, session.client_id)
+        for cursor in self._router.log.cursors.values():
+            if cursor.kind is CursorKind.BRIDGE and _any_on_lane(cursor.filters, gap.lane):
+                yield _name(cursor.kind, cursor.name)
 
     def on_merged(self, session: Session) -> None:
         """Stop listing a client as affected by the gaps whose messages its session has got from another device."""
-        name = _name(ReaderKind.CLIENT, session.client_id)
+        name = _name(CursorKind.CLIENT, session.client_id)
         for gap in self._gaps.values():
             if name in gap.subscribers and _has(session, gap.stream, gap.after, gap.upto):
                 gap.subscribers.remove(name)
@@ -165,7 +165,7 @@ class GapSubscribers:
         self._router.log.entries.set_value(gap.key, None)
 
 
-def _name(kind: ReaderKind, name: str) -> str:
+def _name(kind: CursorKind, name: str) -> str:
     return f"{kind} {name[:NAME_CHARACTERS_MAX]}"
 
 

@@ -16,7 +16,7 @@ import msgspec
 
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.storage.delivery_log.entry import LogEntry
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 from flockmq_broker.storage.delivery_log.readings_call import (
     LANE,
     SERVICE,
@@ -48,7 +48,7 @@ class ReadingsLog:
     def __init__(self, node: BrokerNode, calls: RpcEndpoint, keep_s: float) -> None:
         self._device = node.device
         self._log = node.clients.log
-        self._reader = self._log.open(ReaderKind.PAST, "gateways", keep_s)
+        self._cursor = self._log.open(CursorKind.PAST, "gateways", keep_s)
         node.watch_events(self._on_event)
         calls.serve(SERVICE, self._answer, binary=True)
 
@@ -64,12 +64,12 @@ class ReadingsLog:
                 )
                 entry.properties = message.properties
                 entry.incarnation, entry.bundle = header.position
-                self._log.append([self._reader], entry)
+                self._log.append([self._cursor], entry)
 
     async def _answer(self, request: Request) -> bytes:
         query = msgspec.msgpack.decode(request.payload, type=ReadingsRequest)
         start = query.position or await self._position_after(query.after)
-        entries, position = await self._reader.read(start, MESSAGES_MAX, BYTES_MAX)
+        entries, position = await self._cursor.read(start, MESSAGES_MAX, BYTES_MAX)
         inside = [entry for entry in entries if _bundle_of(entry) <= query.upto]
         if not entries or len(inside) < len(entries):
             position = 0
@@ -80,7 +80,7 @@ class ReadingsLog:
 
     async def _position_after(self, bundle: Position) -> int:
         """Find the first log position whose entries belong to bundles after `bundle`, by binary search."""
-        low, high = self._reader.position, self._reader.end
+        low, high = self._cursor.position, self._cursor.end
         while low < high:
             middle = (low + high) // 2
             entry = await self._first_from(middle)
@@ -91,7 +91,7 @@ class ReadingsLog:
         return low
 
     async def _first_from(self, position: int) -> LogEntry | None:
-        return next(iter((await self._reader.read(position, 1)).entries), None)
+        return next(iter((await self._cursor.read(position, 1)).entries), None)
 
 
 def _bundle_of(entry: LogEntry) -> Position:

@@ -7,7 +7,7 @@ import pytest
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 from tests.broker.node.fleet import Listener
 
 FACTORY = "tests.agent.device.several_sensors:Meter"
@@ -34,7 +34,7 @@ async def test_only_kept_readings_arrive_after_a_cut_and_the_world_takes_no_old_
         missing = set(made.payloads(TOPIC)) - set(at_gateway.payloads(TOPIC))
         assert len(missing) == 0 if keep else len(missing) >= 29
         assert gateway.world.snapshot().all_readings["barn", "meter"] == known
-        for_gateways = barn.node.clients.log.readers.get((ReaderKind.PAST, "gateways"))
+        for_gateways = barn.node.clients.log.cursors.get((CursorKind.PAST, "gateways"))
         assert for_gateways.waiting >= len(made.payloads(TOPIC)) if keep else not for_gateways
 
 

@@ -25,7 +25,7 @@ from flockmq_broker.services import kept_readings
 from flockmq_broker.services.readings_log import ReadingsLog
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.storage.delivery_log.entry import LogEntry
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.storage.delivery_log.readings_call import SERVICE, ReadingsResponse
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
@@ -243,10 +243,10 @@ def test_source_that_is_away_holds_up_nothing(tmp_path, returns):
 @pytest.mark.virtual_time
 async def test_readings_that_the_source_no_longer_has_are_named(tmp_path):
     async with site_of(tmp_path, "a", "barn") as site:
-        reader = site["barn"].clients.log.readers[ReaderKind.PAST, "gateways"]
+        cursor = site["barn"].clients.log.cursors[CursorKind.PAST, "gateways"]
         missing = asyncio.create_task(site.miss(100))
         await until(lambda: site.made >= 40, "forty readings")
-        await reader.skip_to(reader.position + 40)
+        await cursor.skip_to(cursor.position + 40)
         await missing
         await site.sent("a")
         assert site.received == [*range(10), *range(40, 120)]

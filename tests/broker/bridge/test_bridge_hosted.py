@@ -200,7 +200,7 @@ async def test_two_way_message_that_only_the_standby_has_is_sent_and_does_not_re
     async with bridged(tmp_path, EMQX) as (broker, site, node):
         standby = await add_standby(site)
         received = Listener(node)
-        node._bridges[0]._backlogs[0].reader.wants = lambda *_: False  # as if it had missed it
+        node._bridges[0]._backlogs[0].cursor.wants = lambda *_: False  # as if it had missed it
         await publish(standby, "both/event", [b"1"])
         await until(lambda: broker.payloads("both/event") == [b"1"], "the message")
         await until(lambda: status(node).counters.get("echoes") == 1, "its echo")

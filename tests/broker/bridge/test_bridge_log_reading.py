@@ -23,7 +23,7 @@ from flockmq_broker.mqtt.broker_packets import Connack
 from flockmq_broker.storage.delivery_log import entries
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.topics.delivered import Delivered
 
 HOUR_S = 3_600
@@ -42,10 +42,10 @@ class Gateway:
 
     def __init__(self):
         self.log, self.progress, self.counters = DeliveryLog(), GatewayProgress({}), Counter()
-        readers = [self.log.open(ReaderKind.BRIDGE, name) for name in ("plain", "kept")]
-        self.plain = Backlog(self.log, readers[0], self.progress)
+        cursors = [self.log.open(CursorKind.BRIDGE, name) for name in ("plain", "kept")]
+        self.plain = Backlog(self.log, cursors[0], self.progress)
         self.kept = Backlog(
-            self.log, readers[1], self.progress, GapFiller(self.log, readers[1], None, None)
+            self.log, cursors[1], self.progress, GapFiller(self.log, cursors[1], None, None)
         )
         self.backlogs = [self.plain, self.kept]
         filters = BridgeFilters((Filter("both/#", 1),), OUT)
@@ -60,9 +60,9 @@ class Gateway:
         if retained:
             self.values[topic] = payload, self.clock
         if qos:
-            reader = (to or (self.kept if topic.startswith("kept") else self.plain)).reader
+            cursor = (to or (self.kept if topic.startswith("kept") else self.plain)).cursor
             entry = LogEntry(0, 0, b"", topic, payload, 1, "x", self.clock, retained, incarnation=1)
-            self.log.append([reader], entry)
+            self.log.append([cursor], entry)
         flags = qos << QOS_SHIFT
         self.outward.on_delivered(
             [Delivered("x", 1, self.clock, 0, topic, payload, retained, False, flags)]
@@ -199,15 +199,15 @@ async def test_gateway_that_keeps_up_reads_nothing_and_would_repeat_few_after_a_
     async with running() as gateway:
         gateway.outward.open(gateway)
         await gateway.work()
-        reader, positions = gateway.plain.reader, set()
+        cursor, positions = gateway.plain.cursor, set()
         for payload in numbers(100):
             gateway.publish("plain/x", payload)
-            assert gateway.sent[-1] == payload and reader.waiting <= IN_FLIGHT_MAX
+            assert gateway.sent[-1] == payload and cursor.waiting <= IN_FLIGHT_MAX
             gateway.outward.on_acknowledged(gateway.unanswered.pop()[0])
-            positions.add(reader.position)
+            positions.add(cursor.position)
         assert len(positions) <= 100 // IN_FLIGHT_MAX
         await gateway.work()
-        assert gateway.sent == numbers(100) and not reader.waiting
+        assert gateway.sent == numbers(100) and not cursor.waiting
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -319,10 +319,10 @@ async def test_new_message_leaves_before_it_is_stored_and_a_fault_there_stops_no
     async with running() as gateway:
         gateway.outward.open(gateway)
         await gateway.work()
-        reader = gateway.plain.reader
-        gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"1", 1, "x", 1))
+        cursor = gateway.plain.cursor
+        gateway.log.append([cursor], LogEntry(0, 0, b"", "plain/x", b"1", 1, "x", 1))
         assert gateway.sent == [b"1"]
         gateway.write = None
-        gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"2", 1, "x", 2))
-        assert (reader.waiting, reader.end) == (2, gateway.log.entries.end)
+        gateway.log.append([cursor], LogEntry(0, 0, b"", "plain/x", b"2", 1, "x", 2))
+        assert (cursor.waiting, cursor.end) == (2, gateway.log.entries.end)
         assert "a bridge failed" in caplog.text

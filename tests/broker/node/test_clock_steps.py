@@ -19,7 +19,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
 from flockmq_broker.server.clients.sessions import persistence
 from flockmq_broker.server.clients.wills.will import RegisteredWill
 from flockmq_broker.storage.delivery_log.entry import LogEntry
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 from flockmq_broker.storage.store.state_store import Store
@@ -59,7 +59,7 @@ class Machine(MachineClocks):
         await other.stop()
         node.publish_nowait("own", b"x", qos=1, properties=properties)
         entry = LogEntry(0, 0, b"", "t", b"x", 1, "a", 1, properties=properties)
-        node.clients.log.append([node.clients.log.open(ReaderKind.CLIENT, "away")], entry)
+        node.clients.log.append([node.clients.log.open(CursorKind.CLIENT, "away")], entry)
         await asyncio.sleep(0.1)
         return node
 
@@ -74,7 +74,7 @@ class Machine(MachineClocks):
                 if each.header.lifetime_ms
             }
             queued = node.clients.router.sessions["away"].queue.messages
-            logged = (await node.clients.log.readers[ReaderKind.CLIENT, "away"].read(0)).entries
+            logged = (await node.clients.log.cursors[CursorKind.CLIENT, "away"].read(0)).entries
             retained_ms = ((state.retained.expires_ns("t") or 0) - now_ns) // 10**6
             found = (
                 bundles.get("a", 0),

@@ -121,7 +121,7 @@ async def test_lists_are_bounded_and_name_bridges(site, monkeypatch):
     monkeypatch.setattr("flockmq_broker.node.missed_messages.GAPS_MAX", 3)
     await site.boot("a")
     for number in range(NAMES_MAX + 1):
-        site["a"].clients.log_reader(f"{number}", ["t"], 60)
+        site["a"].clients.log_cursor(f"{number}", ["t"], 60)
     for number in range(5):
         site["a"]._gap_subscribers.on_gap(Gap("c", 5, (1, number), (1, number + 1)))
     lists = list(site["a"]._gap_subscribers._gaps.values())
@@ -185,7 +185,7 @@ class Device:
             name: SimpleNamespace(client_id=name, subscriptions={"t": 1}, tracker=None)
             for name in names
         }
-        self.log, self.ingress = SimpleNamespace(entries=self, readers={}), Mock()
+        self.log, self.ingress = SimpleNamespace(entries=self, cursors={}), Mock()
         self.gaps = GapSubscribers(self, self, self.stored())
         self.gaps.start()
 

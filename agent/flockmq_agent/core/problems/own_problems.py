@@ -12,7 +12,7 @@ from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.interfaces.sensor import BLIND, IMPAIRED, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_broker.api.node import LossCause, ReaderKind
+from flockmq_broker.api.node import CursorKind, LossCause
 from flockmq_broker.api.security import UNFINISHED_HANDSHAKES, WITHOUT_CERTIFICATE
 
 if TYPE_CHECKING:
@@ -431,7 +431,7 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
                 why = f"{lost.describe_count()} in all, most recently: {last}; {lost.describe_subscribers()}"
             advice = _loss_advice(report, last, do) if field == "last_dropped" else do
             yield ProblemFinding(counter, what, why, advice, NOTE, times=max(count, 1))
-    if losses := [loss for loss in report.delivery_log.lost if loss.kind == ReaderKind.BRIDGE]:
+    if losses := [loss for loss in report.delivery_log.lost if loss.kind == CursorKind.BRIDGE]:
         loss = losses[0]
         yield ProblemFinding(
             "bridge_lost", "messages dropped from a bridge's backlog",

@@ -32,9 +32,9 @@ if TYPE_CHECKING:
 
     from flockmq_broker.bridge.outbound.gaps import GapFetch, GapFiller
     from flockmq_broker.bridge.outbound.progress import GatewayProgress
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 READ_MESSAGES: Final = 500
 READ_BYTES: Final = 512 * 1024
@@ -59,11 +59,11 @@ _IS_RETAINED: Final = attrgetter("retained")
 
 
 class Backlog:
-    """The pending messages of one reader of the delivery log.
+    """The pending messages of one cursor of the delivery log.
 
     Args:
         log: The delivery log.
-        reader: Selects the messages, and holds the position.
+        cursor: Selects the messages, and holds the position.
         progress: Tracks what each gateway has sent.
         gaps: Fetches missed readings for the backlog of filters with `keep`; None for the other backlog.
     """
@@ -71,11 +71,11 @@ class Backlog:
     def __init__(
         self,
         log: DeliveryLog,
-        reader: LogReader,
+        cursor: LogCursor,
         progress: GatewayProgress,
         gaps: GapFiller | None = None,
     ) -> None:
-        self.reader = reader
+        self.cursor = cursor
         self.has_keep = gaps is not None
         self.follows_keep_to = 0
         """Messages before this position in the `keep` backlog may share topics with this backlog, so they go first."""
@@ -83,12 +83,12 @@ class Backlog:
         """Called during the turn when new entries have arrived, before they are stored. Must not raise."""
         self._gaps = gaps
         self._rejected = 0
-        """How many of the reader's losses are messages that the broker has rejected."""
+        """How many of the cursor's losses are messages that the broker has rejected."""
         self.retained: dict[str, int] = {}
         """Topics whose retained values must be resent, each with the position to wait for, in position order."""
         self._log = log
         self._progress = progress
-        self._read_to = reader.position
+        self._read_to = cursor.position
         self.head: deque[SendTicket] = deque()
         """The read-ahead buffer: messages that were read but not taken yet."""
         self._head_bytes = 0
@@ -96,28 +96,28 @@ class Backlog:
         """Messages that were taken, but that the log position has not passed yet."""
         self._taken_bytes = 0
         self._can_read = asyncio.Event()
-        reader.offer_unlogged = self._take_unlogged
+        cursor.offer_unlogged = self._take_unlogged
 
     async def run(self, on_read: Callable[[], None]) -> None:
         """Read ahead until cancelled, calling `on_read` after each read."""
-        self.reader.offer_logged = self._take_logged
+        self.cursor.offer_logged = self._take_logged
         while True:
             while self._is_full():
                 self._can_read.clear()
                 await self._can_read.wait()
             if self._gaps and (fetch := self._gaps.next_before(self._read_to)):
                 self._add(await self._gaps.read(fetch), fetch)
-            elif self._read_to < self.reader.end:
+            elif self._read_to < self.cursor.end:
                 await self._read_log()
             else:
-                await self.reader.wait(self._read_to)
+                await self.cursor.wait(self._read_to)
                 continue
             on_read()
             await asyncio.sleep(0)
 
     async def _read_log(self) -> None:
         """Read the next entries, stopping at the first gap."""
-        entries, end = await self.reader.read(self._read_to, READ_MESSAGES, READ_BYTES)
+        entries, end = await self.cursor.read(self._read_to, READ_MESSAGES, READ_BYTES)
         if self._gaps and (fetch := self._gaps.next_before(end)):
             end = max(self._read_to, fetch.missed.position)
             entries = [entry for entry in entries if entry.position < end]
@@ -127,12 +127,12 @@ class Backlog:
     @property
     def waiting(self) -> int:
         """The number of pending messages; a gap counts as one."""
-        return self.reader.waiting + (len(self._gaps.all) if self._gaps else 0)
+        return self.cursor.waiting + (len(self._gaps.all) if self._gaps else 0)
 
     @property
     def dropped(self) -> int:
         """The number of lost messages, except those that the broker has rejected."""
-        return self.reader.lost - self._rejected
+        return self.cursor.lost - self._rejected
 
     @property
     def is_blocked(self) -> bool:
@@ -142,7 +142,7 @@ class Backlog:
     def behind_ms(self) -> int:
         """Return how long the oldest pending message has waited."""
         now_ms = self._log.entries.clock.now_ms()
-        logged_ms = now_ms - self.reader.since_ms if self.reader.waiting else 0
+        logged_ms = now_ms - self.cursor.since_ms if self.cursor.waiting else 0
         return max(logged_ms, self._gaps.behind_ms() if self._gaps else 0)
 
     @property
@@ -153,7 +153,7 @@ class Backlog:
     def has_before(self, position: int) -> bool:
         """Return whether a message logged before `position` may still be waiting to be taken."""
         taken_to = self._taken_to
-        return taken_to < position and taken_to < self.reader.end
+        return taken_to < position and taken_to < self.cursor.end
 
     def peek(self, *, needs_witnesses: bool) -> list[SendTicket]:
         """Return some of the next messages that no gateway has sent; empty if none is available now."""
@@ -162,7 +162,7 @@ class Backlog:
         head, taken_max = self.head, SEARCH_TAKEN_MAX if needs_witnesses else TAKEN_MAX
         while head and (free_slots := taken_max - len(self.taken)) > 0:
             position = head[0].entry.position
-            if 0 < position < self.reader.position:
+            if 0 < position < self.cursor.position:
                 count = 1  # the log has already counted it as lost
             elif position >= max(1, self._progress.reported_to):
                 # Stop at the first entry without a position, since another gateway may have sent that entry.
@@ -200,11 +200,11 @@ class Backlog:
         """Record the loss of a message, so that `flockmq status` names it."""
         age_ms = time.monotonic_ns() // MS - ticket.logged_ms
         at_ms = self._log.entries.clock.now_ms() - age_ms
-        self._log.lose(self.reader.kind, self.reader.name, 1, (at_ms, at_ms), cause)
+        self._log.lose(self.cursor.kind, self.cursor.name, 1, (at_ms, at_ms), cause)
 
     def note_expired(self, entry: LogEntry) -> None:
         """Count an expired message, which is lost if the clock turns out to be ahead."""
-        self._log.early_expiry.on_entry_dropped(self.reader.kind, self.reader.name, entry)
+        self._log.early_expiry.on_entry_dropped(self.cursor.kind, self.cursor.name, entry)
 
     def put_back(self) -> None:
         """Return all taken messages to the buffer, starting with the oldest that is not done."""
@@ -219,19 +219,19 @@ class Backlog:
 
     def settle(self) -> None:
         """Advance the log position past the messages that are done."""
-        reader, taken = self.reader, self.taken
+        cursor, taken = self.cursor, self.taken
         done: list[SendTicket] = []
         while taken and taken[0].is_done:
             done.append(ticket := taken.popleft())
             self._taken_bytes -= len(ticket.entry.payload)
         if done:
             self._move_past(done)
-        if reader.waiting and not self.head and not self.taken and self._read_to >= reader.end:
-            reader.lose_rest(self._read_to)
+        if cursor.waiting and not self.head and not self.taken and self._read_to >= cursor.end:
+            cursor.lose_rest(self._read_to)
 
     def _move_past(self, done: list[SendTicket]) -> None:
-        reader, before_bytes = self.reader, self.reader.waiting_bytes
-        reader.advance([ticket.entry for ticket in done if ticket.entry.position])
+        cursor, before_bytes = self.cursor, self.cursor.waiting_bytes
+        cursor.advance([ticket.entry for ticket in done if ticket.entry.position])
         if self._gaps:
             for ticket in done:
                 if ticket.fetch and not ticket.entry.position:
@@ -242,12 +242,12 @@ class Backlog:
         if sent := [ticket.entry for ticket in done if ticket.is_sent]:
             self._progress.on_sent(sent, has_keep=self.has_keep)
             # Only sent messages count as progress, since messages are also dropped while the broker is down.
-            self._log.throttle.on_read(reader, before_bytes - reader.waiting_bytes)
+            self._log.throttle.on_read(cursor, before_bytes - cursor.waiting_bytes)
 
     def hold_retained(self, topic: str) -> None:
         """Hold a topic's retained value back until all currently pending messages are taken."""
         self.retained.pop(topic, None)
-        self.retained[topic] = self.reader.end
+        self.retained[topic] = self.cursor.end
 
     def due_retained(self) -> list[str]:
         """Remove and return the topics whose retained values need not wait any longer."""
@@ -281,7 +281,7 @@ class Backlog:
         Retained entries are read from the log later instead, once their value is on hold.
         """
         is_full = len(self.head) >= HEAD_MAX or self._head_bytes >= READ_BYTES
-        if is_full or self._read_to < self.reader.end or any(map(_IS_RETAINED, entries)):
+        if is_full or self._read_to < self.cursor.end or any(map(_IS_RETAINED, entries)):
             return False
         if self._gaps and self._gaps.next_before(entries[-1].position):
             return False
@@ -296,7 +296,7 @@ class Backlog:
     def _take_unlogged(self, entry: LogEntry) -> bool:
         """Buffer a message that the log could not store, unless it would overtake others or the buffer is full."""
         is_full = len(self.head) >= UNLOGGED_MAX or self._head_bytes >= UNLOGGED_BYTES_MAX
-        if is_full or self._read_to < self.reader.end:
+        if is_full or self._read_to < self.cursor.end:
             return False
         self._add([entry])
         return True

@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.mesh.wire.bundle import Header
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 logger = get_logger(__name__)
 
@@ -100,7 +100,7 @@ class GapFiller:
 
     Args:
         log: The delivery log.
-        reader: The backlog's reader. The gaps are stored in its notes.
+        cursor: The backlog's cursor. The gaps are stored in its notes.
         call: Sends a request to a device's readings service, and returns the answer.
         is_wanted: Returns whether a device's readings may belong in this backlog.
     """
@@ -108,18 +108,18 @@ class GapFiller:
     def __init__(
         self,
         log: DeliveryLog,
-        reader: LogReader,
+        cursor: LogCursor,
         call: Callable[[str, bytes], Awaitable[bytes]],
         is_wanted: Callable[[str], bool],
     ) -> None:
         self._log = log
-        self._reader = reader
+        self._cursor = cursor
         self._call = call
         self._is_wanted = is_wanted
-        self.all = [GapFetch(gap) for gap in reader.read_notes(list[_StoredGap]) or ()]
+        self.all = [GapFetch(gap) for gap in cursor.read_notes(list[_StoredGap]) or ()]
         """The open gaps, in position order."""
         for fetch in self.all:  # after a restart, positions without an entry may be reused
-            fetch.missed.position = min(fetch.missed.position, reader.end)
+            fetch.missed.position = min(fetch.missed.position, cursor.end)
 
     def on_event(self, event: Event) -> None:
         """Note a gap that the mesh reports, or a bundle that fills one."""
@@ -189,7 +189,7 @@ class GapFiller:
                 missed, request = fetch.missed, fetch.wanted
                 if request is None:
                     continue
-                is_old = clock.now_ms() - missed.at_ms > self._reader.keep_s * 1000
+                is_old = clock.now_ms() - missed.at_ms > self._cursor.keep_s * 1000
                 if is_old and not clock.may_be_wrong:
                     self._lose(missed, request.after, missed.upto, LossCause.SOURCE_AWAY)
                     fetch.wanted = None
@@ -200,10 +200,10 @@ class GapFiller:
 
     def _enqueue(self, fetch: GapFetch) -> None:
         """Queue a gap behind all pending messages."""
-        fetch.missed.position, fetch.since_ms = self._reader.end, time.monotonic_ns() // MS
+        fetch.missed.position, fetch.since_ms = self._cursor.end, time.monotonic_ns() // MS
         self.all.append(fetch)
         self._store()
-        self._reader.wake()
+        self._cursor.wake()
 
     async def _request(self, origin: str, request: ReadingsRequest) -> ReadingsResponse | None:
         try:
@@ -258,18 +258,18 @@ class GapFiller:
             classify(entry.topic).name == "sensor"
             and parse(entry.topic)["device"] == origin
             and _are_valid(entry.properties)
-            and self._reader.wants(entry.topic, 1, 0)
+            and self._cursor.wants(entry.topic, 1, 0)
         )
 
     def _lose(self, missed: _StoredGap, after: Position, upto: Position, cause: LossCause) -> None:
         """Record the loss of a range of bundles, counting one reading for each, which is the minimum."""
         if bundles := sum(bundles_between(*span) for span in missed.lacks(after, upto)):
-            reader, times_ms = self._reader, (0, missed.at_ms)
-            self._log.lose(reader.kind, reader.name, min(bundles, LOST_MAX), times_ms, cause)
+            cursor, times_ms = self._cursor, (0, missed.at_ms)
+            self._log.lose(cursor.kind, cursor.name, min(bundles, LOST_MAX), times_ms, cause)
 
     def _store(self) -> None:
         self.all = [fetch for fetch in self.all if fetch.wanted or fetch.unfinished]
-        self._reader.store_notes([fetch.missed for fetch in self.all])
+        self._cursor.store_notes([fetch.missed for fetch in self.all])
 
 
 def _are_valid(properties: bytes) -> bool:

@@ -44,7 +44,7 @@ from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import BrokerStatistics
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
 from flockmq_broker.server.transport.proxies import Proxies
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -61,8 +61,8 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.wills.registry import Wills
     from flockmq_broker.server.ingress import Ingress, LinkIngress, TurnResult
     from flockmq_broker.server.statistics import Counters
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.early_expiry import Correction
-    from flockmq_broker.storage.delivery_log.reader import LogReader
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges, StoredLog
     from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
 
@@ -148,7 +148,7 @@ class EmbeddedBroker:
         self.route = self._router.route
         """Delivers a message to the subscribed sessions. It is bound directly, to save a call per message."""
         # mypyc cannot infer the types of these two where compiled modules read them.
-        self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = self._router.trie
+        self.trie: Trie[Session | SharedSubscription | LogCursor | MessageTap] = self._router.trie
         """The topic filters of all subscribers."""
         self.counters: Counters = self._router.counters
         counters = self.counters
@@ -377,9 +377,9 @@ class EmbeddedBroker:
         """
         return subscriptions.keep_membership(self._router, name, topic_filter)
 
-    def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> LogReader:
-        """Open a bridge's log reader for valid filters, with a retention of `keep_s`. Call before `start`."""
-        return self._router.log_reader(ReaderKind.BRIDGE, name, filters, keep_s)
+    def log_cursor(self, name: str, filters: Iterable[str], keep_s: float) -> LogCursor:
+        """Open a bridge's log cursor for valid filters, with a retention of `keep_s`. Call before `start`."""
+        return self._router.log_cursor(CursorKind.BRIDGE, name, filters, keep_s)
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
@@ -412,7 +412,7 @@ class EmbeddedBroker:
             connections=len(self._connections.open) + at_amqtt,
             clients=count_connected(sessions.values()),
             sessions=len(sessions),
-            subscriptions=self.trie.count - self._router.reader_filters,
+            subscriptions=self.trie.count - self._router.cursor_filters,
             log=self._router.backlogs.statistics(sessions.values(), self._router.migration),
             counters=replace(self._router.counters),
             users=None if self._users is None else len(self._users),

@@ -35,7 +35,7 @@ class MonitoredSessions(Protocol):
     counters: Counters
     sessions: dict[str, Session]
     trie: Trie[Any]
-    reader_filters: int
+    cursor_filters: int
     connected: int
     connected_max: int
 
@@ -114,7 +114,7 @@ class SysTopics:
             "clients/connected": router.connected,
             "clients/disconnected": len(sessions) - router.connected,
             "clients/maximum": router.connected_max,
-            "subscriptions/count": router.trie.count - router.reader_filters,
+            "subscriptions/count": router.trie.count - router.cursor_filters,
             "retained messages/count": router.ingress.retained_count(),
             "store/messages/count": waiting,
             "store/messages/bytes": sum(session.queued_bytes for session in sessions),

@@ -17,7 +17,7 @@ from flockmq_broker.server.links.manager import LINKS_MAX
 from flockmq_broker.server.migration.limits import POLL_S
 from flockmq_broker.server.migration.reconciled_values import ReconciledValues
 from flockmq_broker.server.migration.wire import NUMBER_MAX
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ class MigrationHost:
         """
         now_ms = self.log.entries.clock.now_ms()
         self.log.lose(
-            ReaderKind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause
+            CursorKind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause
         )
         self.router.ingress.request_flush()
 

@@ -249,18 +249,18 @@ class OwnedSession:
 
     def advance_done(self, vector: VersionVector) -> None:
         """Advance the `done` watermark, given that all messages up to `vector` have been routed to the session."""
-        session, reader = self.session, self.session.reader
+        session, cursor = self.session, self.session.cursor
         oldest = session.oldest_serial
         self.tracker.global_ids.drop_finished()
         # The replica also collects the messages that a client with No Local has published itself.
         if session.window.last_id != self._last_id or self._was_busy or session.skips_own:
             self.replica_status = max(self.replica_status, ReplicaStatus.WAITING)
-        self._last_id, self._was_busy = session.window.last_id, oldest is not None or bool(reader)
+        self._last_id, self._was_busy = session.window.last_id, oldest is not None or bool(cursor)
         if session.replaying:
             return
-        if reader is not None and reader.waiting:
-            self._in_log.add(Checkpoint(reader.end, vector, 0.0))
-            queued = self._in_log.take_upto(reader.position)
+        if cursor is not None and cursor.waiting:
+            self._in_log.add(Checkpoint(cursor.end, vector, 0.0))
+            queued = self._in_log.take_upto(cursor.position)
         else:
             self._in_log.all.clear()
             queued = Checkpoint(0, vector, 0.0)

@@ -89,7 +89,7 @@ class SessionOwner:
                 history = histories.get(name) or SessionHistory(is_partial=True)
                 self._add(owned := OwnedSession(host, session, stored, history))
                 owned.tracker.global_ids.restore(global_ids)
-                if session.reader is not None and session.reader.lost:
+                if session.cursor is not None and session.cursor.lost:
                     owned.tracker.on_lost()
             else:
                 host.store("session", name, None)

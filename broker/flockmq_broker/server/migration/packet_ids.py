@@ -30,7 +30,7 @@ def doubtful_ids(fetched: FetchedSession) -> list[int]:
     state = fetched.state
     if state.is_exact or all(options & QOS_MASK < 2 for options in fetched.filters.values()):
         return []
-    count = min(fetched.reader.waiting + len(state.released) + _SPARE_IDS, RELEASED_MAX)
+    count = min(fetched.cursor.waiting + len(state.released) + _SPARE_IDS, RELEASED_MAX)
     return [(state.standing.packet_id - 1 + n) % _IDS + 1 for n in range(count)]
 
 

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.migration.wire import Filters
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
 def collected_filters(filters: Filters) -> frozenset[str]:
@@ -80,11 +80,11 @@ class FilterTap(MessageTap):
     Args:
         router: The device's sessions.
         filters: Valid filters.
-        take: Called with each message. It may return a log reader for which the message is then logged.
+        take: Called with each message. It may return a log cursor for which the message is then logged.
     """
 
     def __init__(
-        self, router: Router, filters: Filters, take: Callable[[LogEntry], LogReader | None]
+        self, router: Router, filters: Filters, take: Callable[[LogEntry], LogCursor | None]
     ) -> None:
         self._router = router
         self._take = take
@@ -93,10 +93,10 @@ class FilterTap(MessageTap):
         router.global_id_users += 1
         for topic_filter in self._filters:
             router.trie.add(topic_filter, self, 1)
-        router.reader_filters += len(self._filters)
+        router.cursor_filters += len(self._filters)
 
-    def take(self, entry: LogEntry) -> LogReader | None:
-        """Pass a message to the callback, and return the callback's log reader."""
+    def take(self, entry: LogEntry) -> LogCursor | None:
+        """Pass a message to the callback, and return the callback's log cursor."""
         return self._take(entry)
 
     def matches(self, topic: str) -> bool:
@@ -110,5 +110,5 @@ class FilterTap(MessageTap):
         self._is_closed = True
         for topic_filter in self._filters:
             self._router.trie.remove(topic_filter, self)
-        self._router.reader_filters -= len(self._filters)
+        self._router.cursor_filters -= len(self._filters)
         self._router.global_id_users -= 1

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 EARLY_EXPIRY: Final = "early expiry"
 """The name of the `StoredExpiries` among the log's values."""
-READERS_MAX: Final = 128
-"""Readers that are counted by name. Further ones are counted together; `flockmq status` lists only 20 losses."""
+CURSORS_MAX: Final = 128
+"""Cursors that are counted by name. Further ones are counted together; `flockmq status` lists only 20 losses."""
 NAME_CHARACTERS_MAX: Final = 200
 """Longer names are cut. MQTT allows client ids of 65,535 bytes."""
 COUNTS_MAX: Final = 2_048
@@ -38,7 +38,7 @@ SUMMARY_COUNTS_MAX: Final = 128
 """Distinct expiry times that are kept for retained values, and for own messages. Beyond this limit they are rounded."""
 _OTHERS: Final = "(others)"
 
-Reader = tuple[ReaderKind, str]
+CursorKey = tuple[CursorKind, str]
 Counts = dict[int, int]
 """Numbers of messages, by a time in milliseconds."""
 
@@ -56,7 +56,7 @@ class StoredExpiries(msgspec.Struct, array_like=True):
     last_serial: int | None = None
     """None until the queues are restored."""
     rounding_ms: int = CLOCK_STEP_MS
-    dropped: dict[Reader, Counts] = {}
+    dropped: dict[CursorKey, Counts] = {}
     """The dropped messages, by the offset below which they were not due."""
     retained: Counts = {}
     own: Counts = {}
@@ -70,7 +70,7 @@ class Correction(NamedTuple):
     """How far the clock was ahead at the first start after the reboot."""
     postponed_ms: int
     """How much longer the queued messages from before the reboot have to live."""
-    lost: dict[Reader, int]
+    lost: dict[CursorKey, int]
     retained: int
     own: int
     """How many retained values, and messages that are kept for neighbours, are not due but may expire early."""
@@ -122,10 +122,10 @@ class EarlyExpiry:
     def on_queued_dropped(self, name: str, serial: int, overdue_ms: int) -> None:
         """Count an expired message of a session or a shared subscription."""
         if serial <= self.last_serial:
-            self._on_dropped((ReaderKind.CLIENT, name), self._state.offset_ms - overdue_ms)
+            self._on_dropped((CursorKind.CLIENT, name), self._state.offset_ms - overdue_ms)
 
-    def on_entry_dropped(self, kind: ReaderKind, name: str, entry: LogEntry) -> None:
-        """Count a log entry that a reader has found expired."""
+    def on_entry_dropped(self, kind: CursorKind, name: str, entry: LogEntry) -> None:
+        """Count a log entry that a cursor has found expired."""
         if entry.expired_ms and entry.position < self._clock.first:
             self._on_dropped((kind, name), self._offset_at(entry.expired_ms))
             entry.expired_ms = 0  # a bridge goes through its entries again after a reconnect
@@ -138,13 +138,13 @@ class EarlyExpiry:
         ahead_ms = max(0, state.first_offset_ms - offset_ms)
         postponed_ms = max(0, state.offset_ms - offset_ms)
         state.offset_ms -= postponed_ms
-        lost = {reader: _take_above(counts, offset_ms) for reader, counts in state.dropped.items()}
+        lost = {cursor: _take_above(counts, offset_ms) for cursor, counts in state.dropped.items()}
         self._mark_changed()
         now_ms, was_ahead = self._clock.now_ms(), ahead_ms > CLOCK_STEP_MS
         return Correction(
             ahead_ms,
             postponed_ms,
-            {reader: messages for reader, messages in lost.items() if messages},
+            {cursor: messages for cursor, messages in lost.items() if messages},
             _take_above(state.retained, now_ms) if was_ahead else 0,
             _take_above(state.own, now_ms) if was_ahead else 0,
         )
@@ -161,16 +161,16 @@ class EarlyExpiry:
         """Return the offset at which the clock would show this time now."""
         return self._clock.offset_ms + wall_ms - self._clock.now_ms()
 
-    def _on_dropped(self, reader: Reader, offset_ms: int) -> None:
+    def _on_dropped(self, cursor: CursorKey, offset_ms: int) -> None:
         if offset_ms <= self._state.offset_min_ms:  # it is due even if the machine was never off
             return
-        dropped, (kind, name) = self._state.dropped, reader
-        reader = kind, name[:NAME_CHARACTERS_MAX]
-        if reader not in dropped and len(dropped) >= READERS_MAX:
-            reader = kind, _OTHERS
+        dropped, (kind, name) = self._state.dropped, cursor
+        cursor = kind, name[:NAME_CHARACTERS_MAX]
+        if cursor not in dropped and len(dropped) >= CURSORS_MAX:
+            cursor = kind, _OTHERS
         self.needs_correction |= offset_ms > self._clock.offset_ms
         self._mark_changed()
-        counts = dropped.setdefault(reader, {})
+        counts = dropped.setdefault(cursor, {})
         offset_ms -= offset_ms % self._state.rounding_ms
         counts[offset_ms] = counts.get(offset_ms, 0) + 1
         if counts[offset_ms] == 1:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 logger = get_logger(__name__)
 
 RETRY_S: Final = 1.0
-"""Time between attempts to read from disk, for as long as a reader waits. The value is an estimate."""
+"""Time between attempts to read from disk, for as long as a cursor waits. The value is an estimate."""
 MEMORY_BYTES_MAX: Final = 80 * 1024 * 1024
 """Limit on entries that are not in a segment yet. It exceeds the journals' limit, so an entry that could be stored is
 never refused."""
@@ -78,7 +78,7 @@ class LogEntries:
         self._memory_bytes = sum(map(len, batches))
         self._changed_bytes = self._taken_bytes = self._unstored_bytes = 0
         self._reading = asyncio.Lock()
-        """Serialises disk reads. Otherwise readers could occupy all threads, and syncs would wait."""
+        """Serialises disk reads. Otherwise cursors could occupy all threads, and syncs would wait."""
 
     @property
     def has_room(self) -> bool:
@@ -91,7 +91,7 @@ class LogEntries:
         return self._changed_bytes
 
     def add(self, new: list[LogEntry], slots: int, size_bytes: int) -> None:
-        """Append entries for the readers in the bit mask `slots`, filling in their slots and positions."""
+        """Append entries for the cursors in the bit mask `slots`, filling in their slots and positions."""
         encoded_slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
         position = self.end
         for entry in new:
@@ -110,7 +110,7 @@ class LogEntries:
         self.is_changed = True
 
     def on_passed(self, slot: int, position: int) -> None:
-        """Record that a slot's reader needs no entry before `position`, once this turn is stored."""
+        """Record that a slot's cursor needs no entry before `position`, once this turn is stored."""
         self._changes.passed[slot] = position
 
     def take(self) -> LogChanges:

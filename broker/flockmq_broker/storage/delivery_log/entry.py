@@ -1,7 +1,7 @@
-"""The entry type of the delivery log, and the selection of entries for a reader.
+"""The entry type of the delivery log, and the selection of entries for a cursor.
 
-Each reader has a slot, a small number. An entry has a bit mask of the slots that it is for. So the recipients of a
-message are fixed when it is routed, as with a queue, and do not depend on the filters that a reader has later.
+Each cursor has a slot, a small number. An entry has a bit mask of the slots that it is for. So the recipients of a
+message are fixed when it is routed, as with a queue, and do not depend on the filters that a cursor has later.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     at_ms: int
     """Wall time at which it was logged."""
     slots: bytes
-    """The bit mask of its readers: bit 0 of the first byte is slot 0."""
+    """The bit mask of its cursors: bit 0 of the first byte is slot 0."""
     topic: str
     payload: bytes
     qos: int
@@ -79,7 +79,7 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
         return expiry_ms(self.properties) or own_lifetime_ms(self.topic, self.payload)
 
     def drop_payload(self) -> None:
-        """Reduce an expired entry to a placeholder, which keeps the counts of its readers right."""
+        """Reduce an expired entry to a placeholder, which keeps the counts of its cursors right."""
         self.payload, self.properties, self.has_expired = b"", _EXPIRED, True
 
 
@@ -108,7 +108,7 @@ def slots_of(slots: bytes) -> Iterator[int]:
 
 
 class LogQuery(NamedTuple):
-    """A reader's request for its next entries. At least one entry is returned, whatever its size."""
+    """A cursor's request for its next entries. At least one entry is returned, whatever its size."""
 
     slot: int
     position: int

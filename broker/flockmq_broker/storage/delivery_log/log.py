@@ -1,4 +1,4 @@
-"""The delivery log of one device: manages its readers, appends entries, and records which reader lost what.
+"""The delivery log of one device: manages its cursors, appends entries, and records which cursor lost what.
 
 All calls must come from one event loop. `take` is called at the end of each turn, and its result is stored together
 with the sessions. `retention.py` reclaims space. No method raises: messages that cannot be kept are recorded as losses.
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, PublisherThrottle
 from flockmq_broker.storage.delivery_log.clock import CLOCK, LogClock, Shift
+from flockmq_broker.storage.delivery_log.cursor import CURSOR, NOTES, LogCursor, StoredCursor
 from flockmq_broker.storage.delivery_log.early_expiry import (
     EARLY_EXPIRY,
     EarlyExpiry,
@@ -32,8 +33,7 @@ from flockmq_broker.storage.delivery_log.entry import (
     size_of,
     slots_of,
 )
-from flockmq_broker.storage.delivery_log.losses import Loss, LossCause, ReaderKind
-from flockmq_broker.storage.delivery_log.reader import NOTES, READER, LogReader, StoredReader
+from flockmq_broker.storage.delivery_log.losses import CursorKind, Loss, LossCause
 from flockmq_broker.storage.delivery_log.segment import BLOCK_BYTES
 from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
@@ -51,7 +51,7 @@ logger = get_logger(__name__)
 LOSSES_MAX: Final = 20
 """Number of recent losses that are remembered; more do not fit on a screen. Expired sessions are evicted first."""
 LOSS_JOINED_MS: Final = 86_400_000
-"""Losses of one reader with one cause are merged until a day has passed without any."""
+"""Losses of one cursor with one cause are merged until a day has passed without any."""
 LOSSES_LOGGED_MS: Final = 60_000
 """At most LOSSES_MAX loss warnings are logged within this time."""
 SLOTS_MAX: Final = 1 << 16
@@ -68,7 +68,7 @@ class DeliveryLog:
     Args:
         stored: The stored log; with None, the log is held in memory only.
         device: This device's id. Only messages with this origin are throttled.
-        on_lost: Called with kind and name of a reader, how many messages it has lost, and why.
+        on_lost: Called with kind and name of a cursor, how many messages it has lost, and why.
         on_released: Called when throttled publishers may continue.
         on_corrected: Called with what a step of the wall clock means for messages from before the last reboot.
         on_clock_set: Called after such a step, so that other stored times are corrected in the same commit.
@@ -79,7 +79,7 @@ class DeliveryLog:
         stored: StoredLog | None = None,
         device: str = "",
         *,
-        on_lost: Callable[[ReaderKind, str, int, LossCause], None] = lambda *_: None,
+        on_lost: Callable[[CursorKind, str, int, LossCause], None] = lambda *_: None,
         on_released: Callable[[], None] = lambda: None,
         on_corrected: Callable[[Correction], None] = lambda _: None,
         on_clock_set: Callable[[], None] = lambda: None,
@@ -88,7 +88,7 @@ class DeliveryLog:
         self._on_lost, self._on_corrected, self._on_clock_set = on_lost, on_corrected, on_clock_set
         empty = StoredLog(SegmentFiles(Path()), {}, [])
         segments, values, batches, resumed, shutdown = stored or empty
-        states = _stored_readers(values)
+        states = _stored_cursors(values)
         end = max(
             segments.end,
             _decode(values, _END, int) or 1,
@@ -108,63 +108,63 @@ class DeliveryLog:
         """The turn whose write is stalled, so that no position is stored; 0 if there is none."""
         self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []
         """The recent losses, the newest last."""
-        self.readers = {
-            (kind, name): LogReader(kind, name, state, self.entries, self.lose)
+        self.cursors = {
+            (kind, name): LogCursor(kind, name, state, self.entries, self.lose)
             for (kind, name), state in states.items()
         }
-        for (kind, name), reader in self.readers.items():
-            reader.notes = values.get(f"{NOTES}{kind} {name}", b"")
+        for (kind, name), cursor in self.cursors.items():
+            cursor.notes = values.get(f"{NOTES}{kind} {name}", b"")
         self.runs: RunTracker | None = None
         """Tracks gap-free runs of messages. Set only on devices with a bridge."""
         self.group: list[LogEntry] = []
         """Entries that `append` has buffered and not logged yet."""
-        self._readers: list[LogReader] = []
-        """The readers that the entries in `group` are for."""
+        self._cursors: list[LogCursor] = []
+        """The cursors that the entries in `group` are for."""
         self._group_bytes = self._group_bytes_max = 0
         self._has_lost = False
         self._count_waiting(batches)
 
     def open(
-        self, kind: ReaderKind, name: str, keep_s: float = 0.0, *, stored: bool = True
-    ) -> LogReader:
-        """Return the reader with this kind and name. A new reader begins at the end of the log."""
-        reader = self.readers.get((kind, name))
-        if reader is None:
-            used = {other.slot for other in self.readers.values()}
-            state = StoredReader(next(s for s in count() if s not in used), self.entries.end)
-            reader = self.readers[kind, name] = LogReader(
+        self, kind: CursorKind, name: str, keep_s: float = 0.0, *, stored: bool = True
+    ) -> LogCursor:
+        """Return the cursor with this kind and name. A new cursor begins at the end of the log."""
+        cursor = self.cursors.get((kind, name))
+        if cursor is None:
+            used = {other.slot for other in self.cursors.values()}
+            state = StoredCursor(next(s for s in count() if s not in used), self.entries.end)
+            cursor = self.cursors[kind, name] = LogCursor(
                 kind, name, state, self.entries, self.lose
             )
-        reader.keep_s, reader.is_stored, reader.is_used = keep_s, stored, True
-        reader.store()
-        return reader
+        cursor.keep_s, cursor.is_stored, cursor.is_used = keep_s, stored, True
+        cursor.store()
+        return cursor
 
-    def close(self, reader: LogReader) -> None:
-        """Remove a reader, and discard its pending messages."""
-        del self.readers[reader.kind, reader.name]
-        if reader.is_stored:  # so that positions continue even if no segment is left
+    def close(self, cursor: LogCursor) -> None:
+        """Remove a cursor, and discard its pending messages."""
+        del self.cursors[cursor.kind, cursor.name]
+        if cursor.is_stored:  # so that positions continue even if no segment is left
             self.entries.set_value(_END, _encode(self.entries.end))
-        reader.forget()
-        self.throttle.forget(reader)
-        if not self.readers:
+        cursor.forget()
+        self.throttle.forget(cursor)
+        if not self.cursors:
             self.entries.release(self.entries.end)
 
-    def rename(self, reader: LogReader, kind: ReaderKind, name: str) -> None:
-        """Give a reader an unused name, keeping its pending messages. The reader is persistent from now on."""
-        del self.readers[reader.kind, reader.name]
-        self.readers[kind, name] = reader
-        reader.rename(kind, name)
+    def rename(self, cursor: LogCursor, kind: CursorKind, name: str) -> None:
+        """Give a cursor an unused name, keeping its pending messages. The cursor is persistent from now on."""
+        del self.cursors[cursor.kind, cursor.name]
+        self.cursors[kind, name] = cursor
+        cursor.rename(kind, name)
 
-    def append(self, readers: list[LogReader], entry: LogEntry) -> None:
-        """Log a message for these readers, filling in its position, time and slots.
+    def append(self, cursors: list[LogCursor], entry: LogEntry) -> None:
+        """Log a message for these cursors, filling in its position, time and slots.
 
-        If all readers have `allows_batching`, the entry is batched with following entries for the same readers, which
+        If all cursors have `allows_batching`, the entry is batched with following entries for the same cursors, which
         is cheaper. The batch is logged at the latest before the next mesh event, or at the end of the turn.
         """
-        if readers != self._readers:
+        if cursors != self._cursors:
             self.log_group()
-            self._readers = readers
-            self._group_bytes_max = BLOCK_BYTES * all(reader.allows_batching for reader in readers)
+            self._cursors = cursors
+            self._group_bytes_max = BLOCK_BYTES * all(cursor.allows_batching for cursor in cursors)
         self.group.append(entry)
         self._group_bytes += len(entry.payload) + OVERHEAD_BYTES
         self.entries.is_changed = True
@@ -179,7 +179,7 @@ class DeliveryLog:
 
     def log_group(self) -> None:
         """Log the entries that `append` has buffered."""
-        group, readers, entries = self.group, self._readers, self.entries
+        group, cursors, entries = self.group, self._cursors, self.entries
         if not group:
             return
         self.group, self._group_bytes, now_ms = [], 0, entries.clock.now_ms()
@@ -188,35 +188,35 @@ class DeliveryLog:
         if self.runs is not None:
             self.runs.annotate(group)
         if not entries.has_room:
-            for entry, reader in product(group, readers):
-                if not reader.offer_unlogged(entry):
-                    self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), LossCause.NOT_STORED)
+            for entry, cursor in product(group, cursors):
+                if not cursor.offer_unlogged(entry):
+                    self.lose(cursor.kind, cursor.name, 1, (now_ms, now_ms), LossCause.NOT_STORED)
             return
         slots, size_bytes = 0, size_of(group)
-        for reader in readers:
-            slots |= 1 << reader.slot
+        for cursor in cursors:
+            slots |= 1 << cursor.slot
         entries.add(group, slots, size_bytes)
         is_behind = False
-        for reader in readers:
-            reader.on_logged(group, size_bytes)
-            is_behind = is_behind or reader.waiting_bytes > FEW_BYTES
+        for cursor in cursors:
+            cursor.on_logged(group, size_bytes)
+            is_behind = is_behind or cursor.waiting_bytes > FEW_BYTES
         for entry in group if is_behind else ():
             if entry.qos and entry.origin == self.device:
-                self.throttle.on_published(readers, entry.topic, entry.size_bytes)
+                self.throttle.on_published(cursors, entry.topic, entry.size_bytes)
 
     def lose(
         self,
-        kind: ReaderKind,
+        kind: CursorKind,
         name: str,
         messages: int,
         times_ms: tuple[int, int],
         cause: LossCause,
     ) -> None:
-        """Record that a reader has lost messages. `times_ms` has the times of the first and the last of them."""
+        """Record that a cursor has lost messages. `times_ms` has the times of the first and the last of them."""
         self._on_lost(kind, name, messages, cause)
-        if (reader := self.readers.get((kind, name))) is not None:
-            reader.lost += messages
-            reader.on_lost(times_ms[1], cause)
+        if (cursor := self.cursors.get((kind, name))) is not None:
+            cursor.lost += messages
+            cursor.on_lost(times_ms[1], cause)
         (from_ms, to_ms), now_ms = times_ms, self.entries.clock.now_ms()
         for index, earlier in enumerate(self.losses):
             is_same = (earlier.kind, earlier.name, earlier.cause) == (kind, name, cause)
@@ -234,9 +234,9 @@ class DeliveryLog:
         self._has_lost = self.entries.is_changed = True
 
     def withdraw_loss(
-        self, kind: ReaderKind, name: str, cause: LossCause, messages: int | None = None
+        self, kind: CursorKind, name: str, cause: LossCause, messages: int | None = None
     ) -> None:
-        """Take back a reader's losses for one cause, all or this many messages, since they have arrived after all."""
+        """Take back a cursor's losses for one cause, all or this many messages, since they have arrived after all."""
         for index, loss in reversed(list(enumerate(self.losses))):
             if (loss.kind, loss.name, loss.cause) == (kind, name, cause) and messages != 0:
                 if messages is not None and messages < loss.messages:
@@ -251,13 +251,13 @@ class DeliveryLog:
         by_slots: defaultdict[bytes, list[tuple[int, int]]] = defaultdict(list)
         for position, slots, size_bytes in freed:
             by_slots[slots].append((position, size_bytes))
-        by_slot = {reader.slot: reader for reader in self.readers.values()}
+        by_slot = {cursor.slot: cursor for cursor in self.cursors.values()}
         for slots, sizes in by_slots.items():
             all_bytes = sum(size for _, size in sizes)
-            for reader in filter(None, map(by_slot.get, slots_of(slots))):
-                passed = sizes[: bisect_left(sizes, (reader.position, 0))]
+            for cursor in filter(None, map(by_slot.get, slots_of(slots))):
+                passed = sizes[: bisect_left(sizes, (cursor.position, 0))]
                 freed_bytes = all_bytes - sum(size for _, size in passed)
-                reader.waiting_bytes = max(0, reader.waiting_bytes - freed_bytes)
+                cursor.waiting_bytes = max(0, cursor.waiting_bytes - freed_bytes)
 
     def _may_warn(self, now_ms: int) -> bool:
         """Return whether the rate limit allows another loss warning. Expired sessions do not count."""
@@ -268,10 +268,10 @@ class DeliveryLog:
         """Correct the times of this boot's entries if the wall clock was stepped."""
         entries, clock = self.entries, self.entries.clock
         if step_ms := clock.follow(entries.end):
-            for reader in self.readers.values():
-                if reader.waiting and reader.position >= clock.first:
-                    reader.since_ms += step_ms
-                    reader.store()
+            for cursor in self.cursors.values():
+                if cursor.waiting and cursor.position >= clock.first:
+                    cursor.since_ms += step_ms
+                    cursor.store()
             if entries.end > clock.first:
                 entries.set_value(_SHIFTS, _encode(clock.shifts))
                 entries.set_value(_END, _encode(entries.end))
@@ -289,10 +289,10 @@ class DeliveryLog:
             self._on_corrected(correction)
 
     def store_counts(self) -> None:
-        """Store each reader's number of pending entries, so that the next start notices if some are missing."""
-        for reader in self.readers.values():
-            if reader.waiting != reader.stored_waiting:
-                reader.store()
+        """Store each cursor's number of pending entries, so that the next start notices if some are missing."""
+        for cursor in self.cursors.values():
+            if cursor.waiting != cursor.stored_waiting:
+                cursor.store()
 
     def take(self) -> LogChanges:
         """Return the changes to store with this turn. Call it if `entries.is_changed`."""
@@ -305,50 +305,50 @@ class DeliveryLog:
         return self.entries.take()
 
     def _count_waiting(self, batches: list[bytes]) -> None:
-        """Count each reader's pending entries. Only segments that contain a reader's position are decoded."""
-        by_slot = {reader.slot: reader for reader in self.readers.values()}
+        """Count each cursor's pending entries. Only segments that contain a cursor's position are decoded."""
+        by_slot = {cursor.slot: cursor for cursor in self.cursors.values()}
         segments = self.entries.segments
         for segment in segments.all if by_slot else ():
             first, end = segment.contents.first, segment.contents.end
-            inside: dict[int, LogReader] = {}
+            inside: dict[int, LogCursor] = {}
             for slots, (messages, size_bytes) in segment.contents.amounts.items():
-                for reader in filter(None, map(by_slot.get, slots_of(slots))):
-                    if reader.position <= first:
-                        reader.waiting += messages
-                        reader.waiting_bytes += size_bytes
-                    elif reader.position < end:
-                        inside[reader.slot] = reader
+                for cursor in filter(None, map(by_slot.get, slots_of(slots))):
+                    if cursor.position <= first:
+                        cursor.waiting += messages
+                        cursor.waiting_bytes += size_bytes
+                    elif cursor.position < end:
+                        inside[cursor.slot] = cursor
             if inside:
                 _count(segments.entries_of(segment), inside)
         behind = chain.from_iterable(map(decode_entries, batches))
         _count((entry for entry in behind if entry.position >= segments.end), by_slot)
-        for reader in by_slot.values():
-            if (missing := reader.stored_waiting - reader.waiting) > 0:
-                times_ms = reader.since_ms, self.entries.clock.now_ms()
-                self.lose(reader.kind, reader.name, missing, times_ms, LossCause.DAMAGED)
-                reader.store()
+        for cursor in by_slot.values():
+            if (missing := cursor.stored_waiting - cursor.waiting) > 0:
+                times_ms = cursor.since_ms, self.entries.clock.now_ms()
+                self.lose(cursor.kind, cursor.name, missing, times_ms, LossCause.DAMAGED)
+                cursor.store()
 
 
-def _count(entries: Iterable[LogEntry], by_slot: dict[int, LogReader]) -> None:
-    readers: dict[bytes, list[LogReader]] = {}
+def _count(entries: Iterable[LogEntry], by_slot: dict[int, LogCursor]) -> None:
+    cursors: dict[bytes, list[LogCursor]] = {}
     for entry in entries:
-        if entry.slots not in readers:
-            readers[entry.slots] = list(filter(None, map(by_slot.get, slots_of(entry.slots))))
+        if entry.slots not in cursors:
+            cursors[entry.slots] = list(filter(None, map(by_slot.get, slots_of(entry.slots))))
         size_bytes = entry.size_bytes
-        for reader in readers[entry.slots]:
-            if entry.position >= reader.position:
-                reader.waiting += 1
-                reader.waiting_bytes += size_bytes
+        for cursor in cursors[entry.slots]:
+            if entry.position >= cursor.position:
+                cursor.waiting += 1
+                cursor.waiting_bytes += size_bytes
 
 
-def _stored_readers(values: dict[str, bytes]) -> dict[tuple[ReaderKind, str], StoredReader]:
-    states: dict[tuple[ReaderKind, str], StoredReader] = {}
+def _stored_cursors(values: dict[str, bytes]) -> dict[tuple[CursorKind, str], StoredCursor]:
+    states: dict[tuple[CursorKind, str], StoredCursor] = {}
     for key in values:
-        kind, _, name = key.removeprefix(READER).partition(" ")
-        if key.startswith(READER) and kind in tuple(ReaderKind):
-            state = _decode(values, key, StoredReader)
+        kind, _, name = key.removeprefix(CURSOR).partition(" ")
+        if key.startswith(CURSOR) and kind in tuple(CursorKind):
+            state = _decode(values, key, StoredCursor)
             if state is not None and 0 <= state.slot < SLOTS_MAX:
-                states[ReaderKind(kind), name] = state
+                states[CursorKind(kind), name] = state
     return states
 
 

@@ -1,4 +1,4 @@
-"""Statistics of the delivery log: backlogs and losses by reader, for `flockmq status` and the web page."""
+"""Statistics of the delivery log: backlogs and losses by cursor, for `flockmq status` and the web page."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from enum import StrEnum
 import msgspec
 
 
-class ReaderKind(StrEnum):
-    """The kind of a log reader. The values are stored."""
+class CursorKind(StrEnum):
+    """The kind of a log cursor. The values are stored."""
 
     CLIENT = "client"
     BRIDGE = "bridge"
@@ -45,8 +45,8 @@ class LossCause(StrEnum):
     SUBSCRIPTIONS_LEFT = "its session went on at another device, which may lack subscriptions"
 
 
-class ReaderBacklog(msgspec.Struct, frozen=True):
-    """The backlog of one reader."""
+class CursorBacklog(msgspec.Struct, frozen=True):
+    """The backlog of one cursor."""
 
     kind: str
     name: str
@@ -57,7 +57,7 @@ class ReaderBacklog(msgspec.Struct, frozen=True):
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """The messages that one reader has lost for one cause. The names of the fields are stored."""
+    """The messages that one cursor has lost for one cause. The names of the fields are stored."""
 
     kind: str
     name: str
@@ -92,8 +92,8 @@ class LogStatistics(msgspec.Struct, frozen=True):
 
     size_bytes: int = 0
     bytes_max: int = 0
-    waiting: tuple[ReaderBacklog, ...] = ()
-    """The readers' backlogs, the largest first."""
+    waiting: tuple[CursorBacklog, ...] = ()
+    """The cursors' backlogs, the largest first."""
     lost: tuple[Loss, ...] = ()
     """The recent losses, the newest first."""
     movable: MigrationStatistics = MigrationStatistics()

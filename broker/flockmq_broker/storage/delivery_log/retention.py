@@ -1,14 +1,14 @@
 """Retention and compaction of the delivery log: drops what was read, what is too old, and what does not fit.
 
-When the log is full, expired messages and flockmq's own superseded values lose their payloads. Then the reader with the
+When the log is full, expired messages and flockmq's own superseded values lose their payloads. Then the cursor with the
 largest backlog loses its oldest messages, until an eighth of the log is free. So a session for `#` that never returns
-does not harm a reader that needs little: their shared segments are rewritten with only the entries still needed.
+does not harm a cursor that needs little: their shared segments are rewritten with only the entries still needed.
 
-A file is changed only after the reader positions that allow the change are synced. Otherwise a power cut could move a
-reader back before entries that are gone. On a full disk no positions can be stored, but files that no reader needs are
+A file is changed only after the cursor positions that allow the change are synced. Otherwise a power cut could move a
+cursor back before entries that are gone. On a full disk no positions can be stored, but files that no cursor needs are
 still deleted.
 
-An expired entry stays as a placeholder, since readers and replicas of sessions count entries. If other programs fill
+An expired entry stays as a placeholder, since cursors and replicas of sessions count entries. If other programs fill
 the disk, the log stops growing, but gives up nothing that it has.
 """
 
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.storage.threads import in_thread
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ logger = get_logger(__name__)
 CHECK_S: Final = 5.0
 """Interval between checks. A flood of messages may exceed the log's limit for this long."""
 CHECKS_PER_COUNT: Final = 12
-"""The readers' counts are stored after this many checks: about once per checkpoint."""
+"""The cursors' counts are stored after this many checks: about once per checkpoint."""
 FREE_BYTES_MIN: Final = 128 * 1000 * 1000
 """Space that the log leaves free on its disk: twice the maximum size of the journals."""
 SMALL_BYTES: Final = 16 * 1000 * 1000
@@ -45,7 +45,7 @@ FULL_PART: Final = 7 / 8
 EXPIRED_PART_MIN: Final = 1 / 16
 """The fraction of a segment that must have expired for it to be rewritten. The value is an estimate."""
 SPARED_SEGMENTS: Final = 2
-"""The newest segments that are kept although all readers have passed them, while that cannot be stored. Their messages
+"""The newest segments that are kept although all cursors have passed them, while that cannot be stored. Their messages
 may only have reached a session's queue, which a kill then loses. Two segments hold more than one refill of a queue."""
 AGE_SLACK: Final = 1 / 16
 """Entries may exceed their retention time by this fraction, so that many are dropped at once."""
@@ -56,7 +56,7 @@ class _SegmentUsage(NamedTuple):
 
     segment: Segment
     slots: int
-    """The bit mask of the readers that have not passed the segment."""
+    """The bit mask of the cursors that have not passed the segment."""
     needed_bytes: float
 
 
@@ -111,16 +111,16 @@ class LogCompactor:
 
     async def _drop_old(self) -> None:
         log, clock = self._log, self._log.entries.clock
-        for reader in list(log.readers.values()):
-            keep_ms = reader.keep_s * 1000
-            is_old = clock.now_ms() - reader.since_ms > keep_ms * (1 + AGE_SLACK)
-            if keep_ms and reader.waiting and is_old and not clock.may_be_wrong:
-                position = await reader.position_at(int(clock.now_ms() - keep_ms))
-                await reader.skip_to(
-                    position, None if reader.kind is ReaderKind.PAST else LossCause.TOO_OLD
+        for cursor in list(log.cursors.values()):
+            keep_ms = cursor.keep_s * 1000
+            is_old = clock.now_ms() - cursor.since_ms > keep_ms * (1 + AGE_SLACK)
+            if keep_ms and cursor.waiting and is_old and not clock.may_be_wrong:
+                position = await cursor.position_at(int(clock.now_ms() - keep_ms))
+                await cursor.skip_to(
+                    position, None if cursor.kind is CursorKind.PAST else LossCause.TOO_OLD
                 )
-            if not reader.is_used and not reader.waiting:  # no longer configured
-                log.close(reader)
+            if not cursor.is_used and not cursor.waiting:  # no longer configured
+                log.close(cursor)
 
     def _find_bytes_max(self) -> int:
         """Return the current size limit. If other files fill the disk, the log stops growing but does not shrink."""
@@ -160,17 +160,17 @@ class LogCompactor:
     async def _drop_from_largest(self) -> None:
         while self._needs_room():
             ends = [segment.contents.end for segment in self._segments.all]
-            behind = (reader for reader in self._log.readers.values() if reader.position < ends[-1])
-            largest = max(behind, key=lambda reader: reader.waiting_bytes)
+            behind = (cursor for cursor in self._log.cursors.values() if cursor.position < ends[-1])
+            largest = max(behind, key=lambda cursor: cursor.waiting_bytes)
             end = next(end for end in ends if end > largest.position)
             await largest.skip_to(end, LossCause.LOG_FULL)
 
     def _uses(self) -> list[_SegmentUsage]:
-        readers = sorted(self._log.readers.values(), key=lambda reader: -reader.position)
+        cursors = sorted(self._log.cursors.values(), key=lambda cursor: -cursor.position)
         uses, slots = [], 0
         for segment in self._segments.all:
-            while readers and readers[-1].position < segment.contents.end:
-                slots |= 1 << readers.pop().slot
+            while cursors and cursors[-1].position < segment.contents.end:
+                slots |= 1 << cursors.pop().slot
             all_bytes = needed_bytes = 0
             for bits, (_, size_bytes) in segment.contents.amounts.items():
                 all_bytes += size_bytes
@@ -181,7 +181,7 @@ class LogCompactor:
         return uses
 
     async def _reclaim_space(self, *, rewrites: bool) -> None:
-        """Delete the segments that no reader needs. If `rewrites`, also compact those with the most to gain."""
+        """Delete the segments that no cursor needs. If `rewrites`, also compact those with the most to gain."""
         uses = self._uses()
         chosen = [use for use in uses if not use.needed_bytes]
         over_bytes = sum(use.segment.size_bytes for use in uses if use.needed_bytes)

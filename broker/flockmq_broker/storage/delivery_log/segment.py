@@ -4,7 +4,7 @@ A segment is a sequence of frames: 4 bytes mark, u32 length, u32 CRC-32 of the c
 gives the type and version of the content:
 
 - `fqB1`, a block: u32 length before compression, then an LZ4 block of three encoded arrays: the slots of all entries,
-  their topics, and the entries (`entry.py`). The first two avoid decoding entries that a reader does not want.
+  their topics, and the entries (`entry.py`). The first two avoid decoding entries that a cursor does not want.
 - `fqI1`, the index: a MessagePack array (`SegmentIndex`), then u32 length of the whole frame. It is the last frame of a
   complete segment, and avoids scanning the blocks at start.
 
@@ -42,7 +42,7 @@ _decode_entry: Final = msgspec.msgpack.Decoder(LogEntry).decode
 
 
 class SegmentIndex(msgspec.Struct, array_like=True, omit_defaults=True):
-    """The index of a segment: its blocks, and the totals for each set of readers."""
+    """The index of a segment: its blocks, and the totals for each set of cursors."""
 
     first: int = 0
     """The position of its first entry."""

@@ -1,7 +1,7 @@
 """The segment files of the delivery log in a state folder: `mesh.log.POSITION`.
 
 A checkpoint appends its journal's entries, and deletes the journal only once they are synced. So whatever a power cut
-has torn is still in a journal, and is written again at the next start. Entries that their readers have passed within
+has torn is still in a journal, and is written again at the next start. Entries that their cursors have passed within
 the same journal are left out. A segment is compacted by writing a new file and renaming it.
 
 Blocking methods must be called in threads. A failed write raises OSError and leaves existing data unchanged. Reading
@@ -203,7 +203,7 @@ class SegmentFiles:
 
         Args:
             batches: Encoded arrays of entries.
-            passed: By slot: a position before which its reader needs nothing, even after a power cut.
+            passed: By slot: a position before which its cursor needs nothing, even after a power cut.
 
         Raises:
             OSError: Some entries were not written.
@@ -237,7 +237,7 @@ class SegmentFiles:
         return self.folder / f"{PREFIX}{entry.position:016}"
 
     def reduce(self, segment: Segment, slots: int) -> None:
-        """Compact a segment, keeping only the entries for the readers in the bit mask `slots`. Blocks.
+        """Compact a segment, keeping only the entries for the cursors in the bit mask `slots`. Blocks.
 
         Does nothing if the segment has been replaced meanwhile.
 
@@ -324,7 +324,7 @@ class SegmentFiles:
 
 
 def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> Iterator[LogEntry]:
-    """Yield the entries from a position on that some reader has not passed.
+    """Yield the entries from a position on that some cursor has not passed.
 
     Each entry is yielded once, although journals contain some batches twice after a failed sync.
     """

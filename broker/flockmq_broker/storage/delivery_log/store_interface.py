@@ -1,6 +1,6 @@
 """The data types that the delivery log and the store exchange.
 
-Besides entries, the log stores a few named metadata values, such as the positions of its readers. They are opaque to
+Besides entries, the log stores a few named metadata values, such as the positions of its cursors. They are opaque to
 the store.
 """
 
@@ -27,7 +27,7 @@ class LogChanges(msgspec.Struct, array_like=True):
     values: dict[str, bytes | None] = {}
     """Metadata values by name; None deletes a value."""
     passed: dict[int, int] = {}
-    """By slot: the position that its reader has advanced to. Only in memory, for the next checkpoint."""
+    """By slot: the position that its cursor has advanced to. Only in memory, for the next checkpoint."""
     slots: int = 0
     """The union of the new entries' slot masks. Also only in memory."""
 
@@ -39,7 +39,7 @@ class LogChanges(msgspec.Struct, array_like=True):
         self.slots |= newer.slots
 
     def unpassed_batches(self) -> list[bytes]:
-        """Return the batches from the first that a reader may still need; at least the last batch."""
+        """Return the batches from the first that a cursor may still need; at least the last batch."""
         slots = (slot for slot in range(self.slots.bit_length()) if self.slots >> slot & 1)
         slowest = min((self.passed.get(slot, 0) for slot in slots), default=0)
         last = len(self.batches) - 1

@@ -14,7 +14,7 @@ async def test_page_names_clients_and_what_they_send(tmp_path):
     ):  # fmt: skip
         await board.subscribe("home/#")
         await board.publish("esp/air", b"21", qos=1)
-        here.node.clients.log_reader("hub", ["esp/#"], 60)
+        here.node.clients.log_cursor("hub", ["esp/#"], 60)
         await board.publish("esp/air", b"21", qos=1)
         _, backlogs = await here.ask("backlogs")
         assert [(each["name"], each["messages"]) for each in backlogs["waiting"]] == [("hub", 1)]

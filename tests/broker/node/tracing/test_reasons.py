@@ -21,7 +21,7 @@ from flockmq_broker.mqtt.properties import (
 )
 from flockmq_broker.server.clients.queues.queued_message import has_expired
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from tests.broker.node.fleet import established, start
 from tests.broker.server.clients.client5 import client5, publish5
 from tests.support.ports import closed_port
@@ -120,7 +120,7 @@ async def queue_was_full(stage):
     await stage.nodes[0].publish(LAMP, b"on", qos=1)
     dropped = session.queue.drop_older_half()
     stage.nodes[0].clients.log.lose(
-        ReaderKind.CLIENT, "panel", dropped, (0, 0), LossCause.MEMORY_FULL
+        CursorKind.CLIENT, "panel", dropped, (0, 0), LossCause.MEMORY_FULL
     )
 
 

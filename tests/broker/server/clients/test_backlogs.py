@@ -10,7 +10,7 @@ from flockmq_broker.server.clients.sessions import session_expiry, subscriptions
 from flockmq_broker.server.clients.sessions.backlogs import MESSAGES_AT_ONCE, PASTS_MAX
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log import clock
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from tests.broker.server.clients.client5 import client5, publish5, subscribe5
 from tests.broker.server.clients.harness import client, running
 
@@ -115,9 +115,9 @@ async def test_client_that_returns_after_its_session_expired_finds_no_backlog(mo
             await five.subscribe(("t", 1))
             node.broker.sessions["c"].uses_log = True
             node.broker.route("t", b"old", 1)
-            assert node.broker.log.readers
+            assert node.broker.log.cursors
         await node.until(lambda: not node.broker.sessions)
-        assert not node.broker.log.readers
+        assert not node.broker.log.cursors
         assert lost(node) == [("c", 1, LossCause.EXPIRED)]
         assert not node.broker.router.counters.last_dropped_offline, "it is no problem"
         async with client5(node, clean=False, values=STAYS) as five:
@@ -223,7 +223,7 @@ async def test_filters_that_read_the_past_at_once_are_limited():
 async def test_past_is_refused_where_nothing_is_kept(caplog, was_kept):
     async with running() as node, client(node) as late:
         if was_kept:  # before a restart without `keep`
-            node.broker.log.open(ReaderKind.PAST, "", 3600)
+            node.broker.log.open(CursorKind.PAST, "", 3600)
         assert await late.subscribe("$past/1h/t") == packets.SUBACK_REFUSED
         assert "set `keep` in [store]" in caplog.text
 
@@ -259,8 +259,8 @@ async def test_past_that_a_client_does_not_get_is_named():
                 await late.subscribe("$past/1m/t", 1)
                 await late.take(1)
                 if name == "slow":
-                    reader = node.broker.log.readers[ReaderKind.PAST, ""]
-                    await reader.skip_to(reader.end)
+                    cursor = node.broker.log.cursors[CursorKind.PAST, ""]
+                    await cursor.skip_to(cursor.end)
                     await late.take(MESSAGES_AT_ONCE - 1)
                     await node.until(lambda: not node.broker.sessions["slow"].pasts)
             await node.until(lambda: node.broker.statistics().connections == 0)

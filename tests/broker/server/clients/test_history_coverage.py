@@ -4,7 +4,7 @@ import pytest
 
 from flockmq_broker.server.clients.sessions.history_coverage import HistoryCoverage
 from flockmq_broker.storage.delivery_log import clock
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from tests.broker.storage.delivery_log.logs import Stored
 
 HOUR = 3600
@@ -24,7 +24,7 @@ def pass_hours(monkeypatch):
 
 
 def keep(stored, filters, hours=24):
-    past = HistoryCoverage(stored.log, stored.log.open(ReaderKind.PAST, "", hours * HOUR), filters)
+    past = HistoryCoverage(stored.log, stored.log.open(CursorKind.PAST, "", hours * HOUR), filters)
     stored.commit()
     return past
 
@@ -63,14 +63,14 @@ async def test_loss_is_remembered_until_it_is_older_than_the_request(
     tmp_path, pass_hours, has_notes
 ):
     with Stored(tmp_path) as stored:
-        reader = keep(stored, ["#"]).reader
+        cursor = keep(stored, ["#"]).cursor
         pass_hours(5)
-        stored.add(range(2), reader)
-        await reader.skip_to(reader.end - 1, LossCause.LOG_FULL)
+        stored.add(range(2), cursor)
+        await cursor.skip_to(cursor.end - 1, LossCause.LOG_FULL)
         if has_notes:
             stored.log.losses.clear()  # as if other losses had displaced it
         else:
-            reader.store_notes(None)
+            cursor.store_notes(None)
         stored.checkpoint()
     pass_hours(2)
     with Stored(tmp_path) as stored:

@@ -172,9 +172,9 @@ async def test_backlog_in_the_log_has_none_of_the_messages_that_a_client_does_no
     client = Client(router, "c", "t", options, bridge=is_bridge)
     router.pause(client.session)
     router.publisher.publish(client.session, "t", b"own", 1, retained=False)
-    assert client.session.reader is None
+    assert client.session.cursor is None
     router.route("t", b"other", 1)
-    assert client.session.reader is not None
+    assert client.session.cursor is not None
     assert client.take() == []
 
 
@@ -371,7 +371,7 @@ async def test_own_message_that_only_a_filter_at_qos_0_wants_back_does_not_wait_
     subscriptions.subscribe(router, client.session, "t", 0)
     router.pause(client.session)
     router.publisher.publish(client.session, "t", b"1", 1, retained=False)
-    assert (client.take(), client.session.reader) == ([b"1"], None)
+    assert (client.take(), client.session.cursor) == ([b"1"], None)
 
 
 async def test_current_command_does_not_pose_as_a_retained_value():
@@ -391,7 +391,7 @@ async def test_absent_clients_get_their_messages_through_the_log_while_memory_is
     router.route("large", bytes(60_000), 1)
     router.route("small", b"1", 1)
     session = clients[1].session
-    assert (session.queued_bytes, session.reader is not None) == (0, True)
+    assert (session.queued_bytes, session.cursor is not None) == (0, True)
 
 
 async def test_only_open_connections_count_against_a_certificate():

@@ -125,7 +125,7 @@ async def test_slow_qos1_subscriber_gets_everything_at_its_own_pace(kind: str) -
         pub.send(*(publish("t", payload, 1, packet_id=1) for payload in sent[1400:]))
         assert seen + await slow.take(800) == sent
         await slow.quiet()
-        assert not node.broker.log.readers
+        assert not node.broker.log.cursors
         counters = node.broker.statistics().counters
         assert (counters.slow_consumers, counters.dropped_offline) == (0, 0)
 

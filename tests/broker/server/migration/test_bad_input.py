@@ -126,7 +126,7 @@ async def test_session_with_invalid_messages_or_filters_is_not_taken(site, answe
     with pytest.raises(Refusal):
         await client.connect("b")
     assert site.holders() == ["a"]
-    assert [kind for kind, _ in site["b"].clients.log.readers] == ["copy"]
+    assert [kind for kind, _ in site["b"].clients.log.cursors] == ["copy"]
 
 
 @pytest.mark.parametrize("device", "ab")

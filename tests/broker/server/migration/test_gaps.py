@@ -32,7 +32,7 @@ async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
 
     async def counted(self, *arguments):
         fetched = await run(self, *arguments)
-        copied.append(fetched.reader.waiting)
+        copied.append(fetched.cursor.waiting)
         return fetched
 
     monkeypatch.setattr(SessionFetch, "run", counted)

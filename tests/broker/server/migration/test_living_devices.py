@@ -51,7 +51,7 @@ async def test_backlog_of_queue_and_log_comes_before_live_messages_and_outlasts_
     client = await site.subscribed("a")
     await client.leave()
     await site.publish("a", numbers(0, 2500))
-    assert site["a"].clients.sessions["c"].reader.waiting == 2500
+    assert site["a"].clients.sessions["c"].cursor.waiting == 2500
     live = asyncio.create_task(site.publish("a", numbers(2500, 2600), each_s=0.002))
     client.ignores = {packets.PUBLISH}
     assert await client.connect("b")

@@ -9,7 +9,7 @@ import pytest
 
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.migration.limits import CALL_S, FETCHES_MAX
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from tests.broker.server.migration.site import Refusal, numbers
 
 
@@ -102,7 +102,7 @@ async def test_absent_client_finds_its_backlog_after_the_whole_site_lost_power(s
     await site.publish("a", numbers(5, 10))
     await asyncio.sleep(1)
     (waiting,) = site["b"].statistics().broker.log.waiting
-    assert (waiting.kind, waiting.name, waiting.messages) == (ReaderKind.COPY, "of c at a", 5)
+    assert (waiting.kind, waiting.name, waiting.messages) == (CursorKind.COPY, "of c at a", 5)
     await site.kill("a")
     await site.kill("b")
     await site.boot("b", 0)
@@ -311,7 +311,7 @@ async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site
     await site.publish("a", numbers(0, 10), each_s=0.1)
     replica_holder = site[site.keeper_of("a")]
     (copy,) = replica_holder.migration.replica_holder.replicas.values()
-    await copy.reader.skip_to(copy.reader.position + 4, LossCause.LOG_FULL)
+    await copy.cursor.skip_to(copy.cursor.position + 4, LossCause.LOG_FULL)
     (first,) = replica_holder.clients.log.losses
     await site.kill("a")
     assert await client.connect(device)

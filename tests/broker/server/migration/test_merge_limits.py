@@ -13,7 +13,7 @@ from flockmq_broker.server.migration.merging.backlog_merge import BacklogMerge
 from flockmq_broker.server.migration.owned_session import SessionIdentity
 from flockmq_broker.server.migration.owner import SessionOwner
 from flockmq_broker.storage.delivery_log.log import LOSSES_MAX
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from tests.broker.server.migration.site import numbers
 from tests.broker.server.migration.stories import second_session
 
@@ -174,9 +174,9 @@ async def test_messages_that_may_not_leave_their_device_are_named_after_a_merge(
 
 
 async def lose_backlog(node, count):
-    reader = node.clients.sessions["c"].reader
-    batch = await reader.read(reader.position, count)
-    await reader.skip_to(batch.entries[-1].position + 1, LossCause.LOG_FULL)
+    cursor = node.clients.sessions["c"].cursor
+    batch = await cursor.read(cursor.position, count)
+    await cursor.skip_to(batch.entries[-1].position + 1, LossCause.LOG_FULL)
 
 
 async def two_sessions_with_one_backlog(site):
@@ -199,7 +199,7 @@ async def test_what_a_full_log_has_dropped_is_not_taken_for_acknowledged(site, o
     await site.publish("a", numbers(0, 5, b"a"), each_s=0.1)
     await lose_backlog(site["a"], 5)
     for number in range(other_losses):
-        site["a"].clients.log.lose(ReaderKind.CLIENT, f"x{number}", 1, (1, 1), LossCause.LOG_FULL)
+        site["a"].clients.log.lose(CursorKind.CLIENT, f"x{number}", 1, (1, 1), LossCause.LOG_FULL)
     await site.heal(6)
     assert await client.connect("b")
     await asyncio.sleep(3)
@@ -231,8 +231,8 @@ async def test_session_is_not_released_if_the_log_drops_its_messages_during_the_
 
     async def run_in_full_log(self):
         if not runs:  # what the compactor does to the largest backlog
-            runs.append(reader := self._fetched.reader)
-            await reader.skip_to(reader.end, LossCause.LOG_FULL)
+            runs.append(cursor := self._fetched.cursor)
+            await cursor.skip_to(cursor.end, LossCause.LOG_FULL)
         await run(self)
 
     monkeypatch.setattr(BacklogMerge, "run", run_in_full_log)
@@ -312,7 +312,7 @@ async def test_nothing_is_left_of_sessions_that_have_moved_and_expired(site):
         old.abort()
     await asyncio.sleep(60)
     for name in "abc":
-        assert (site[name].clients.router.global_id_users, site[name].clients.log.readers) == (
+        assert (site[name].clients.router.global_id_users, site[name].clients.log.cursors) == (
             0,
             {},
         )

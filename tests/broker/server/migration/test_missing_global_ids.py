@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.mqtt import packets
-from flockmq_broker.storage.delivery_log.reader import LogReader
+from flockmq_broker.storage.delivery_log.cursor import LogCursor
 from tests.broker.server.migration.site import numbers
 from tests.broker.server.migration.stories import second_session
 
@@ -165,19 +165,19 @@ async def test_kill_just_after_the_backlog_was_rewritten_loses_nothing(site, mon
     await asyncio.sleep(15)
     assert site.keeper_of(second) == third
     await site.publish(second, numbers(0, 5), each_s=0.3)
-    held, read = site[second].migration.owner.sessions["c"], LogReader.read
+    held, read = site[second].migration.owner.sessions["c"], LogCursor.read
 
     async def slow_read(self, *arguments):  # a slow disk, or a long backlog
-        if self is held.session.reader:
+        if self is held.session.cursor:
             await asyncio.sleep(read_s)
         return await read(self, *arguments)
 
     with monkeypatch.context() as patch:
-        patch.setattr(LogReader, "read", slow_read)
+        patch.setattr(LogCursor, "read", slow_read)
         async with held.merge_lock:
             await site.heal(2)
-        before = held.session.reader
-        while held.session.reader is before:
+        before = held.session.cursor
+        while held.session.cursor is before:
             await asyncio.sleep(0.005)
         await asyncio.sleep(read_s - 0.02)
         await site.kill(second)

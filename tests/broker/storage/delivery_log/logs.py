@@ -5,7 +5,7 @@ from random import Random
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
@@ -33,13 +33,13 @@ class Stored:
     def __exit__(self, *_):
         self.store.close()
 
-    def reader(self, name="r", keep_s=0):
-        return self.log.open(ReaderKind.BRIDGE, name, keep_s)
+    def cursor(self, name="r", keep_s=0):
+        return self.log.open(CursorKind.BRIDGE, name, keep_s)
 
-    def add(self, numbers, *readers, size=100):
+    def add(self, numbers, *cursors, size=100):
         for number in numbers:
             entry = LogEntry(0, 0, b"", "t", numbered(number, size), 1, "a", number)
-            self.log.append(list(readers), entry)
+            self.log.append(list(cursors), entry)
 
     def commit(self):
         """End a turn. Returns whether it is stored."""
@@ -61,12 +61,12 @@ class Stored:
         self.store.sync()
 
 
-async def drain(reader):
+async def drain(cursor):
     """Read all that waits, and return the numbers."""
     numbers = []
-    while entries := (await reader.read(reader.position)).entries:
-        reader.advance(entries)
+    while entries := (await cursor.read(cursor.position)).entries:
+        cursor.advance(entries)
         assert all(each.payload == numbered(each.clock, len(each.payload)) for each in entries)
         numbers += [each.clock for each in entries]
-    assert (reader.waiting, reader.waiting_bytes) == (0, 0)
+    assert (cursor.waiting, cursor.waiting_bytes) == (0, 0)
     return numbers

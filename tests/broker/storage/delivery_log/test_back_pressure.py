@@ -1,4 +1,4 @@
-"""A fast publisher waits for a reader that reads, and not for one that does not; on virtual time."""
+"""A fast publisher waits for a cursor that reads, and not for one that does not; on virtual time."""
 
 import asyncio
 import contextlib
@@ -97,35 +97,35 @@ async def test_publishers_on_other_topics_do_not_wait(tmp_path):
 
 
 class Behind:
-    """A reader with a backlog."""
+    """A cursor with a backlog."""
 
     waiting_bytes = LOG_BYTES // 2
 
 
 @pytest.mark.virtual_time
-async def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long():
-    pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
-    pace.on_read(reader, 0)
-    reader.waiting_bytes += 1_000
-    pace.on_published([reader], "t", SIZE)
+async def test_cursor_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long():
+    pace, cursor = PublisherThrottle(lambda: LOG_BYTES), Behind()
+    pace.on_read(cursor, 0)
+    cursor.waiting_bytes += 1_000
+    pace.on_published([cursor], "t", SIZE)
     assert not pace.topics
-    reader.waiting_bytes += LOG_BYTES // 10
+    cursor.waiting_bytes += LOG_BYTES // 10
     for _ in range(int(STALLED_S / WAIT_S_MAX)):
-        pace.on_published([reader], "t", SIZE)
+        pace.on_published([cursor], "t", SIZE)
         assert pace.topics == {"t"}
         await asyncio.sleep(WAIT_S_MAX + 3 * POLL_S)
         assert not pace.topics
-    pace.on_published([reader], "t", SIZE)
+    pace.on_published([cursor], "t", SIZE)
     assert not pace.topics
 
 
 @pytest.mark.virtual_time
 async def test_modest_publisher_does_not_wait_for_what_other_devices_send():
-    pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
+    pace, cursor = PublisherThrottle(lambda: LOG_BYTES), Behind()
     for _ in range(1_000):
-        pace.on_read(reader, 1_000)
-        reader.waiting_bytes += 500
-        pace.on_published([reader], "t", 100)
+        pace.on_read(cursor, 1_000)
+        cursor.waiting_bytes += 500
+        pace.on_published([cursor], "t", 100)
         assert not pace.topics
-    pace.on_published([reader], "t", SIZE)
+    pace.on_published([cursor], "t", SIZE)
     assert pace.topics == {"t"}

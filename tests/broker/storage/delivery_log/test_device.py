@@ -15,7 +15,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from tests.broker.node.fleet import start
 from tests.support.program import (
     DEADLINE_S,
@@ -117,10 +117,10 @@ def test_mistake_in_store_is_named(tmp_path, text, reason):
 
 async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
     node = await start("a", tmp_path)
-    reader = node.clients.log_reader("hub", ["t"], 3600)
+    cursor = node.clients.log_cursor("hub", ["t"], 3600)
     for _ in range(5):
         await node.publish("t", b"x", qos=1)
-    await reader.skip_to(reader.position + 2, LossCause.LOG_FULL)
+    await cursor.skip_to(cursor.position + 2, LossCause.LOG_FULL)
     report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
     await node.stop()
     out = io.StringIO()
@@ -142,8 +142,8 @@ async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
 )
 async def test_advice_after_a_loss_fits_its_cause(tmp_path, cause, advice):
     node = await start("a", tmp_path)
-    node.clients.log.lose(ReaderKind.CLIENT, "till", 0, (0, 0), cause)
-    node.clients.log.lose(ReaderKind.BRIDGE, "hub", 1, (0, 0), cause)
+    node.clients.log.lose(CursorKind.CLIENT, "till", 0, (0, 0), cause)
+    node.clients.log.lose(CursorKind.BRIDGE, "hub", 1, (0, 0), cause)
     report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
     await node.stop()
     for problem, words in zip(own_problems(report, {}), advice, strict=True):

@@ -22,11 +22,11 @@ async def test_first_format_is_read(tmp_path):
         assert [each.is_complete for each in stored.segments.all] == [True, False]
         ((name, lost, cause),) = [(x.name, x.messages, x.cause) for x in stored.log.losses]
         assert (name, lost, cause) == ("hub", 2, LossCause.LOG_FULL)
-        reader = stored.reader("hub")
-        assert reader.waiting == 28
+        cursor = stored.cursor("hub")
+        assert cursor.waiting == 28
         found = []
-        while entries := (await reader.read(0)).entries:
-            reader.advance(entries)
+        while entries := (await cursor.read(0)).entries:
+            cursor.advance(entries)
             found += entries
     assert [
         (e.position, e.at_ms, e.topic, e.payload, e.qos, e.origin, e.clock, e.retained, e.via)
@@ -52,10 +52,10 @@ def test_entry_of_a_gateway_or_a_sensor_is_read():
 )
 def test_gaps_of_a_bridge_are_read_after_a_kill(tmp_path, notes, found):
     with Stored(tmp_path) as stored:
-        stored.reader().store_notes(notes)
+        stored.cursor().store_notes(notes)
         assert stored.commit()
     with Stored(tmp_path) as stored:
-        gaps = GapFiller(stored.log, stored.reader(), None, None)
+        gaps = GapFiller(stored.log, stored.cursor(), None, None)
         assert [astuple(each.missed) for each in gaps.all] == found
 
 

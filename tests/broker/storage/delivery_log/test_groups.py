@@ -11,40 +11,40 @@ from tests.broker.storage.delivery_log.logs import Stored, drain
 
 
 def bridge(stored, name="bridge"):
-    reader = stored.reader(name)
-    reader.allows_batching = True
-    return reader
+    cursor = stored.cursor(name)
+    cursor.allows_batching = True
+    return cursor
 
 
 async def test_group_is_stored_with_its_turn(tmp_path):
     with Stored(tmp_path) as stored:
-        reader = bridge(stored)
+        cursor = bridge(stored)
         stored.commit()
-        stored.add(range(10), reader)
-        assert not reader.waiting and stored.log.entries.is_changed
+        stored.add(range(10), cursor)
+        assert not cursor.waiting and stored.log.entries.is_changed
         stored.commit()
     with Stored(tmp_path) as stored:
         assert await drain(bridge(stored)) == list(range(10))
 
 
-async def test_other_readers_wait_for_no_group_and_overtake_none(tmp_path):
+async def test_other_cursors_wait_for_no_group_and_overtake_none(tmp_path):
     with Stored(tmp_path) as stored:
-        reader, session = bridge(stored), stored.reader("session")
-        stored.add(range(3), reader)
-        stored.add([3], reader, session)
-        assert (reader.waiting, session.waiting) == (4, 1)
-        assert await drain(reader) == list(range(4))
+        cursor, session = bridge(stored), stored.cursor("session")
+        stored.add(range(3), cursor)
+        stored.add([3], cursor, session)
+        assert (cursor.waiting, session.waiting) == (4, 1)
+        assert await drain(cursor) == list(range(4))
 
 
 async def test_group_ends_before_a_gap(tmp_path):
     """Or a gateway would report what it has missed as sent."""
     with Stored(tmp_path) as stored:
-        reader, stored.log.runs = bridge(stored), RunTracker("a", lambda: 1)
-        stored.add(range(2), reader)
+        cursor, stored.log.runs = bridge(stored), RunTracker("a", lambda: 1)
+        stored.add(range(2), cursor)
         stored.log.on_event(Gap("a", 5, (1, 1), (1, 2)))
-        stored.add(range(2, 4), reader)
+        stored.add(range(2, 4), cursor)
         stored.commit()
-        assert [each.run for each in (await reader.read(0)).entries] == [1, 1, 2, 2]
+        assert [each.run for each in (await cursor.read(0)).entries] == [1, 1, 2, 2]
 
 
 async def test_group_is_no_larger_than_a_block(tmp_path):
@@ -54,26 +54,26 @@ async def test_group_is_no_larger_than_a_block(tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_readers_at_any_pace_get_the_rest_after_a_checkpoint_and_a_kill(tmp_path, seed):
+async def test_cursors_at_any_pace_get_the_rest_after_a_checkpoint_and_a_kill(tmp_path, seed):
     chance, names = Random(seed), ("a", "b", "c")
     waiting, number = {name: [] for name in names}, 0
     for _ in range(6):
         with Stored(tmp_path) as stored:
-            readers = {name: bridge(stored, name) for name in names}
-            assert {name: each.waiting for name, each in readers.items()} == {
+            cursors = {name: bridge(stored, name) for name in names}
+            assert {name: each.waiting for name, each in cursors.items()} == {
                 name: len(numbers) for name, numbers in waiting.items()
             }
             active = chance.sample(names, chance.randint(1, 3))
             for _ in range(20):
                 some = chance.sample(active, chance.randint(1, len(active)))
                 new = range(number, number := number + chance.randint(1, 3))
-                stored.add(new, *(readers[name] for name in some))
+                stored.add(new, *(cursors[name] for name in some))
                 stored.commit()
                 for name in some:
                     waiting[name] += new
                 name = chance.choice(active)
-                read = (await readers[name].read(0, chance.randint(1, 20))).entries
-                readers[name].advance(read)
+                read = (await cursors[name].read(0, chance.randint(1, 20))).entries
+                cursors[name].advance(read)
                 assert [each.clock for each in read] == waiting[name][: len(read)]
                 del waiting[name][: len(read)]
             stored.checkpoint()

@@ -104,7 +104,7 @@ async def test_each_message_comes_once_and_in_order(tmp_path, seed):
         elif random.random() < 0.02:
             device.kill()
             device = Device(tmp_path)
-    assert device.router.log.readers
+    assert device.router.log.cursors
     while any(each.waiting or each.queued_bytes for each in device.router.sessions.values()):
         for name, client in clients.items():
             device.acknowledge(name, client)
@@ -156,19 +156,19 @@ async def test_long_backlog_is_there_after_a_restart(tmp_path):
     assert away.received == sent
 
 
-async def test_reader_of_a_bridge_gets_all_that_matches_with_its_origin(tmp_path):
+async def test_cursor_of_a_bridge_gets_all_that_matches_with_its_origin(tmp_path):
     other = await start("b", tmp_path)
     node = await start("a", tmp_path, [other])
-    reader = node.clients.log_reader("hub", ["t/#"], 3600)
+    cursor = node.clients.log_cursor("hub", ["t/#"], 3600)
     await until(node.clients._router.ingress.has_neighbours, "a link")
     clocks = [node.publish_nowait("t/own", b"1", via=5)]
     node.publish_nowait("u", b"no")
     clocks.append(await other.publish("t/far", b"2", qos=1, retained=True))
-    await reader.wait(reader.position + 1)
+    await cursor.wait(cursor.position + 1)
     await other.stop()
     await node.stop()
     node = await start("a", tmp_path)
-    found = (await node.clients.log_reader("hub", ["t/#"], 3600).read(0)).entries
+    found = (await node.clients.log_cursor("hub", ["t/#"], 3600).read(0)).entries
     await node.stop()
     assert [(e.topic, e.payload, e.qos, e.retained, e.origin, e.clock, e.via) for e in found] == [
         ("t/own", b"1", 0, False, "a", clocks[0], 5),
@@ -183,7 +183,7 @@ async def test_kills_while_a_backlog_is_read_repeat_nothing_at_qos_2(tmp_path):
     await away.disconnect()
     await until(lambda: not node.statistics().broker.connections, "the client to go")
     router = node.clients._router
-    router.backlogs.reader_of(router.sessions["away"])  # as if its queue were full
+    router.backlogs.cursor_of(router.sessions["away"])  # as if its queue were full
     sent = [b"%d" % number for number in range(8000)]
     for payload in sent:
         node.publish_nowait("t", payload, qos=2)

@@ -73,11 +73,11 @@ def test_acknowledged_messages_survive_a_power_cut(tmp_path, library, acknowledg
 
     with broker(state, env=os.environ | watched) as process:
         port = port_of(process)
-        reader = client("reader", port, on_subscribe=lambda *_: subscribed.set())
-        reader.subscribe("t", 1)
+        cursor = client("reader", port, on_subscribe=lambda *_: subscribed.set())
+        cursor.subscribe("t", 1)
         assert subscribed.wait(DEADLINE_S)
-        reader.disconnect()
-        reader.loop_stop()
+        cursor.disconnect()
+        cursor.loop_stop()
         writer = client("writer", port, on_publish=on_publish)
         numbers = {
             writer.publish("t", str(number).ljust(PAYLOAD_BYTES), qos=1).mid: number
@@ -97,11 +97,11 @@ def test_acknowledged_messages_survive_a_power_cut(tmp_path, library, acknowledg
             complete.set()
 
     with broker(left_by_power_cut(synced, tmp_path / "after")) as process:
-        reader = client("reader", port := port_of(process), on_message=on_message)
+        cursor = client("reader", port := port_of(process), on_message=on_message)
         writer = client("writer-2", port)
         writer.publish("t", "-1", qos=1)
         assert complete.wait(DEADLINE_S)
-        for each in (reader, writer):
+        for each in (cursor, writer):
             each.disconnect()
             each.loop_stop()
     assert len(promised) >= acknowledged_min

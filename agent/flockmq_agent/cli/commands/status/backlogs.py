@@ -6,18 +6,18 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_agent.cli.output.tables import escaped
-from flockmq_broker.api.node import ReaderKind
+from flockmq_broker.api.node import CursorKind
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from flockmq_broker.api.node import LogStatistics, Loss, ReaderBacklog
+    from flockmq_broker.api.node import CursorBacklog, LogStatistics, Loss
 
 
 def render_backlogs(log: LogStatistics, console: Console) -> None:
     """Print backlogs, losses and the sessions that can migrate; nothing if there are none."""
     for backlog in log.waiting:
-        title = "kept for" if backlog.kind == ReaderKind.PAST else "waiting for"
+        title = "kept for" if backlog.kind == CursorKind.PAST else "waiting for"
         console.print(
             f"{title} {_who(backlog)}: {_messages(backlog)}, {backlog.size_bytes / 1e6:,.1f} MB, "
             f"since {_time(backlog.since_ms)}"
@@ -38,13 +38,13 @@ def render_backlogs(log: LogStatistics, console: Console) -> None:
         console.print(f"delivery log: {log.size_bytes / 1e6:,.1f} of {log.bytes_max / 1e6:,.0f} MB")
 
 
-def _who(backlog: ReaderBacklog | Loss) -> str:
-    if backlog.kind == ReaderKind.PAST:
+def _who(backlog: CursorBacklog | Loss) -> str:
+    if backlog.kind == CursorKind.PAST:
         return escaped(backlog.name or "late subscribers")
     return escaped(f"{backlog.kind} {backlog.name}")
 
 
-def _messages(backlog: ReaderBacklog | Loss) -> str:
+def _messages(backlog: CursorBacklog | Loss) -> str:
     if not backlog.messages:
         return "an unknown number of messages"
     return "1 message" if backlog.messages == 1 else f"{backlog.messages:,} messages"

@@ -50,7 +50,7 @@ from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 from flockmq_broker.server.clients.sys_topics import ROOT as STATISTICS
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 from flockmq_broker.topics.device_records import has_records, is_record
 from flockmq_broker.topics.device_topics import is_operation
 from flockmq_broker.topics.topic_names import forbidden_character
@@ -66,10 +66,10 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.trie import Targets
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.server.clients.wills.will import RegisteredWill
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
-Subscribers: TypeAlias = "Targets[Session | SharedSubscription | LogReader | MessageTap]"
+Subscribers: TypeAlias = "Targets[Session | SharedSubscription | LogCursor | MessageTap]"
 
 _NO_TOPIC: Final = "$amqtt/values"
 """A filter that makes the node route retained values while nobody subscribes to anything."""
@@ -117,7 +117,7 @@ class Crossing(MessageTap):
         """Set if a plugin listens to messages or retained values."""
         self._table: ValueTable | None = None
         """Set if a plugin may read amqtt's table of retained values."""
-        self._events_reader: LogReader | None = None
+        self._events_cursor: LogCursor | None = None
         """Holds the fleet's messages in the delivery log while the plugins' event queue is too long."""
         self._returning: bool | None = None
         """The value for `own` of the message that is being published, whose stamp is not known yet."""
@@ -129,9 +129,9 @@ class Crossing(MessageTap):
         router = self._router
         if events.hears_messages:
             self._events = events
-            reader = router.log.open(ReaderKind.BRIDGE, f"{name} (plugins)", stored=False)
-            self._events_reader = reader
-            self._spawn(self._tell_plugins(events, reader))
+            cursor = router.log.open(CursorKind.BRIDGE, f"{name} (plugins)", stored=False)
+            self._events_cursor = cursor
+            self._spawn(self._tell_plugins(events, cursor))
         before = router.trie.count
         for entry in self.rules.outward:
             if entry.retain or events.wants_all_messages:  # these need no subscriber
@@ -140,7 +140,7 @@ class Crossing(MessageTap):
         if events.reads_values:
             self._table = ValueTable(events, self._ingress, self.values)
             router.trie.add(_NO_TOPIC, self, 0)
-        router.reader_filters += router.trie.count - before
+        router.cursor_filters += router.trie.count - before
         is_limited = self.rules.is_public or not self.rules.is_open
         if self._events or self._table or self._backlog or is_limited:
             router.narrows = True
@@ -400,7 +400,7 @@ class Crossing(MessageTap):
         retained: bool,  # noqa: FBT001 - the router calls it by position
         source: MessageSource | None,
     ) -> Subscribers:
-        """Filter a message's subscribers. If the inside must get it later, add the log reader that queues it."""
+        """Filter a message's subscribers. If the inside must get it later, add the log cursor that queues it."""
         inside = self._inside(targets, topic)
         outside = tuple(match for match in targets if not (is_inside(match[0]) or match[0] is self))
         is_listed = retained and self._table is not None and self._table.lists(topic)
@@ -466,12 +466,12 @@ class Crossing(MessageTap):
         elif retained:
             self.values.discard(topic)
             self._show_value(topic, payload, qos)
-        events, reader = self._events, self._events_reader
-        if events is None or reader is None or topic[0] == "$":
+        events, cursor = self._events, self._events_cursor
+        if events is None or cursor is None or topic[0] == "$":
             return inside
         self._announce_waiting(inside, topic, payload, qos)
-        if qos and (events.is_behind or reader.waiting):
-            return (*inside, (reader, 0, ()))
+        if qos and (events.is_behind or cursor.waiting):
+            return (*inside, (cursor, 0, ()))
         if not events.is_behind:
             events.on_fleet_message(topic, payload, qos, retained=retained)
         return inside
@@ -488,8 +488,8 @@ class Crossing(MessageTap):
         with suppress(TimeoutError):
             async with time_limit(_FIRST_SUBSCRIBER_S if is_stored else 0):
                 await self._has_subscriber.wait()
-        for reader in self._backlog.readers:
-            self._spawn(self._backlog.drain(reader, self._deliver_logged))
+        for cursor in self._backlog.cursors:
+            self._spawn(self._backlog.drain(cursor, self._deliver_logged))
 
     def _deliver_logged(self, entry: LogEntry, rule: Rule) -> None:
         topic, payload, qos, retained = entry.topic, entry.payload, entry.qos, entry.retained
@@ -499,8 +499,8 @@ class Crossing(MessageTap):
             topic, payload, qos, retained=retained, properties=entry.properties, to=targets
         )
 
-    async def _tell_plugins(self, events: PluginEvents, reader: LogReader) -> None:
-        async for entry in read_forever(self._router, reader):
+    async def _tell_plugins(self, events: PluginEvents, cursor: LogCursor) -> None:
+        async for entry in read_forever(self._router, cursor):
             await events.catch_up()
             events.on_fleet_message(entry.topic, entry.payload, entry.qos, retained=entry.retained)
 

@@ -1,7 +1,7 @@
 """Refills session queues from the delivery log, at the pace of their clients.
 
-A session whose queue is full gets a log reader until it has caught up. Messages move from the log to the queue in the
-turn that also stores the reader's new position, so a restart neither loses nor repeats one.
+A session whose queue is full gets a log cursor until it has caught up. Messages move from the log to the queue in the
+turn that also stores the cursor's new position, so a restart neither loses nor repeats one.
 
 Decides: the QoS, subscription options and maximum packet size that apply are those at the time a message is read from
 the log. If the session has unsubscribed meanwhile, it gets its logged messages at QoS 1, unless plugins check its
@@ -30,11 +30,11 @@ from flockmq_broker.server.clients.sessions.past_subscriptions import (
 )
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 from flockmq_broker.storage.delivery_log.losses import (
+    CursorBacklog,
+    CursorKind,
     LogStatistics,
     LossCause,
     MigrationStatistics,
-    ReaderBacklog,
-    ReaderKind,
 )
 from flockmq_broker.topics.topic_names import topic_matcher
 
@@ -48,9 +48,9 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Targets
     from flockmq_broker.server.ingress import Ingress
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 MESSAGES_AT_ONCE: Final = 500
 """Messages moved to a queue per turn, which takes an estimated 2 ms: as many as one read from a client brings."""
@@ -88,30 +88,30 @@ class Backlogs:
         self._flush = flush
         self._filling: dict[Session, asyncio.Task[None]] = {}
         self._queued: dict[Session, int] = {}
-        """By session with a log reader: the length of its queue at its last write."""
+        """By session with a log cursor: the length of its queue at its last write."""
 
     def restore(self, sessions: Mapping[str, Session]) -> None:
-        """Give stored sessions their readers. An earlier release may have removed a session since."""
-        for reader in list(self._log.readers.values()):
-            if reader.kind is ReaderKind.CLIENT:
-                if reader.name in sessions and reader.waiting:
-                    self.reader_of(sessions[reader.name])
+        """Give stored sessions their cursors. An earlier release may have removed a session since."""
+        for cursor in list(self._log.cursors.values()):
+            if cursor.kind is CursorKind.CLIENT:
+                if cursor.name in sessions and cursor.waiting:
+                    self.cursor_of(sessions[cursor.name])
                 else:
-                    self._log.close(reader)
+                    self._log.close(cursor)
 
-    def reader_of(self, session: Session) -> LogReader:
-        """Return the reader of a session, whose messages go to the log from now on."""
-        if session.reader is None:
+    def cursor_of(self, session: Session) -> LogCursor:
+        """Return the cursor of a session, whose messages go to the log from now on."""
+        if session.cursor is None:
             stored = not session.clean
-            session.reader = self._log.open(ReaderKind.CLIENT, session.client_id, stored=stored)
+            session.cursor = self._log.open(CursorKind.CLIENT, session.client_id, stored=stored)
             session.uses_log = True
-        return session.reader
+        return session.cursor
 
     def forget(self, session: Session) -> None:
         """Drop a session's backlog in the log."""
-        if session.reader is not None:
-            self._log.close(session.reader)
-            session.reader = None
+        if session.cursor is not None:
+            self._log.close(session.cursor)
+            session.cursor = None
             self._queued.pop(session, None)
         session.uses_log = False
 
@@ -133,7 +133,7 @@ class Backlogs:
         self._log.follow_clock()
         entries = self._log.entries
         since_ms = entries.clock.now_ms() - int(
-            min(seconds, self.history_coverage.reader.keep_s) * 1000
+            min(seconds, self.history_coverage.cursor.keep_s) * 1000
         )
         gaps = self.history_coverage.describe_gaps(inner, seconds)
         return PastReplay(inner, options, since_ms, entries.end, gaps)
@@ -154,11 +154,11 @@ class Backlogs:
         """Record whether a session's client is consuming, and start to refill its queue if it `wants_more`."""
         if session.late_topics and session.output is not None and not session.waiting:
             self._send_newest_values(session)
-        if session.reader is not None and session.output is not None:
+        if session.cursor is not None and session.output is not None:
             queued = len(session.queue.messages)
             # At the first check the client is assumed to be consuming, since it may not have had time yet.
             if queued < self._queued.get(session, queued + 1):
-                self._log.throttle.on_read(session.reader, 0)
+                self._log.throttle.on_read(session.cursor, 0)
             self._queued[session] = queued
         if session.wants_more and session not in self._filling:
             task = self._filling[session] = start_task(self._fill(session), "reading the log")
@@ -195,15 +195,15 @@ class Backlogs:
         log = self._log
         waiting = [_waiting_for(session) for session in sessions if session.waiting]
         waiting += [
-            ReaderBacklog(
-                reader.kind.value,
-                reader.name,
-                reader.waiting,
-                reader.waiting_bytes,
-                reader.since_ms,
+            CursorBacklog(
+                cursor.kind.value,
+                cursor.name,
+                cursor.waiting,
+                cursor.waiting_bytes,
+                cursor.since_ms,
             )
-            for reader in log.readers.values()
-            if reader.waiting and reader.kind is not ReaderKind.CLIENT
+            for cursor in log.cursors.values()
+            if cursor.waiting and cursor.kind is not CursorKind.CLIENT
         ]
         waiting.sort(key=lambda backlog: -backlog.messages)
         shown, lost = tuple(waiting[:WAITING_SHOWN_MAX]), tuple(reversed(log.losses))
@@ -219,18 +219,18 @@ class Backlogs:
         if session.pasts:
             await self._fill_past(session, session.pasts[0])
             return
-        reader = session.reader
-        if reader is not None and reader.waiting:
-            batch = await reader.read(reader.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
-            if session.reader is not reader or session.output is None or session.pauses:
+        cursor = session.cursor
+        if cursor is not None and cursor.waiting:
+            batch = await cursor.read(cursor.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
+            if session.cursor is not cursor or session.output is None or session.pauses:
                 return
-            # If the log is full, the reader may have been advanced during the read.
-            entries = [entry for entry in batch.entries if entry.position >= reader.position]
-            before_bytes = reader.waiting_bytes
-            reader.advance(entries)
-            self._log.throttle.on_read(reader, before_bytes - reader.waiting_bytes)
+            # If the log is full, the cursor may have been advanced during the read.
+            entries = [entry for entry in batch.entries if entry.position >= cursor.position]
+            before_bytes = cursor.waiting_bytes
+            cursor.advance(entries)
+            self._log.throttle.on_read(cursor, before_bytes - cursor.waiting_bytes)
             self._deliver(session, entries)
-        is_drained = session.reader is None or not session.reader.waiting
+        is_drained = session.cursor is None or not session.cursor.waiting
         if is_drained and session.output is not None and not session.pauses:
             self.forget(session)
 
@@ -241,7 +241,7 @@ class Backlogs:
             if _is_repeat(session, entry) or self._ingress.is_exclusive(entry.topic):
                 continue
             if entry.has_expired:
-                self._log.early_expiry.on_entry_dropped(ReaderKind.CLIENT, session.client_id, entry)
+                self._log.early_expiry.on_entry_dropped(CursorKind.CLIENT, session.client_id, entry)
                 continue
             if is_checked and not self.is_subscribed(session, entry.topic):
                 continue
@@ -266,14 +266,14 @@ class Backlogs:
         return string_field(topic), 1, ()
 
     async def _fill_past(self, session: Session, past: PastReplay) -> None:
-        reader = self._log.readers[ReaderKind.PAST, ""]
+        cursor = self._log.cursors[CursorKind.PAST, ""]
         if past.position is None:
-            past.position = await reader.position_at(past.since_ms)
-        elif past.position < min(reader.position, past.end):
-            times_ms = past.since_ms, reader.since_ms
-            self._log.lose(ReaderKind.CLIENT, session.client_id, 0, times_ms, LossCause.PAST_GONE)
+            past.position = await cursor.position_at(past.since_ms)
+        elif past.position < min(cursor.position, past.end):
+            times_ms = past.since_ms, cursor.since_ms
+            self._log.lose(CursorKind.CLIENT, session.client_id, 0, times_ms, LossCause.PAST_GONE)
         matches = topic_matcher(past.topic_filter)
-        batch = await reader.read(past.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE, matches)
+        batch = await cursor.read(past.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE, matches)
         if not session.pasts or session.pasts[0] is not past:
             return
         past.position = batch.position
@@ -318,9 +318,9 @@ def _past_message(entry: LogEntry, options: int, *, mqtt5: bool) -> SessionMessa
     return flags, string_field(entry.topic), content
 
 
-def _waiting_for(session: Session) -> ReaderBacklog:
-    size_bytes = session.queue.size_bytes + (session.reader.waiting_bytes if session.reader else 0)
+def _waiting_for(session: Session) -> CursorBacklog:
+    size_bytes = session.queue.size_bytes + (session.cursor.waiting_bytes if session.cursor else 0)
     since_ms = session.waiting_since_ms
-    return ReaderBacklog(
-        ReaderKind.CLIENT.value, session.client_id, session.waiting, size_bytes, since_ms
+    return CursorBacklog(
+        CursorKind.CLIENT.value, session.client_id, session.waiting, size_bytes, since_ms
     )

@@ -1,7 +1,7 @@
 """Knows from when on the delivery log has every message that `[store] keep` asks for.
 
 The past begins later than a client asks if `keep` is shorter, if `keep` or a filter of `keep_topics` is new, or if the
-log has lost messages. These times are stored as the notes of the log's reader, so they survive a restart.
+log has lost messages. These times are stored as the notes of the log's cursor, so they survive a restart.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ import msgspec
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.values.durations import duration_text
 from flockmq_broker.mqtt.topic_filters import covers, overlap
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 from flockmq_broker.topics.topic_names import asks_for_past
 
 if TYPE_CHECKING:
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.losses import LossCause
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 logger = get_logger(__name__)
 
@@ -40,25 +40,25 @@ class HistoryCoverage:
 
     Args:
         log: The delivery log.
-        reader: The open reader of these messages.
+        cursor: The open cursor of these messages.
         filters: The valid filters whose messages are kept.
     """
 
-    def __init__(self, log: DeliveryLog, reader: LogReader, filters: list[str]) -> None:
+    def __init__(self, log: DeliveryLog, cursor: LogCursor, filters: list[str]) -> None:
         _warn_of_mistakes(filters)
-        self.reader = reader
+        self.cursor = cursor
         self._clock = log.entries.clock
         now_ms = self._clock.now_ms()
-        before = reader.read_notes(_Notes) or _first_notes(log, reader, filters)
+        before = cursor.read_notes(_Notes) or _first_notes(log, cursor, filters)
         # If `keep` was shorter until this start, older messages are gone.
-        oldest_ms = now_ms - int(before.keep_s * 1000) if before.keep_s < reader.keep_s else 0
+        oldest_ms = now_ms - int(before.keep_s * 1000) if before.keep_s < cursor.keep_s else 0
         since_ms = {
             topic_filter: max(oldest_ms, min([now_ms, *_times_for(topic_filter, before.since_ms)]))
             for topic_filter in filters
         }
-        self._notes = _Notes(since_ms, reader.keep_s, min(before.lost_ms, now_ms), before.cause)
-        reader.store_notes(self._notes)
-        reader.on_lost = self._on_lost
+        self._notes = _Notes(since_ms, cursor.keep_s, min(before.lost_ms, now_ms), before.cause)
+        cursor.store_notes(self._notes)
+        cursor.on_lost = self._on_lost
 
     def has_some_of(self, topic_filter: str) -> bool:
         """Return whether the messages of any topic that matches a filter are kept."""
@@ -85,7 +85,7 @@ class HistoryCoverage:
     def _on_lost(self, to_ms: int, cause: LossCause) -> None:
         if to_ms > self._notes.lost_ms:
             self._notes.lost_ms, self._notes.cause = to_ms, cause.value
-            self.reader.store_notes(self._notes)
+            self.cursor.store_notes(self._notes)
 
 
 def _warn_of_mistakes(filters: list[str]) -> None:
@@ -101,11 +101,11 @@ def _warn_of_mistakes(filters: list[str]) -> None:
             )
 
 
-def _first_notes(log: DeliveryLog, reader: LogReader, filters: list[str]) -> _Notes:
-    """Return the notes of a new reader, or of one from release 0.4.0, whose past begins with its oldest message."""
-    notes = _Notes(dict.fromkeys(filters, reader.since_ms) if reader.waiting else {}, reader.keep_s)
+def _first_notes(log: DeliveryLog, cursor: LogCursor, filters: list[str]) -> _Notes:
+    """Return the notes of a new cursor, or of one from release 0.4.0, whose past begins with its oldest message."""
+    notes = _Notes(dict.fromkeys(filters, cursor.since_ms) if cursor.waiting else {}, cursor.keep_s)
     for loss in log.losses:
-        if (loss.kind, loss.name) == (ReaderKind.PAST, reader.name):
+        if (loss.kind, loss.name) == (CursorKind.PAST, cursor.name):
             notes.lost_ms, notes.cause = loss.to_ms, loss.cause
     return notes
 

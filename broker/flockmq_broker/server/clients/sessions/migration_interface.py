@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.losses import MigrationStatistics
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
 def is_transferable(topic: str) -> bool:
@@ -30,8 +30,8 @@ class MessageTap(ABC):
     """A subscriber that collects messages on behalf of a session on another device, or of amqtt's plugins."""
 
     @abstractmethod
-    def take(self, entry: LogEntry) -> LogReader | None:
-        """Receive a transferable QoS 1 or 2 message. Return a log reader if the message is to be logged for it.
+    def take(self, entry: LogEntry) -> LogCursor | None:
+        """Receive a transferable QoS 1 or 2 message. Return a log cursor if the message is to be logged for it.
 
         All taps get the same entry, so copy it before appending it to the log later.
         """

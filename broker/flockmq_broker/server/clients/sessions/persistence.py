@@ -46,11 +46,11 @@ def _restore_session(router: Router, stored: StoredSession) -> Session:
 
 
 def adopt(router: Router, stored: StoredSession) -> Session:
-    """Open a session that has migrated here. Its backlog must be in the log, under a reader with its name."""
+    """Open a session that has migrated here. Its backlog must be in the log, under a cursor with its name."""
     session = _restore_session(router, stored)
     session.keep_waiting(router.may_wait)
     router.journal.changes += session.changes()
-    router.backlogs.reader_of(session)
+    router.backlogs.cursor_of(session)
     router.expiry.client_connected(session, stored.expiry_s)
     router.expiry.client_left(session)
     for topic_filter in stored.filters:

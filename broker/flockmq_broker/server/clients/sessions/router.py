@@ -72,11 +72,11 @@ from flockmq_broker.server.ingress import Ingress, TurnResult
 from flockmq_broker.server.limits import TURN_SLICE_S, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.time_slices import TimeSlices
+from flockmq_broker.storage.delivery_log.cursor import LogCursor
 from flockmq_broker.storage.delivery_log.early_expiry import Correction
 from flockmq_broker.storage.delivery_log.entry import GlobalId, LogEntry
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
-from flockmq_broker.storage.delivery_log.reader import LogReader
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
 from flockmq_broker.storage.store.session_journal import SessionJournal
 from flockmq_broker.topics.clients_topic import (
@@ -144,7 +144,7 @@ class Router:
         )
         self.expiry = SessionExpiry(self.journal, self._on_expired)
         self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
-        self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = Trie(
+        self.trie: Trie[Session | SharedSubscription | LogCursor | MessageTap] = Trie(
             ingress.review_interest
         )
         self.sys_topics: SysTopics = SysTopics(self)
@@ -167,7 +167,7 @@ class Router:
             has_neighbours=ingress.has_neighbours,
         )
         self.records = SessionRecords(self.log.entries)
-        self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
+        self.cursor_filters = 0  # trie entries of log cursors and taps, which are not subscriptions
         self.global_id_users = 0  # trackers and taps, for which messages must carry global ids
         self.last_remark = ""  # the last problem with a filter that was logged
         self._copies_max = limits.copies_max  # or 0 while memory is short
@@ -185,8 +185,8 @@ class Router:
         self.backlogs.hides = crossing.hides
 
     def start(self) -> None:
-        """Start the timers of wills and sessions, and close a stored `$past/` reader that is no longer configured."""
-        if (past := self.log.readers.get((ReaderKind.PAST, ""))) is not None and not past.is_used:
+        """Start the timers of wills and sessions, and close a stored `$past/` cursor that is no longer configured."""
+        if (past := self.log.cursors.get((CursorKind.PAST, ""))) is not None and not past.is_used:
             self.log.close(past)
         self.wills.start(self.sessions)
         self.shares.start()
@@ -251,14 +251,14 @@ class Router:
                 expires = expires_flags(properties)
 
         # 3. Give it to each subscriber, or note that the subscriber takes it from the delivery log.
-        readers: list[LogReader] = []
+        cursors: list[LogCursor] = []
         taps: tuple[MessageTap, ...] = ()
         is_for_many = len(targets) > self._copies_max
         for session, granted, options in targets:
             if not isinstance(session, Session):
-                if isinstance(session, LogReader):  # a bridge, or the log for `$past/`
+                if isinstance(session, LogCursor):  # a bridge, or the log for `$past/`
                     if session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
-                        readers.append(session)  # calls are not logged: they are useless later
+                        cursors.append(session)  # calls are not logged: they are useless later
                 elif not isinstance(session, SharedSubscription):  # a `MessageTap`
                     taps += (session,)
                 elif not is_history:
@@ -279,7 +279,7 @@ class Router:
                 and (session.uses_log or (is_for_many and session.output is None))
                 and not (session.skips_own and self._is_skipped(session, options, source))
             ):
-                readers.append(session.reader or self.backlogs.reader_of(session))
+                cursors.append(session.cursor or self.backlogs.cursor_of(session))
                 if session.output is not None:
                     self.writes.touch(session)
                 continue
@@ -308,15 +308,15 @@ class Router:
                     frame = publish_frame(0, field, payload)
                 session.deliver_qos0(frame, expires)
 
-        # 4. Log it once for all readers. Sum the queues only when they may have grown by 1/64 of their limit.
-        if readers or taps:
+        # 4. Log it once for all cursors. Sum the queues only when they may have grown by 1/64 of their limit.
+        if cursors or taps:
             origin, clock, _ = source or (self.device, self.ingress.clock(), False)
             entry = LogEntry(
                 0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties
             )
             entry.global_id = global_id
-            self._log(readers, taps, entry, source)
-        if qos and (copies := len(targets) - len(readers) - len(taps)):
+            self._log(cursors, taps, entry, source)
+        if qos and (copies := len(targets) - len(cursors) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queues()
@@ -356,22 +356,22 @@ class Router:
 
     def _log(
         self,
-        readers: list[LogReader],
+        cursors: list[LogCursor],
         taps: tuple[MessageTap, ...],
         entry: LogEntry,
         source: MessageSource | None,
     ) -> None:
-        """Append a message to the delivery log for `readers`.
+        """Append a message to the delivery log for `cursors`.
 
         A QoS 1 or 2 message with a `source` is first offered to `taps`, which collect messages for the sessions of
-        other devices, and may add readers.
+        other devices, and may add cursors.
         """
         if source is None:
             self.ingress.request_flush()
         elif taps and entry.qos and is_transferable(entry.topic):
-            readers = [*readers, *filter(None, [tap.take(entry) for tap in taps])]
-        if readers:
-            self.log.append(readers, entry)
+            cursors = [*cursors, *filter(None, [tap.take(entry) for tap in taps])]
+        if cursors:
+            self.log.append(cursors, entry)
 
     def _on_notice(self, payload: bytes, source: MessageSource) -> None:
         sender = source[0]
@@ -394,28 +394,28 @@ class Router:
             return session.is_bridge
         return not any(option & QOS_MASK and not option & NO_LOCAL for option in options)
 
-    def log_reader(
-        self, kind: ReaderKind, name: str, filters: Iterable[str], keep_s: float
-    ) -> LogReader:
-        """Open a log reader for all messages that match these valid filters, with a retention of `keep_s`."""
-        reader, before = self.log.open(kind, name, keep_s), self.trie.count
-        reader.filters = tuple(filters)
-        for topic_filter in reader.filters:
-            self.trie.add(topic_filter, reader, 0)
-        self.reader_filters += self.trie.count - before
-        return reader
+    def log_cursor(
+        self, kind: CursorKind, name: str, filters: Iterable[str], keep_s: float
+    ) -> LogCursor:
+        """Open a log cursor for all messages that match these valid filters, with a retention of `keep_s`."""
+        cursor, before = self.log.open(kind, name, keep_s), self.trie.count
+        cursor.filters = tuple(filters)
+        for topic_filter in cursor.filters:
+            self.trie.add(topic_filter, cursor, 0)
+        self.cursor_filters += self.trie.count - before
+        return cursor
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
         logged_filters = list(filters)
-        reader = self.log_reader(ReaderKind.PAST, "", logged_filters, keep_s)
-        self.backlogs.history_coverage = HistoryCoverage(self.log, reader, logged_filters)
+        cursor = self.log_cursor(CursorKind.PAST, "", logged_filters, keep_s)
+        self.backlogs.history_coverage = HistoryCoverage(self.log, cursor, logged_filters)
 
-    def _count_lost(self, kind: ReaderKind, name: str, messages: int, cause: LossCause) -> None:
+    def _count_lost(self, kind: CursorKind, name: str, messages: int, cause: LossCause) -> None:
         """Count lost messages as a problem, unless their session has expired and was removed."""
         session = self.sessions.get(name)
         is_problem = session is not None or not messages or cause is LossCause.CLOCK_AHEAD
-        if kind is ReaderKind.CLIENT and is_problem:
+        if kind is CursorKind.CLIENT and is_problem:
             self.counters.dropped_offline += messages
             self.counters.last_dropped_offline = name
             tracker = session.tracker if session is not None and messages else None
@@ -429,7 +429,7 @@ class Router:
         """Record the loss of a session's oldest messages."""
         if messages:
             times_ms = self._waiting_times_ms(session)
-            self.log.lose(ReaderKind.CLIENT, session.client_id, messages, times_ms, cause)
+            self.log.lose(CursorKind.CLIENT, session.client_id, messages, times_ms, cause)
 
     def _waiting_times_ms(self, session: Session) -> tuple[int, int]:
         now_ms = self.log.entries.clock.now_ms()
@@ -545,7 +545,7 @@ class Router:
             now_ms = self.log.entries.clock.now_ms()
             since_ms = min((past.since_ms for past in session.pasts), default=now_ms)
             self.log.lose(
-                ReaderKind.CLIENT, session.client_id, 0, (since_ms, now_ms), LossCause.PAST_LEFT
+                CursorKind.CLIENT, session.client_id, 0, (since_ms, now_ms), LossCause.PAST_LEFT
             )
         session.detach()
         self.shares.client_left(session)
@@ -605,7 +605,7 @@ class Router:
         self.remove_session(session)
         if messages:
             self.log.lose(
-                ReaderKind.CLIENT, session.client_id, messages, times_ms, LossCause.EXPIRED
+                CursorKind.CLIENT, session.client_id, messages, times_ms, LossCause.EXPIRED
             )
         self.ingress.request_flush()
 

@@ -71,8 +71,8 @@ from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.delivery_tracker import DeliveryTracker
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import GlobalId
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 logger = get_logger(__name__)
 
@@ -103,7 +103,7 @@ class Session:
         self.is_removed = False  # nothing is delivered any more
         self.output: SessionOutput | None = None
         self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
-        self.reader: LogReader | None = None  # the log reader for those messages
+        self.cursor: LogCursor | None = None  # the log cursor for those messages
         self.pauses = 0  # while above 0, the backlog in the log is not read: see `Router.pause`
         self.is_contested = (
             False  # whether its connection may be abandoned: another device has the client
@@ -264,7 +264,7 @@ class Session:
             self.tracker.on_queued(self._waiting[-1][3], global_id)
         if self.queue.is_full:
             self.uses_log = True
-        if not self._is_lagging and self.reader is None and self.queue.backlog() > 1:
+        if not self._is_lagging and self.cursor is None and self.queue.backlog() > 1:
             self._set_lagging(lagging=True)
 
     def send_now(
@@ -337,7 +337,7 @@ class Session:
     @property
     def waiting(self) -> int:
         """The number of messages that wait in the queue and in the log."""
-        return len(self._waiting) + (0 if self.reader is None else self.reader.waiting)
+        return len(self._waiting) + (0 if self.cursor is None else self.cursor.waiting)
 
     @property
     def unacknowledged(self) -> int:
@@ -347,9 +347,9 @@ class Session:
     @property
     def waiting_since_ms(self) -> int:
         """Wall time since which messages have been waiting; 0 if since before the start."""
-        if self._waiting or self.reader is None:
+        if self._waiting or self.cursor is None:
             return self.queue.since_ms
-        return self.reader.since_ms
+        return self.cursor.since_ms
 
     def unsent(self) -> list[tuple[int, SessionMessage]]:
         """Return the messages at QoS 1 and 2 that wait outside the log, but no past ones, with their serials or 0."""

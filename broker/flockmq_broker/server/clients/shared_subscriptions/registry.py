@@ -79,7 +79,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
     from flockmq_broker.server.limits import Limits
     from flockmq_broker.server.statistics import Counters
-    from flockmq_broker.storage.delivery_log.reader import LogReader
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.store.session_journal import (
         Change,
         SessionJournal,
@@ -124,7 +124,7 @@ class SharedSubscriptions:
         limits: Limits,
         counters: Counters,
         journal: SessionJournal,
-        trie: Trie[Session | SharedSubscription | LogReader | MessageTap],
+        trie: Trie[Session | SharedSubscription | LogCursor | MessageTap],
         *,
         wrote: Callable[[Session | ProgramMember], None],
         notify: Callable[[ShareNotice, int], bool],

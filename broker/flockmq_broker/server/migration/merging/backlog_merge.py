@@ -1,6 +1,6 @@
 """Merges a fetched session into a local one: its filters, its backlog and its history.
 
-The two backlogs are interleaved by the messages' clocks into a new log reader, which replaces the session's own in the
+The two backlogs are interleaved by the messages' clocks into a new log cursor, which replaces the session's own in the
 commit that also stores the history. So a kill during a merge leaves the backlog as it was.
 
 On failure: `MigrationError`. The session keeps the added filters, and the merge can be repeated.
@@ -24,7 +24,7 @@ from flockmq_broker.server.migration.merging.filter_offers import add_filters
 from flockmq_broker.server.migration.merging.selection import MergeSelection
 from flockmq_broker.server.migration.tap import collected_filters
 from flockmq_broker.server.migration.transfer.fetch import check_room
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
@@ -32,23 +32,23 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
     from flockmq_broker.server.migration.wire import OpenRequest
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
 class _Cursor:
     """Reads a backlog page by page, without consuming it."""
 
-    def __init__(self, reader: LogReader) -> None:
-        self.reader, self.position = reader, reader.position
+    def __init__(self, cursor: LogCursor) -> None:
+        self.cursor, self.position = cursor, cursor.position
         self.page: deque[LogEntry] = deque()
 
     @property
     def has_more(self) -> bool:
-        return self.reader.waiting > 0 and self.position < self.reader.end
+        return self.cursor.waiting > 0 and self.position < self.cursor.end
 
     async def read(self) -> list[LogEntry]:
-        batch = await self.reader.read(self.position, PAGE_MESSAGES, PAGE_BYTES)
+        batch = await self.cursor.read(self.position, PAGE_MESSAGES, PAGE_BYTES)
         self.position = batch.position
         return [copy(entry) for entry in batch.entries if not entry.has_expired]
 
@@ -89,14 +89,14 @@ class BacklogMerge:
             is_same_lineage=request.line == owned.name.line,
             is_repeated=is_repeated,
         )
-        self._other = _Cursor(fetched.reader)
+        self._other = _Cursor(fetched.cursor)
         self._outdated: dict[str, None] = {}
         """The topics on which an older message was taken, or whose current value the other session had not sent."""
         self.taken = 0
         """The number of messages that were taken from the other session."""
 
     async def run(self) -> None:
-        """Merge the fetched session, and close its log reader."""
+        """Merge the fetched session, and close its log cursor."""
         host, owned, state = self._host, self._owned, self._fetched.state
         host.router.pause(owned.session)
         try:
@@ -108,7 +108,7 @@ class BacklogMerge:
                 await self._rewrite_backlog()
             elif self._selection.needs_own_backlog:
                 await self._protect_own_copies()
-            check_room(self._fetched.reader)
+            check_room(self._fetched.cursor)
             if self.taken or not self._is_repair:
                 self._repeat_current_values()
                 history = owned.tracker.history
@@ -120,7 +120,7 @@ class BacklogMerge:
                 owned.on_merged()
         finally:
             host.router.resume(owned.session)
-            host.log.close(self._fetched.reader)
+            host.log.close(self._fetched.cursor)
 
     def _add_filters(self) -> None:
         try:
@@ -171,29 +171,29 @@ class BacklogMerge:
             raise MigrationError("the session has ended or moved during the merge")
 
     async def _rewrite_backlog(self) -> None:
-        """Replace the session's log reader by one that also has the taken messages.
+        """Replace the session's log cursor by one that also has the taken messages.
 
         No `await` may come between the replacement and `on_merged`. A progress report would compare the old checkpoints
-        with the new reader's position, and the replica would drop messages that still wait.
+        with the new cursor's position, and the replica would drop messages that still wait.
         """
         log, backlogs, session = self._host.log, self._host.router.backlogs, self._owned.session
-        merged = log.open(ReaderKind.ARRIVING, f"merged {self._fetched.reader.name}", stored=False)
+        merged = log.open(CursorKind.ARRIVING, f"merged {self._fetched.cursor.name}", stored=False)
         try:
-            own = _Cursor(backlogs.reader_of(session))
+            own = _Cursor(backlogs.cursor_of(session))
             await self._interleave(own, merged)
             if self._selection.needs_own_backlog:
                 await self._protect_own_copies()
                 await self._interleave(own, merged)  # what has come meanwhile
             check_room(merged)
-            check_room(self._fetched.reader)
+            check_room(self._fetched.cursor)
         except BaseException:
             log.close(merged)
             raise
         backlogs.forget(session)
-        log.rename(merged, ReaderKind.CLIENT, session.client_id)
-        backlogs.reader_of(session)
+        log.rename(merged, CursorKind.CLIENT, session.client_id)
+        backlogs.cursor_of(session)
 
-    async def _interleave(self, own: _Cursor, merged: LogReader) -> None:
+    async def _interleave(self, own: _Cursor, merged: LogCursor) -> None:
         """Append both backlogs to `merged`, the older message first. Return once no message is left in either."""
         other, log = self._other, self._host.log
         while other.page or other.has_more or own.page or own.has_more:
@@ -208,8 +208,8 @@ class BacklogMerge:
 
     async def _protect_own_copies(self) -> None:
         """Show the selection all waiting messages. The head comes last, since messages move there from the log."""
-        if (reader := self._owned.session.reader) is not None:
-            own = _Cursor(reader)
+        if (cursor := self._owned.session.cursor) is not None:
+            own = _Cursor(cursor)
             while own.has_more:
                 for entry in await own.read():
                     self._selection.protect_own_copy(entry)
@@ -227,7 +227,7 @@ class BacklogMerge:
         }
         for entry in host.reconciled.entries(values):
             if is_transferable(entry.topic):
-                host.log.append([host.router.backlogs.reader_of(self._owned.session)], entry)
+                host.log.append([host.router.backlogs.cursor_of(self._owned.session)], entry)
 
 
 def _clock(entry: LogEntry) -> int:

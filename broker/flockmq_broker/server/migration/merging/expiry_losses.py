@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from flockmq_broker.server.migration.limits import ENDED_MAX
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
@@ -51,7 +51,7 @@ class ExpiryLosses:
             if expiry is not None and row.epoch > expiry.epoch:
                 self._remove(str(row.line))
                 self._host.log.withdraw_loss(
-                    ReaderKind.CLIENT, expiry.name, LossCause.EXPIRED, expiry.messages
+                    CursorKind.CLIENT, expiry.name, LossCause.EXPIRED, expiry.messages
                 )
 
     def _remove(self, lineage: str) -> None:

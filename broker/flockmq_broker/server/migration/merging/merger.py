@@ -39,7 +39,7 @@ from flockmq_broker.server.migration.wire import (
     ReleaseRequest,
     RowKind,
 )
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.channel import MigrationChannel
@@ -202,7 +202,7 @@ class SessionMerger:
             owned.tracker.history.stop_awaiting(line)
             owned.tracker.store()
             if line == owned.name.line:
-                host.log.withdraw_loss(ReaderKind.CLIENT, name, LossCause.NOT_IN_COPY)
+                host.log.withdraw_loss(CursorKind.CLIENT, name, LossCause.NOT_IN_COPY)
         return await self._release(source, holders, fetched.state.revision)
 
     async def _absorb(
@@ -218,7 +218,7 @@ class SessionMerger:
         if fetched is None:
             return None
         if not owned.is_owned or fetched.state.history is None:
-            host.log.close(fetched.reader)
+            host.log.close(fetched.cursor)
             return None
         history, revision = owned.tracker.history, fetched.state.revision
         merge = BacklogMerge(

@@ -45,14 +45,14 @@ from flockmq_broker.server.migration.wire import (
     RowKind,
     SessionState,
 )
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.merging.history import StreamGap
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import GlobalId, LogEntry
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
 class ReplicaRecord(Struct, array_like=True):
@@ -70,20 +70,20 @@ class ReplicaRecord(Struct, array_like=True):
 
     @property
     def title(self) -> str:
-        """The name of the replica's log reader and stored values. Users see it after the word "copy"."""
+        """The name of the replica's log cursor and stored values. Users see it after the word "copy"."""
         return f"of {self.name} at {self.holder}"
 
 
 class SessionReplica:
     """The replica of one session, which collects that session's messages from the mesh.
 
-    Its initial backlog must be in the log already, for the reader named `record.title`.
+    Its initial backlog must be in the log already, for the cursor named `record.title`.
     """
 
     def __init__(self, host: MigrationHost, record: ReplicaRecord, filters: Filters) -> None:
         self.record, self.state = record, record.state
         self.filters, self.version = filters, filters_hash(filters)
-        self.reader = host.log.open(ReaderKind.COPY, record.title)
+        self.cursor = host.log.open(CursorKind.COPY, record.title)
         self.done: VersionVector = {}
         """The version vector up to which the client has acknowledged everything."""
         self.last_done: GlobalId | None = None
@@ -97,7 +97,7 @@ class SessionReplica:
         self._recent: deque[LogEntry] = deque()
         """Messages that are only in memory. They are newer than the messages in the log."""
         self._recent_bytes = 0
-        self._count = self.reader.waiting
+        self._count = self.cursor.waiting
         """The local sequence number of the newest message."""
         self._checkpointed = 0
         self._is_stored = True
@@ -129,7 +129,7 @@ class SessionReplica:
     @property
     def waiting(self) -> int:
         """The number of messages in the replica."""
-        return self.reader.waiting + len(self._recent)
+        return self.cursor.waiting + len(self._recent)
 
     @property
     def crowded(self) -> bool:
@@ -138,7 +138,7 @@ class SessionReplica:
 
     def snapshot(self) -> SessionState:
         """Return the session's state, with a history that includes the owner's last report."""
-        state = replace(self.state, lost=self.state.lost + self.reader.lost)
+        state = replace(self.state, lost=self.state.lost + self.cursor.lost)
         if state.history is not None:
             state.history = replace(state.history)
             state.history.add_acknowledged(state.history.up_to(dict(self.done)))
@@ -166,7 +166,7 @@ class SessionReplica:
 
     def store(self) -> None:
         """Store the replica's record."""
-        if self.reader.lost:
+        if self.cursor.lost:
             self._note_loss()
         self._is_stored = True
         self._host.store("copy", self.record.title, self.record)
@@ -198,30 +198,30 @@ class SessionReplica:
             checkpoint is not None
             and (count := checkpoint.number - (self._count - self.waiting)) > 0
         ):
-            if not self.reader.waiting:
+            if not self.cursor.waiting:
                 for _ in range(count):
                     self._recent_bytes -= self._recent.popleft().size_bytes
                 return
-            batch = await self.reader.read(self.reader.position, count)
+            batch = await self.cursor.read(self.cursor.position, count)
             if self.is_closed or self.transfers:
                 return
-            self.reader.advance(batch.entries)
+            self.cursor.advance(batch.entries)
             self._host.router.ingress.request_flush()
 
     async def _drop_up_to_last_done(self) -> None:
         """Follow the client through the fetched backlog, which has no checkpoints."""
         global_id, self.last_done = self.last_done, None
-        position, end = self.reader.position, self.record.ordered_end
+        position, end = self.cursor.position, self.record.ordered_end
         scanned: list[LogEntry] = []
         while global_id is not None and position < end and len(scanned) < SCANNED_MAX:
-            batch = await self.reader.read(position, PAGE_MESSAGES)
+            batch = await self.cursor.read(position, PAGE_MESSAGES)
             if self.is_closed or self.transfers or not batch.entries:
                 return
             position = batch.position
             for entry in takewhile(lambda entry: entry.position < end, batch.entries):
                 scanned.append(entry)
                 if entry.global_id == global_id:
-                    self.reader.advance(scanned)
+                    self.cursor.advance(scanned)
                     self._host.router.ingress.request_flush()
                     return
 
@@ -234,19 +234,19 @@ class SessionReplica:
         elif self.record.is_logged:
             self.record.is_logged = False
             self.store()
-        if self.reader.lost or not self._is_stored:
+        if self.cursor.lost or not self._is_stored:
             self.store()
 
     def use_log(self) -> None:
         """Move the buffered messages from memory to the log, and log all further messages."""
         if not self.record.is_logged:
             while self._recent:
-                self._host.log.append([self.reader], copy(self._recent.popleft()))
+                self._host.log.append([self.cursor], copy(self._recent.popleft()))
             self._recent_bytes, self.record.is_logged = 0, True
             self.store()
 
     def close(self) -> None:
-        """Stop collecting, and delete the stored record and filters. The caller closes or reuses the log reader."""
+        """Stop collecting, and delete the stored record and filters. The caller closes or reuses the log cursor."""
         self.is_closed = True
         self._tap.close()
         self._share({})
@@ -269,11 +269,11 @@ class SessionReplica:
 
     def _note_loss(self) -> None:
         state, title = self.state, self.record.title
-        state.lost, self.reader.lost = state.lost + self.reader.lost, 0
+        state.lost, self.cursor.lost = state.lost + self.cursor.lost, 0
         if losses := [loss for loss in self._host.log.losses if loss.name == title]:
             state.lost_ms = state.lost_ms[0] or losses[-1].from_ms, losses[-1].to_ms
 
-    def _collect(self, entry: LogEntry) -> LogReader | None:
+    def _collect(self, entry: LogEntry) -> LogCursor | None:
         unsure = self.state.unsure
         if self._host.reconciled.has(entry):  # reports do not cover reconciled values
             if entry.topic in unsure or len(unsure) < RECONCILED_MAX:
@@ -284,7 +284,7 @@ class SessionReplica:
         if len(self._recent) >= RECENT_MESSAGES_MAX or self._recent_bytes >= RECENT_BYTES_MAX:
             self.use_log()
         if self.record.is_logged:
-            return self.reader
+            return self.cursor
         self._recent.append(entry)
         self._recent_bytes += entry.size_bytes
         return None

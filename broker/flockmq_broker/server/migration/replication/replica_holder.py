@@ -30,7 +30,7 @@ from flockmq_broker.server.migration.wire import (
     ReplicaStatus,
     RowKind,
 )
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,15 +78,15 @@ class ReplicaHolder:
         host = self._host
         filters = dict(host.take_stored("filters", Filters))
         for title, record in host.take_stored("copy", ReplicaRecord):
-            if title in filters and (ReaderKind.COPY, title) in host.log.readers:
+            if title in filters and (CursorKind.COPY, title) in host.log.cursors:
                 lost = (loss for loss in host.log.losses if loss.name == title)
                 record.state.is_whole &= not any(lost)
                 replica = SessionReplica(host, record, filters[title])
                 replica.start_expiry(is_away=True)
                 self._add(replica)
-        for reader in list(host.log.readers.values()):
-            if reader.kind is ReaderKind.COPY and reader.name not in self._by_title:
-                host.log.close(reader)
+        for cursor in list(host.log.cursors.values()):
+            if cursor.kind is CursorKind.COPY and cursor.name not in self._by_title:
+                host.log.close(cursor)
         host.spawn(self._maintain())
 
     def close(self) -> None:
@@ -104,12 +104,12 @@ class ReplicaHolder:
                 replica.state.is_whole = False
                 replica.store()
 
-    def remove(self, replica: SessionReplica, *, keep_reader: bool = False) -> None:
-        """Remove a replica. With `keep_reader` its log reader stays open, so that a session can take it over."""
+    def remove(self, replica: SessionReplica, *, keep_cursor: bool = False) -> None:
+        """Remove a replica. With `keep_cursor` its log cursor stays open, so that a session can take it over."""
         del self.replicas[replica.record.line], self._by_title[replica.record.title]
         replica.close()
-        if not keep_reader:
-            self._host.log.close(replica.reader)
+        if not keep_cursor:
+            self._host.log.close(replica.cursor)
         self._directory.remove(replica.row)
 
     def on_link_down(self, peer: str) -> None:
@@ -230,12 +230,12 @@ class ReplicaHolder:
     def _install(self, record: ReplicaRecord, fetched: FetchedSession) -> None:
         self.note_gaps()
         if self._is_owned(record.line) or self._is_outdated(record):
-            self._host.log.close(fetched.reader)
+            self._host.log.close(fetched.cursor)
             return
         for old in {self.replicas.get(record.line), self._by_title.get(record.title)}:
             if old is not None:
                 self.remove(old)
-        self._host.log.rename(fetched.reader, ReaderKind.COPY, record.title)
+        self._host.log.rename(fetched.cursor, CursorKind.COPY, record.title)
         replica = SessionReplica(self._host, record, fetched.filters)
         replica.start_expiry()
         replica.checkpoint(self._host.vector())
@@ -278,7 +278,7 @@ class ReplicaHolder:
             if not is_listed or record.holder not in self._host.linked:
                 if replica.waiting:
                     self._host.lose(
-                        record.name, replica.waiting, LossCause.EXPIRED, replica.reader.since_ms
+                        record.name, replica.waiting, LossCause.EXPIRED, replica.cursor.since_ms
                     )
                 self._expiries.add(record.name, replica.row, replica.waiting)
                 self.remove(replica)

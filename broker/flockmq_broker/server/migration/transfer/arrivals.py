@@ -123,23 +123,23 @@ class Arrivals:
         if (replica := await self._local_source.replica_for(request)) is None:
             return None
         await replica.drop_done()
-        reader, limits = replica.reader, self._host.router.limits
-        batch = await reader.read(
-            reader.position, limits.inflight_messages_max, 4 * limits.inflight_bytes_max
+        cursor, limits = replica.cursor, self._host.router.limits
+        batch = await cursor.read(
+            cursor.position, limits.inflight_messages_max, 4 * limits.inflight_bytes_max
         )
         if replica.is_closed:
             raise MigrationError("the session's replica changed while it was read")
         replica.use_log()
         replica.store()
-        self._replica_holder.remove(replica, keep_reader=True)
+        self._replica_holder.remove(replica, keep_cursor=True)
         in_flight = list(takewhile(is_in_flight, batch.entries))
-        return FetchedSession(replica.filters, replica.snapshot(), reader, in_flight)
+        return FetchedSession(replica.filters, replica.snapshot(), cursor, in_flight)
 
     async def _install(self, request: OpenRequest, fetched: FetchedSession, source: Source) -> None:
         """Open a fetched session, and claim it once it is durable, or at once if no other device has it."""
         host, name, state = self._host, request.name, fetched.state
         if name in host.router.sessions:  # a local program has taken the name
-            host.log.close(fetched.reader)
+            host.log.close(fetched.cursor)
             return
         doubtful = doubtful_ids(fetched)
         session = open_session(host, name, fetched)

@@ -36,7 +36,7 @@ from flockmq_broker.server.migration.wire import (
     OpenResponse,
     ReadRequest,
 )
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind
 from flockmq_broker.topics.topic_names import is_publishable
 
 if TYPE_CHECKING:
@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.wire import Filters, OpenRequest, SessionState
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
 class FetchedSession(NamedTuple):
@@ -55,8 +55,8 @@ class FetchedSession(NamedTuple):
 
     filters: Filters
     state: SessionState
-    reader: LogReader
-    """The log reader that holds the session's backlog."""
+    cursor: LogCursor
+    """The log cursor that holds the session's backlog."""
     in_flight: list[LogEntry]
     """The leading messages of the backlog that were in flight, and so have packet ids."""
     withheld: int = 0
@@ -100,7 +100,7 @@ class SessionFetch:
         gaps, was_joining = host.gaps(), host.is_joining
         tap = FilterTap(host.router, opened.filters, self._stage)
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
-        reader = host.log.open(ReaderKind.ARRIVING, title, stored=False)
+        cursor = host.log.open(CursorKind.ARRIVING, title, stored=False)
         try:
             values = host.reconciled.recent(tap.matches)
             if request.merge is not None:
@@ -109,17 +109,17 @@ class SessionFetch:
             snapshot: CutResponse = await self._channel.call(
                 self._source, cut, CutResponse, CATCH_UP_S + CALL_S
             )
-            withheld = await self._read(opened.loan, reader, snapshot.state)
+            withheld = await self._read(opened.loan, cursor, snapshot.state)
             ordered_end = host.log.entries.end
             is_caught_up = await host.catch_up_to(snapshot.vector, REPEATS_S)
             for entry in self._new_entries(snapshot):
                 if is_replica and host.reconciled.has(entry):
                     snapshot.state.unsure[entry.topic] = entry.clock, bool(entry.payload)
                 else:
-                    host.log.append([reader], copy(entry))
-            self._check_capacity(reader)
+                    host.log.append([cursor], copy(entry))
+            self._check_capacity(cursor)
         except BaseException:
-            host.log.close(reader)
+            host.log.close(cursor)
             raise
         finally:
             tap.close()
@@ -137,7 +137,7 @@ class SessionFetch:
             staged_after = host.vector() if has_gap or was_joining else cut.vector
             state.history.follow(collected_filters(opened.filters), staged_after, extends=False)
         return FetchedSession(
-            opened.filters, state, reader, self._in_flight, withheld, snapshot.vector, ordered_end
+            opened.filters, state, cursor, self._in_flight, withheld, snapshot.vector, ordered_end
         )
 
     def _stage(self, entry: LogEntry) -> None:
@@ -145,14 +145,14 @@ class SessionFetch:
         if self._staged_bytes <= STAGED_BYTES_MAX:
             self._staged.append(entry)
 
-    def _check_capacity(self, reader: LogReader) -> None:
-        check_room(reader)
+    def _check_capacity(self, cursor: LogCursor) -> None:
+        check_room(cursor)
         if self._staged_bytes > STAGED_BYTES_MAX:
             raise MigrationError(
                 "new messages arrive faster than the session's backlog is transferred"
             )
 
-    async def _read(self, loan: int, reader: LogReader, state: SessionState) -> int:
+    async def _read(self, loan: int, cursor: LogCursor, state: SessionState) -> int:
         """Copy the source's backlog into the log. Return the number of messages that the source withheld."""
         withheld, in_flight_max = 0, self._host.router.limits.inflight_messages_max
         while True:
@@ -162,13 +162,13 @@ class SessionFetch:
             for entry in page.entries:
                 if not _is_valid(entry):
                     raise MigrationError(f"{self._source} sends an invalid message")
-                if is_in_flight(entry) and len(self._in_flight) == reader.waiting < in_flight_max:
+                if is_in_flight(entry) and len(self._in_flight) == cursor.waiting < in_flight_max:
                     self._in_flight.append(entry)
                     entry.has_expired = False
                 if not entry.has_expired:
-                    self._host.log.append([reader], entry)
+                    self._host.log.append([cursor], entry)
             self._host.router.ingress.request_flush()
-            self._check_capacity(reader)
+            self._check_capacity(cursor)
             withheld, state.lost = withheld + page.withheld, state.lost + page.lost
             if page.is_last:
                 return withheld
@@ -197,9 +197,9 @@ class SessionFetch:
         return value is not None and (value.clock, value.origin) != version
 
 
-def check_room(reader: LogReader) -> None:
+def check_room(cursor: LogCursor) -> None:
     """Raise `MigrationError` if the log has dropped messages of an arriving backlog."""
-    if reader.lost:
+    if cursor.lost:
         raise MigrationError("the delivery log has no room for the session's messages")
 
 

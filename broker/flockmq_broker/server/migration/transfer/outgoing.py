@@ -34,8 +34,8 @@ from flockmq_broker.server.migration.wire import (
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.wire import CutRequest, OpenRequest
+    from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
-    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
 class SessionTransfer:
@@ -75,7 +75,7 @@ class SessionTransfer:
         self._tap = FilterTap(host.router, filters, self._record_seen)
         self._is_cut = False
         self._head: deque[HeadMessage] = deque()
-        self._reader: LogReader | None = None
+        self._cursor: LogCursor | None = None
         self._position = self._end = self._unread = 0
 
     async def cut(self, request: CutRequest) -> CutResponse:
@@ -90,12 +90,12 @@ class SessionTransfer:
             source.transfers += 1
             source.use_log()
             source.store()
-            state, self._reader = source.snapshot(), source.reader
+            state, self._cursor = source.snapshot(), source.cursor
         else:
-            state, self._reader = self._cut_session(source), source.session.reader
-        if self._reader is not None:
-            self._position, self._unread = self._reader.position, self._reader.waiting
-            self._end = self._reader.end
+            state, self._cursor = self._cut_session(source), source.session.cursor
+        if self._cursor is not None:
+            self._position, self._unread = self._cursor.position, self._cursor.waiting
+            self._end = self._cursor.end
         state.is_whole &= has_all and self._host.gaps() == self._gaps
         if (history := state.history) is not None:
             state.holes = [hole for hole in self._host.holes() if history.lacks(hole)]
@@ -121,8 +121,8 @@ class SessionTransfer:
         self._check(is_cut=True)
         if self._head:
             entries = self._read_head()
-        elif self._reader is not None and self._position < self._end:
-            batch = await self._reader.read(self._position, PAGE_MESSAGES, PAGE_BYTES)
+        elif self._cursor is not None and self._position < self._end:
+            batch = await self._cursor.read(self._position, PAGE_MESSAGES, PAGE_BYTES)
             self._check(is_cut=True)
             self._position = batch.position
             entries = [entry for entry in batch.entries if entry.position < self._end]
@@ -130,8 +130,8 @@ class SessionTransfer:
             for entry in () if isinstance(self._source, SessionReplica) else entries:
                 entry.clock *= bool(entry.origin)  # clear the packet id of an earlier migration
                 if entry.has_expired and self._visit is not None:  # the destination drops it
-                    reader = self._reader
-                    self._host.log.early_expiry.on_entry_dropped(reader.kind, reader.name, entry)
+                    cursor = self._cursor
+                    self._host.log.early_expiry.on_entry_dropped(cursor.kind, cursor.name, entry)
         else:
             entries = []
         is_last = not self._head and (self._position >= self._end or self._unread <= 0)

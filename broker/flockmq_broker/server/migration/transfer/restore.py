@@ -11,7 +11,7 @@ from flockmq_broker.server.clients.queues.routed_message import with_properties
 from flockmq_broker.server.clients.sessions import persistence
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.wire import RowKind
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Session:
     """Create the local session from a fetched one."""
-    state, reader, journal = fetched.state, fetched.reader, host.router.journal
+    state, cursor, journal = fetched.state, fetched.cursor, host.router.journal
     messages: dict[int, StoredMessage] = {}
     if state.is_exact:
         for packet_id in state.released:
@@ -36,7 +36,7 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
             flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # a sent message no longer expires
             field, serial = string_field(entry.topic), journal.next_serial()
             messages[entry.clock] = StoredMessage(serial, entry.clock, flags, field, content)
-        reader.advance(fetched.in_flight)
+        cursor.advance(fetched.in_flight)
     incoming = set(state.incoming if state.is_exact else ())
     stored = StoredSession(
         name,
@@ -46,10 +46,10 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
         incoming=incoming,
         expiry_s=state.standing.expiry_s,
     )
-    host.log.rename(reader, ReaderKind.CLIENT, name)
+    host.log.rename(cursor, CursorKind.CLIENT, name)
     for entry in host.reconciled.entries(state.unsure):
         if is_transferable(entry.topic):
-            host.log.append([reader], entry)
+            host.log.append([cursor], entry)
     session = persistence.adopt(host.router, stored)
     if state.standing.left_s is None:  # the old connection is still open
         session.replies.inherit(incoming)
@@ -64,7 +64,7 @@ def record_losses(
 
     What a replica may lack is no loss yet, since its owner may return with it.
     """
-    name, state, since_ms = owned.session.client_id, fetched.state, fetched.reader.since_ms
+    name, state, since_ms = owned.session.client_id, fetched.state, fetched.cursor.since_ms
     may_lack = not state.is_whole and any(
         options & QOS_MASK for options in fetched.filters.values()
     )

@@ -261,7 +261,7 @@ async def test_backlog_survives_a_restart_under_its_released_name(tmp_path):
         for n in range(5):
             await device.publish("t", b"%d" % n)
         await asyncio.sleep(0.1)
-        assert device.node.clients.log.readers["bridge", f"amqtt-{short_hash('a')} (keep)"].waiting
+        assert device.node.clients.log.cursors["bridge", f"amqtt-{short_hash('a')} (keep)"].waiting
     async with device_with(tmp_path, amqtt=table) as device:
         await asyncio.sleep(5)
         async with client_at(device, "t") as client:

@@ -43,7 +43,7 @@ class Port:
 async def port_with(folder, messages_s):
     node = await start("a", folder)
     port = Port(node.clients.router, messages_s)
-    tasks = [asyncio.create_task(port.backlog.drain(r, port.deliver)) for r in port.backlog.readers]
+    tasks = [asyncio.create_task(port.backlog.drain(r, port.deliver)) for r in port.backlog.cursors]
     try:
         yield port
     finally:

@@ -1,6 +1,6 @@
-"""Tracks the position and the backlog of a reader of the delivery log.
+"""Tracks the position and the backlog of one consumer of the delivery log.
 
-A reader knows how many entries are pending. If it finds fewer, the rest are recorded as lost to corruption.
+A cursor knows how many entries are pending. If it finds fewer, the rest are recorded as lost to corruption.
 
 All calls must come from one event loop. When the log is full, the position may be advanced during a read. No method
 raises.
@@ -15,7 +15,7 @@ import msgspec
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.storage.delivery_log.entry import LogQuery, size_of
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -27,16 +27,16 @@ logger = get_logger(__name__)
 
 T = TypeVar("T")
 
-READER: Final = "reader "
-"""Prefix of the metadata keys of stored readers, which continue with the reader's kind and name."""
+CURSOR: Final = "reader "
+"""Prefix of the metadata keys of stored cursors, which continue with the cursor's kind and name."""
 NOTES: Final = "notes "
-"""Prefix of the metadata keys of notes: data that a reader's owner stores with the reader."""
+"""Prefix of the metadata keys of notes: data that a cursor's owner stores with the cursor."""
 MESSAGES_AT_ONCE: Final = 1000
 BYTES_AT_ONCE: Final = 1024 * 1024
 
 
-class StoredReader(msgspec.Struct, array_like=True):
-    """The stored form of a reader."""
+class StoredCursor(msgspec.Struct, array_like=True):
+    """The stored form of a cursor."""
 
     slot: int
     position: int
@@ -46,24 +46,27 @@ class StoredReader(msgspec.Struct, array_like=True):
     keep_s: float = 0.0
 
 
-class LogReader:
-    """Reads the entries of one slot.
+class LogCursor:
+    """The position of one consumer in the log, such as a session or a bridge, and the entries that wait for it.
+
+    The log stores each message once. An entry names the slots of the cursors that it is for, and a cursor reads only
+    the entries with its slot.
 
     Args:
-        kind: The kind of reader.
-        name: The reader's name, unique within its kind.
-        stored: The reader's initial state.
+        kind: The kind of cursor.
+        name: The cursor's name, unique within its kind.
+        stored: The cursor's initial state.
         entries: The log's entries.
         lose: Records a loss. Called with kind, name, number of messages, their first and last time, and the cause.
     """
 
     def __init__(
         self,
-        kind: ReaderKind,
+        kind: CursorKind,
         name: str,
-        stored: StoredReader,
+        stored: StoredCursor,
         entries: LogEntries,
-        lose: Callable[[ReaderKind, str, int, tuple[int, int], LossCause], None],
+        lose: Callable[[CursorKind, str, int, tuple[int, int], LossCause], None],
     ) -> None:
         self.kind, self.name = kind, name
         self.slot = stored.slot
@@ -73,18 +76,18 @@ class LogReader:
         self.since_ms = stored.since_ms
         """When the oldest pending entry, or its predecessor, was logged."""
         self.keep_s = stored.keep_s
-        """How long entries are kept for this reader; 0: as long as there is space."""
+        """How long entries are kept for this cursor; 0: as long as there is space."""
         self.is_stored = True
-        """Whether the reader survives a restart."""
+        """Whether the cursor survives a restart."""
         self.is_used = False
-        """Whether the reader was opened since the start."""
+        """Whether the cursor was opened since the start."""
         self.stored_waiting = stored.waiting
         self.lost = 0
         """Number of messages lost since the start."""
         self.filters: tuple[str, ...] = ()
-        """The topic filters of a reader that is not a session's backlog."""
+        """The topic filters of a cursor that is not a session's backlog."""
         self.wants: Callable[[str, int, int], bool] = lambda *_: True
-        """Decides whether to log a message that matches the reader's filters, given topic, QoS and bridge mark."""
+        """Decides whether to log a message that matches the cursor's filters, given topic, QoS and bridge mark."""
         self.allows_batching = False
         """Whether new entries may be batched until later in the turn; see `DeliveryLog.append`."""
         self.offer_logged: Callable[[list[LogEntry]], bool] = lambda _: False
@@ -95,11 +98,11 @@ class LogReader:
         self.on_lost: Callable[[int, LossCause], None] = lambda *_: None
         """Called when messages are lost, with the time of the last of them and the cause."""
         self.notes = b""
-        """The encoded data that the owner has stored with this reader."""
+        """The encoded data that the owner has stored with this cursor."""
         self._entries = entries
         self._lose = lose
         self.end = entries.end
-        """A position after the reader's last entry."""
+        """A position after the cursor's last entry."""
         self._logged: asyncio.Event | None = None
 
     async def read(
@@ -141,7 +144,7 @@ class LogReader:
             self._logged = None
 
     def read_notes(self, kind: type[T]) -> T | None:
-        """Return the value that the owner stored with this reader; None if there is none, or it is corrupt."""
+        """Return the value that the owner stored with this cursor; None if there is none, or it is corrupt."""
         try:
             return msgspec.msgpack.decode(self.notes, type=kind) if self.notes else None
         except ValueError:
@@ -151,14 +154,14 @@ class LogReader:
             return None
 
     def store_notes(self, notes: object) -> None:
-        """Store a value for the reader's owner in this turn's commit. An empty value takes no space."""
+        """Store a value for the cursor's owner in this turn's commit. An empty value takes no space."""
         encoded = msgspec.msgpack.encode(notes) if notes else b""
         if encoded != self.notes:
             self.notes = encoded
             self._entries.set_value(f"{NOTES}{self.kind} {self.name}", encoded or None)
 
     def advance(self, entries: Sequence[LogEntry]) -> int:
-        """Mark the reader's oldest entries as done, and return how many of them were still pending."""
+        """Mark the cursor's oldest entries as done, and return how many of them were still pending."""
         done = entries
         if done and done[0].position < self.position:
             done = [entry for entry in entries if entry.position >= self.position]
@@ -232,22 +235,22 @@ class LogReader:
         self.end = entries[-1].position + 1
 
     def store(self) -> None:
-        """Store the reader's state in this turn's commit."""
+        """Store the cursor's state in this turn's commit."""
         if self.is_stored:
             self.stored_waiting = self.waiting
             keep_s = self.keep_s or 0  # one byte instead of nine
-            state = StoredReader(self.slot, self.position, self.waiting, self.since_ms, keep_s)
+            state = StoredCursor(self.slot, self.position, self.waiting, self.since_ms, keep_s)
             self._entries.set_value(self._key, msgspec.msgpack.encode(state))
 
-    def rename(self, kind: ReaderKind, name: str) -> None:
-        """Store the reader under another name."""
+    def rename(self, kind: CursorKind, name: str) -> None:
+        """Store the cursor under another name."""
         if self.is_stored:
             self._entries.set_value(self._key, None)
         self.kind, self.name, self.is_stored = kind, name, True
         self.store()
 
     def forget(self) -> None:
-        """Delete the reader's stored state, and discard its backlog."""
+        """Delete the cursor's stored state, and discard its backlog."""
         if self.is_stored:
             self._entries.set_value(self._key, None)
             self.store_notes(None)
@@ -256,7 +259,7 @@ class LogReader:
 
     @property
     def _key(self) -> str:
-        return f"{READER}{self.kind} {self.name}"
+        return f"{CURSOR}{self.kind} {self.name}"
 
     def _move(self, position: int, messages: int, size_bytes: int, at_ms: int) -> None:
         self.position = position
