@@ -45,7 +45,7 @@ control lane does not: it has only retained values, which a replaced board has s
 def known_start(state: MeshState, peer: Peer) -> int:
     """Return the incarnation below which a neighbour's bundles would be dropped, for the hello to that neighbour.
 
-    The replay guard also counts a start that has only said hello. The hello on this link is not from a lost start.
+    The replay check also counts a start that has only said hello. The hello on this link is not from a lost start.
     """
     heard = state.origin_clocks.incarnation(peer.name)
     if peer.hello is not None and peer.hello.incarnation == heard:

@@ -67,7 +67,7 @@ class KnownWills(Protocol):
     """The mesh's knowledge of published wills, and of the retained values that they replace."""
 
     @property
-    def guarded_topics(self) -> Counter[str]:
+    def watched_topics(self) -> Counter[str]:
         """The topics for which `EmbeddedBroker.on_replaced` is called, with reference counts.
 
         That method is also called if another device's will replaces a value that this device has published.

@@ -1,4 +1,4 @@
-"""`ValueReplaced` events: what a device knows of a guarded topic's value when another device replaces it."""
+"""`ValueReplaced` events: what a device knows of a watched topic's value when another device replaces it."""
 
 import pytest
 
@@ -14,7 +14,7 @@ EXPIRES_IN_20_S = b"\x02\0\0\0\x14"
 @pytest.fixture
 def graph():
     graph = Graph({"a": "a", "b": "b"}, [("a", "b")])
-    graph.meshes["a"].wills.guarded_topics["t"] += 1
+    graph.meshes["a"].wills.watched_topics["t"] += 1
     return graph
 
 

@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.spread.tree import BroadcastTrees
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
 
@@ -100,12 +100,12 @@ class ControlHandler:
     __slots__ = (
         "_attachments",
         "_former_clocks",
-        "_guard",
         "_intake",
         "_muting",
         "_reconciler",
         "_state",
         "_tree",
+        "_validator",
         "neighbour_clocks",
     )
 
@@ -114,14 +114,14 @@ class ControlHandler:
         state: MeshState,
         intake: BundleIntake,
         tree: BroadcastTrees,
-        guard: BundleGuard,
+        validator: BundleValidator,
         reconciler: Reconciler,
         muting: Muting,
         attachments: Attachments,
     ) -> None:
         self._attachments = attachments
         self._muting = muting
-        self._guard = guard
+        self._validator = validator
         self.neighbour_clocks = RecentClocks(NEIGHBOUR_CLOCKS_MAX)
         self._former_clocks = RecentClocks(FORMER_CLOCKS_MAX)
         self._state = state
@@ -303,7 +303,7 @@ class ControlHandler:
             raise InvalidFrameError("hello with clock or incarnation out of range")
         self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
         self.neighbour_clocks.note(hello.clock, now_ns)
-        self._guard.on_hello(hello, now_ns)
+        self._validator.on_hello(hello, now_ns)
         is_present_start = state.has_linked and hello.known == state.origin.incarnation
         check_incarnation(state, hello)
         if not hello.is_program and state.write_times.seal(state.changes):

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.spread.unicast import Unicast
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
 
 
 class RecordDispatcher:
@@ -31,10 +31,10 @@ class RecordDispatcher:
         intake: BundleIntake,
         unicast: Unicast,
         control_handler: ControlHandler,
-        guard: BundleGuard,
+        validator: BundleValidator,
     ) -> None:
         self._state, self._name_search, self._intake = state, name_search, intake
-        self._unicast, self._control_handler, self._guard = unicast, control_handler, guard
+        self._unicast, self._control_handler, self._validator = unicast, control_handler, validator
 
     def dispatch(self, peer: Peer, kind: int, body: bytes, now_ns: int) -> None:
         """Unwrap a record, and pass it to its handler.
@@ -87,7 +87,7 @@ class RecordDispatcher:
         elif kind == frame.SKIP:
             self._intake.receive_skip(peer, body, now_ns)
         elif kind == frame.PREVIEW:
-            previews.receive(self._state, self._guard, peer, body, sent_ns, now_ns)
+            previews.receive(self._state, self._validator, peer, body, sent_ns, now_ns)
         elif kind == frame.CERTIFICATES:
             self._receive_certificates(peer, body, now_ns)
         else:
@@ -108,7 +108,7 @@ class RecordDispatcher:
                     self._intake.receive_skip(sender, parked.data, now_ns)
                 elif parked.kind == frame.PREVIEW:
                     previews.receive(
-                        self._state, self._guard, sender, parked.data, parked.since_ns, now_ns
+                        self._state, self._validator, sender, parked.data, parked.since_ns, now_ns
                     )
                 elif parked.kind == frame.PROOFS:
                     self._control_handler.handle(sender, parked.kind, parked.data, now_ns)

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.spread.newest_events import EventBundle
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.bundle import Header, Message, Position
 
 SHORT_BACKLOG_BUNDLES: Final = 128
@@ -159,7 +159,7 @@ def _queue(state: MeshState, peer: Peer, origin: str, bundles: list[EventBundle]
 
 
 def receive(
-    state: MeshState, guard: BundleGuard, peer: Peer, data: bytes, sent_ns: int, now_ns: int
+    state: MeshState, validator: BundleValidator, peer: Peer, data: bytes, sent_ns: int, now_ns: int
 ) -> None:
     """Process a PREVIEW record, whose remaining lifetime counts from `sent_ns`. It is checked like any bundle.
 
@@ -170,13 +170,13 @@ def receive(
     header, head, body, remaining_ms, _ = frame.decode_bundle(record)
     if header.lane != EVENTS_LANE or not header.lifetime_ms:
         raise InvalidFrameError("preview without obstacle events")
-    if guard.find_fault(peer, frame.PREVIEW, data, header, head, body, sent_ns):
+    if validator.find_fault(peer, frame.PREVIEW, data, header, head, body, sent_ns):
         return
     peer.last_resend_ns = now_ns
-    if not body or guard.is_expired(header, remaining_ms, now_ns):
+    if not body or validator.is_expired(header, remaining_ms, now_ns):
         return
     try:
-        events = guard.permitted(header, decode_body(header, body))
+        events = validator.permitted(header, decode_body(header, body))
     except InvalidBundleError as error:
         raise InvalidFrameError(str(error)) from None
     stored = EncodedBundle(header, head, body, sent_ns + remaining_ms * MS, RESENT)

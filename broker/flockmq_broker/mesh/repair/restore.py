@@ -48,12 +48,16 @@ if TYPE_CHECKING:
     )
     from flockmq_broker.mesh.spread.delivery import BundleDelivery
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.bundle import Header, Message, Stream
 
 
 def restore(
-    state: MeshState, guard: BundleGuard, restored: RestoredState, changes: MeshChanges, now_ns: int
+    state: MeshState,
+    validator: BundleValidator,
+    restored: RestoredState,
+    changes: MeshChanges,
+    now_ns: int,
 ) -> None:
     """Fill a new mesh with the stored state, and resume its clock. `changes` begin its first commit."""
     step_ms = state.clock.resume(
@@ -76,13 +80,13 @@ def restore(
         if state.authenticator is not None and not state.authenticator.may_publish(
             entry.origin, topic, entry.payload, entry.rank
         ):
-            # The guard is not asked, since it would report the origin for a message that nobody has just sent.
+            # The validator is not asked, since it would report the origin for a message that nobody has just sent.
             state.counters["stored_values_dropped"] += 1
             state.changes.retain(topic, None)
             continue
         proof = restored.proofs.get(topic)
         # An earlier release may have stored a value that is deleted or void.
-        is_gone = guard.is_deleted(topic, entry) or guard.is_void(topic, entry, proof)
+        is_gone = validator.is_deleted(topic, entry) or validator.is_void(topic, entry, proof)
         if is_gone or not state.retained.merge(topic, entry):
             state.changes.retain(topic, None)
         elif entry.payload:
@@ -105,12 +109,12 @@ def restore(
     streams = {_restore_skip(state, skip, names) for skip in restored.skips}
     for position, events in sorted(restored.newest_events.items()):
         state.newest_events.on_disk[position] = len(events.topics)
-        _restore_events(state, guard, events, step_ms, now_ns)
+        _restore_events(state, validator, events, step_ms, now_ns)
     for own in complete:
         expires = restored.own_expiries.get((own.lane, *own.position))
-        streams.add(_restore_own(state, guard, own, expires, step_ms, now_ns))
+        streams.add(_restore_own(state, validator, own, expires, step_ms, now_ns))
     streams |= {
-        _restore_relayed(state, guard, relayed, step_ms, now_ns) for relayed in restored.relayed
+        _restore_relayed(state, validator, relayed, step_ms, now_ns) for relayed in restored.relayed
     }
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_low_water_mark(stream)
@@ -155,7 +159,7 @@ def _is_tag_refused(state: MeshState, header: Header, head: bytes, body: bytes) 
 
 def _add_to_log(
     state: MeshState,
-    guard: BundleGuard,
+    validator: BundleValidator,
     stored: EncodedBundle,
     messages: list[Message],
     now_ns: int,
@@ -167,11 +171,11 @@ def _add_to_log(
     if stored.body and messages:
         state.note_values(stored.header, messages)
         if stored.header.lane == EVENTS_LANE:
-            state.newest_events.add(stored, guard.permitted(stored.header, messages))
+            state.newest_events.add(stored, validator.permitted(stored.header, messages))
 
 
 def _restore_relayed(
-    state: MeshState, guard: BundleGuard, relayed: RelayedBundle, step_ms: int, now_ns: int
+    state: MeshState, validator: BundleValidator, relayed: RelayedBundle, step_ms: int, now_ns: int
 ) -> Stream | None:
     """Put a stored bundle of another device back into the log. Return its stream, or None if it is unusable."""
     try:
@@ -191,39 +195,43 @@ def _restore_relayed(
     if stream is None or stream.knows(header.position) or header.position > stream.position:
         return None  # the bundle was waiting behind a gap, and is fetched again when the gap is repaired
     stream.accept(stored)
-    _add_to_log(state, guard, stored, messages, now_ns)
+    _add_to_log(state, validator, stored, messages, now_ns)
     return header.stream
 
 
 def _restore_own(
     state: MeshState,
-    guard: BundleGuard,
+    validator: BundleValidator,
     own: OwnBundle,
     expires: int | None,
     step_ms: int,
     now_ns: int,
 ) -> Stream | None:
     """Put a stored bundle of this device back into the log. Return its stream, or None if it is unusable."""
-    if (decoded := _decode_own(state, guard, own.head, own.body, expires, step_ms, now_ns)) is None:
+    if (
+        decoded := _decode_own(state, validator, own.head, own.body, expires, step_ms, now_ns)
+    ) is None:
         return None
     stored, messages = decoded
     if stored.stream not in state.reliable_streams:
         state.start_stream(stored.stream, stored.position)
-    _add_to_log(state, guard, stored, messages, now_ns)
+    _add_to_log(state, validator, stored, messages, now_ns)
     state.reliable_streams[stored.stream].accept(stored)
     return stored.stream
 
 
 def _restore_events(
-    state: MeshState, guard: BundleGuard, events: StoredEvents, step_ms: int, now_ns: int
+    state: MeshState, validator: BundleValidator, events: StoredEvents, step_ms: int, now_ns: int
 ) -> None:
     """Put a stored bundle of this device back into the table of newest obstacle events, but not into the log."""
-    decoded = _decode_own(state, guard, events.head, events.body, events.expires, step_ms, now_ns)
+    decoded = _decode_own(
+        state, validator, events.head, events.body, events.expires, step_ms, now_ns
+    )
     if decoded is not None:
         (stored, messages), topics = decoded, set(events.topics)
         newest = [
             message
-            for message in guard.permitted(stored.header, messages)
+            for message in validator.permitted(stored.header, messages)
             if message.topic in topics
         ]
         state.newest_events.add(stored, newest)
@@ -231,7 +239,7 @@ def _restore_events(
 
 def _decode_own(
     state: MeshState,
-    guard: BundleGuard,
+    validator: BundleValidator,
     head: bytes,
     stored_body: bytes,
     expires: int | None,
@@ -255,7 +263,7 @@ def _decode_own(
             return None
     elif authenticator is not None and not authenticator.is_current(header):
         if body and not header.tag_kind:
-            header, body = _without_forbidden(guard, header, body)
+            header, body = _without_forbidden(validator, header, body)
         header, head = with_tag(header, body or stored_body, authenticator)
     expires_ns = None if body else now_ns
     if header.lifetime_ms and body:
@@ -266,9 +274,11 @@ def _decode_own(
     return EncodedBundle(header, head, body, expires_ns, 0), messages
 
 
-def _without_forbidden(guard: BundleGuard, header: Header, body: bytes) -> tuple[Header, bytes]:
+def _without_forbidden(
+    validator: BundleValidator, header: Header, body: bytes
+) -> tuple[Header, bytes]:
     """Remove what this device may not sign from a bundle that predates its identity. An emptied bundle expires."""
-    messages = guard.permitted(header, decode_body(header, body))
+    messages = validator.permitted(header, decode_body(header, body))
     if len(messages) == header.messages:
         return header, body
     if not messages:
@@ -287,14 +297,16 @@ class HistoryLoader:
     Args:
         state: The mesh's state, with its log restored.
         delivery: Delivers the messages.
-        guard: Checks the permissions of the origins.
+        validator: Checks the permissions of the origins.
     """
 
-    __slots__ = ("_bundles", "_delivery", "_guard", "pending")
+    __slots__ = ("_bundles", "_delivery", "_validator", "pending")
 
-    def __init__(self, state: MeshState, delivery: BundleDelivery, guard: BundleGuard) -> None:
+    def __init__(
+        self, state: MeshState, delivery: BundleDelivery, validator: BundleValidator
+    ) -> None:
         self._delivery = delivery
-        self._guard = guard
+        self._validator = validator
         self._bundles = state.log.all()
         self.pending = len(state.log) > 0
         """Whether messages remain, for this turn or a later one."""
@@ -312,5 +324,5 @@ class HistoryLoader:
                 if is_hidden(messages[0]):
                     continue  # retained values are stored whole; other large messages are not restored
                 left -= len(messages)
-                stored.messages = self._guard.permitted(stored.header, messages)
+                stored.messages = self._validator.permitted(stored.header, messages)
                 self._delivery.deliver_bundle(stored, now_ns, rebuild=True)

@@ -23,7 +23,7 @@ from flockmq_broker.mesh.wire.pieces import (
 if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.bundle import (
         Message,
     )
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 class RetainedMerger:
     """Applies retained messages to the map, and says which of them subscribers should get."""
 
-    __slots__ = ("_backdated", "_expected", "_guard", "_state", "wills")
+    __slots__ = ("_backdated", "_expected", "_state", "_validator", "wills")
 
-    def __init__(self, state: MeshState, guard: BundleGuard) -> None:
+    def __init__(self, state: MeshState, validator: BundleValidator) -> None:
         self._state = state
-        self._guard = guard
+        self._validator = validator
         self.wills = PublishedWills(state)
         self._backdated = 0
         """The number of backdated stamps that this device has issued."""
@@ -62,12 +62,12 @@ class RetainedMerger:
         """
         state, entry = self._state, entry_of(origin, message)
         is_in_doubt = is_late and self._may_be_deleted(message.topic, entry)
-        if is_in_doubt or self._guard.is_deleted(message.topic, entry):
+        if is_in_doubt or self._validator.is_deleted(message.topic, entry):
             state.counters["retained_too_old"] += 1
             return False
         is_known, replaced = False, None
         if origin != state.device and (
-            message.clock & WILL_MARK or message.topic in self.wills.guarded_topics
+            message.clock & WILL_MARK or message.topic in self.wills.watched_topics
         ):
             is_known = is_copy(state.retained.get(message.topic), entry)
             replaced = self.wills.replaced(message)

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.pieces import Piece
 
 
@@ -80,19 +80,21 @@ class MissingValues:
         "_asked_device",
         "_clock",
         "_due_ns",
-        "_guard",
         "_merger",
         "_pause_ms",
         "_pieces",
         "_refused",
         "_state",
         "_tries",
+        "_validator",
     )
 
-    def __init__(self, state: MeshState, merger: RetainedMerger, guard: BundleGuard) -> None:
+    def __init__(
+        self, state: MeshState, merger: RetainedMerger, validator: BundleValidator
+    ) -> None:
         self._state = state
         self._merger = merger
-        self._guard = guard
+        self._validator = validator
         self._asked_device = ""
         """The device that was asked last."""
         self._refused: set[str] = set()
@@ -184,7 +186,7 @@ class MissingValues:
             value.clock,
         ):
             return False
-        if not self._is_proven(value) or not self._guard.may_publish(
+        if not self._is_proven(value) or not self._validator.may_publish(
             placeholder.origin, topic, value.payload, value.rank
         ):
             return False

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
 
 _WAIT_NS: Final = TOMBSTONES_PAUSE_MS * MS
 """How long to wait for evidence that an old value was deleted, after asking the fleet and after the latest answer."""
@@ -84,18 +84,20 @@ class OldValues:
         "_answered_ns",
         "_answers",
         "_due",
-        "_guard",
         "_merger",
         "_questions",
         "_send_after_ns",
         "_state",
+        "_validator",
         "_wanted",
     )
 
-    def __init__(self, state: MeshState, merger: RetainedMerger, guard: BundleGuard) -> None:
+    def __init__(
+        self, state: MeshState, merger: RetainedMerger, validator: BundleValidator
+    ) -> None:
         self._state = state
         self._merger = merger
-        self._guard = guard
+        self._validator = validator
         self._questions: dict[str, None] = {}
         self._wanted: set[str] = set()
         """The queued topics for which the next inquiry also asks the origin to republish its value."""
@@ -181,7 +183,7 @@ class OldValues:
     def _earlier_origin(self, topic: str, entry: RetainedEntry) -> Peer | None:
         """Return a value's origin if it is a neighbour of release 0.7.0 or earlier, which republishes on request."""
         peer = self._state.peers.get(entry.origin)
-        if peer is None or not entry.payload or self._guard.has_revoked_proof(topic):
+        if peer is None or not entry.payload or self._validator.has_revoked_proof(topic):
             return None
         return peer if peer.exchange.may_drop(entry.clock) else None
 
@@ -191,7 +193,7 @@ class OldValues:
             bool(entry.payload)
             and state.known_since <= state.retained.horizon
             and (entry.origin == state.device or is_large(entry.payload))
-            and not self._guard.has_revoked_proof(topic)
+            and not self._validator.has_revoked_proof(topic)
             and (
                 authenticator is None
                 or authenticator.may_publish(state.device, topic, entry.payload, entry.rank)

@@ -18,8 +18,8 @@ deleted, the neighbour answers with the compacted tombstone (`tombstone_exchange
 
 A dishonest neighbour can cause at most RECONCILE_WORK_MAX steps of work in each time window. Where values need a proof
 (`Authenticator.needs_proof`), it can only send values that their origins have published. It can forge other values, in
-the name of devices that may publish them. Compacted tombstones have no proofs; `BundleGuard.is_deleted` limits what a
-forged one can delete.
+the name of devices that may publish them. Compacted tombstones have no proofs; `BundleValidator.is_deleted` limits what
+a forged one can delete.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.ranges import Range
     from flockmq_broker.mesh.retained.retained_map import Row, Version
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.bundle import Message
     from flockmq_broker.mesh.wire.control import Digest, EntryRow
     from flockmq_broker.mesh.wire.tags import Authenticator
@@ -93,20 +93,22 @@ class Reconciler:
 
     __slots__ = (
         "_fetch_paused_until_ns",
-        "_guard",
         "_merger",
         "_old_values",
         "_policy",
         "_state",
+        "_validator",
         "fetches_compacted",
     )
 
-    def __init__(self, state: MeshState, merger: RetainedMerger, guard: BundleGuard) -> None:
-        self._guard = guard
+    def __init__(
+        self, state: MeshState, merger: RetainedMerger, validator: BundleValidator
+    ) -> None:
+        self._validator = validator
         self._state = state
         self._merger = merger
         self._policy = state.authenticator.policy if state.authenticator is not None else None
-        self._old_values = OldValues(state, merger, guard)
+        self._old_values = OldValues(state, merger, validator)
         self.fetches_compacted = True
         self._fetch_paused_until_ns = 0
         """Until when no compacted tombstones are requested, because a neighbour is sending some."""
@@ -177,8 +179,8 @@ class Reconciler:
     def _drop_untrusted(self, authenticator: Authenticator) -> None:
         """Drop the values that their origins may no longer publish, for instance because a signer was revoked."""
         for topic, entry in list(self._state.retained.items()):
-            is_void = self._guard.is_void(topic, entry, self._state.retained.proof(topic))
-            # The guard would report the origin for a message that nobody has just sent.
+            is_void = self._validator.is_void(topic, entry, self._state.retained.proof(topic))
+            # The validator would report the origin for a message that nobody has just sent.
             if is_void or not authenticator.may_publish(
                 entry.origin, topic, entry.payload, entry.rank
             ):
@@ -273,7 +275,7 @@ class Reconciler:
             if authenticator is not None and authenticator.needs_proof(topic):
                 state.counters["retained_unproven"] += 1
                 continue
-            if not self._guard.may_publish(origin, topic, payload, rank):
+            if not self._validator.may_publish(origin, topic, payload, rank):
                 continue
             entry = RetainedEntry(rank, clock, origin, payload, qos, properties.get(topic, b""))
             message = retained_message(topic, entry)
@@ -292,7 +294,7 @@ class Reconciler:
             if (
                 header.to
                 or header.lifetime_ms
-                or not self._guard.requires_signature(header.lane)
+                or not self._validator.requires_signature(header.lane)
                 or not body
             ):
                 raise InvalidFrameError("bundle that cannot prove a retained value")
@@ -302,7 +304,7 @@ class Reconciler:
         matching = [message for message in messages if message.retained and message.topic == topic]
         if not matching:
             raise InvalidFrameError("proof without the retained value")
-        message, origin, guard = matching[-1], header.origin, self._guard
+        message, origin, validator = matching[-1], header.origin, self._validator
         version = (message.rank, message.clock, origin)
         current, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
         is_known = current is not None and (current.version, proof is not None) >= (version, True)
@@ -312,17 +314,17 @@ class Reconciler:
             return
         record = Proofs([(topic, head, body)], [] if left_ms is None else [left_ms])
         record_body = encode_control_body(record)
-        if guard.find_fault(peer, frame.PROOFS, record_body, header, head, body, now_ns):
+        if validator.find_fault(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
-        if guard.is_void(topic, entry_of(origin, message), Proof(head, body)):
+        if validator.is_void(topic, entry_of(origin, message), Proof(head, body)):
             return
-        if guard.is_too_late(header, message):
+        if validator.is_too_late(header, message):
             # A writer exceeds the stamp of the value that it replaces, or the holders of that value would keep it.
-            if current is not None and guard.is_own_successor(message, current):
+            if current is not None and validator.is_own_successor(message, current):
                 restamp_above(self._state, topic, current, message.clock, now_ns)
             return
         published_ns = proven_published_ns(self._state, message, left_ms, now_ns)
-        if published_ns is not None and guard.may_publish(
+        if published_ns is not None and validator.may_publish(
             origin, topic, message.payload, message.rank
         ):
             stored = EncodedBundle(header, head, body, None, RESENT)
@@ -357,7 +359,7 @@ class Reconciler:
             elif not state.has_expired(message, published_ns, now_ns):
                 state.deliver(origin, 0, [message], published_ns=published_ns)
             self._forward(peer, topic, clock)
-        elif self._guard.is_deleted(topic, entry_of(origin, message)):
+        elif self._validator.is_deleted(topic, entry_of(origin, message)):
             peer.exchange.compacted.answer(text_hash(topic))
         elif before is not None and before.clock > clock:
             state.recall.on_older(peer.name, topic, entry_of(origin, message))
@@ -441,7 +443,7 @@ class Reconciler:
             state.retained.compacted.add(tombstone)
             topic = state.retained.find(tombstone[1]) or ""
             entry = state.retained.get(topic)
-            if entry is not None and self._guard.is_deleted(topic, entry):
+            if entry is not None and self._validator.is_deleted(topic, entry):
                 self._drop(topic, entry)
                 for other in state.peers.values():
                     other.digest_due = True

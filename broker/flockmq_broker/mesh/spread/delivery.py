@@ -41,19 +41,19 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
 
 
 class BundleDelivery:
     """Selects the messages of a bundle that are still current, and adds them to the mesh's events."""
 
-    __slots__ = ("_guard", "_merger", "_muting", "_state")
+    __slots__ = ("_merger", "_muting", "_state", "_validator")
 
     def __init__(
-        self, state: MeshState, guard: BundleGuard, merger: RetainedMerger, muting: Muting
+        self, state: MeshState, validator: BundleValidator, merger: RetainedMerger, muting: Muting
     ) -> None:
         self._state = state
-        self._guard = guard
+        self._validator = validator
         self._merger = merger
         self._muting = muting
 
@@ -61,7 +61,7 @@ class BundleDelivery:
         self, stored: EncodedBundle, now_ns: int, *, rebuild: bool = False, fills_gap: bool = False
     ) -> None:
         """Deliver the messages of a bundle that have neither expired nor been superseded."""
-        state, header, guard = self._state, stored.header, self._guard
+        state, header, validator = self._state, stored.header, self._validator
         messages, stored.messages = stored.messages, None
         remaining_ms = NO_EXPIRY if stored.expires_ns is None else stored.remaining_ms(now_ns)
         if not stored.body or not remaining_ms:
@@ -71,7 +71,7 @@ class BundleDelivery:
             state.counters["forgotten_bundles"] += 1
             return
         if messages is None:
-            messages = guard.permitted(header, decode_body(header, stored.body))
+            messages = validator.permitted(header, decode_body(header, stored.body))
         if stored.is_hidden and messages:
             self._receive_internal(
                 stored, messages[0], now_ns, rebuild=rebuild, fills_gap=fills_gap
@@ -79,8 +79,8 @@ class BundleDelivery:
             return
         if header.lane == EVENTS_LANE:
             state.newest_events.add(stored, messages)
-        if guard.checks and header.lane & RELIABLE:
-            rebuild = rebuild or guard.predates_join(header, now_ns)
+        if validator.checks and header.lane & RELIABLE:
+            rebuild = rebuild or validator.predates_join(header, now_ns)
         flags, by_will = 0, False
         for message in messages:
             flags |= message.flags
@@ -124,16 +124,22 @@ class BundleDelivery:
         Raises:
             InvalidFrameError: The tag or the body is invalid.
         """
-        guard, header, remaining_ms = self._guard, stored.header, stored.remaining_ms(now_ns)
+        validator, header, remaining_ms = (
+            self._validator,
+            stored.header,
+            stored.remaining_ms(now_ns),
+        )
         stream = self._state.best_effort_streams.get(stored.stream)
         if not remaining_ms or (stream is not None and stream.incarnation > header.incarnation):
             return
-        if not guard.has_valid_tag(header, stored.head, stored.body):
+        if not validator.has_valid_tag(header, stored.head, stored.body):
             raise InvalidFrameError("bundle with an invalid tag")
-        if guard.is_expired(header, remaining_ms, now_ns) or guard.is_replayed(header, now_ns):
+        if validator.is_expired(header, remaining_ms, now_ns) or validator.is_replayed(
+            header, now_ns
+        ):
             return
         try:
-            messages = guard.permitted(header, decode_body(header, stored.body))
+            messages = validator.permitted(header, decode_body(header, stored.body))
         except InvalidBundleError as error:
             raise InvalidFrameError(str(error)) from None
         stored.messages = [
@@ -208,8 +214,8 @@ class BundleDelivery:
             large = join_in_order(state, header, message.payload, now_ns)
         if large is None:
             return
-        if not self._guard.permitted(header, [large]):
-            self._guard.count_refused(header.origin, large.topic)
+        if not self._validator.permitted(header, [large]):
+            self._validator.count_refused(header.origin, large.topic)
             return
         published_ns = bundle_published_ns(stored) + PIECE_AGE_MS * MS
         if large.retained:
@@ -225,7 +231,7 @@ class BundleDelivery:
                 header.origin,
                 header.incarnation,
                 [large],
-                rebuild=rebuild or self._guard.predates_join(header, now_ns),
+                rebuild=rebuild or self._validator.predates_join(header, now_ns),
                 published_ns=published_ns if large.lifetime_ms else 0,
                 late=stored.hops == RESENT,
                 header=header,

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.missing_values import MissingValues
     from flockmq_broker.mesh.spread.unicast_in_flight import Flight
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.bundle import UnicastId
 
 
@@ -70,19 +70,19 @@ def check_unicast(to: str, lifetime_ms: int, *, retained: bool) -> None:
 class Unicast:
     """Sends, relays and receives unicast bundles."""
 
-    __slots__ = ("_guard", "_missing_values", "_name_search", "_state")
+    __slots__ = ("_missing_values", "_name_search", "_state", "_validator")
 
     def __init__(
         self,
         state: MeshState,
-        guard: BundleGuard,
+        validator: BundleValidator,
         name_search: NameSearch,
         missing_values: MissingValues,
     ) -> None:
         self._missing_values = missing_values
         self._name_search = name_search
         self._state = state
-        self._guard = guard
+        self._validator = validator
 
     # Origin.
 
@@ -198,10 +198,10 @@ class Unicast:
         header, head, body, remaining_ms, hops = frame.decode_bundle(data, frame.UNICAST)
         if not 0 < header.lifetime_ms <= UNICAST_LIFETIME_MAX_MS:
             raise InvalidFrameError("unicast without a lifetime, or with one over the limit")
-        guard = self._guard
-        if guard.find_fault(peer, frame.UNICAST, data, header, head, body, now_ns):
+        validator = self._validator
+        if validator.find_fault(peer, frame.UNICAST, data, header, head, body, now_ns):
             return
-        if guard.is_expired(header, remaining_ms, now_ns):
+        if validator.is_expired(header, remaining_ms, now_ns):
             remaining_ms, body = 0, b""
         stored = EncodedBundle(header, head, body, now_ns + remaining_ms * MS, hops + 1)
         if header.sequence >= BOOT_MIN and not header.body_bytes:
@@ -248,7 +248,7 @@ class Unicast:
             raise InvalidFrameError(str(error)) from None
         if any(message.retained for message in messages):
             raise InvalidFrameError("retained message in a unicast bundle")
-        messages = self._guard.check_permissions(peer, header, messages, now_ns)
+        messages = self._validator.check_permissions(peer, header, messages, now_ns)
         for message in messages:
             if message.topic == PIECES_TOPIC:
                 self._missing_values.receive(header.origin, message, now_ns)

@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 class PublishedWills:
     """The wills that one device has published or received."""
 
-    __slots__ = ("_state", "guarded_topics")
+    __slots__ = ("_state", "watched_topics")
 
     def __init__(self, state: MeshState) -> None:
         self._state = state
-        self.guarded_topics: Counter[str] = Counter()
+        self.watched_topics: Counter[str] = Counter()
         """Topics for which `ValueReplaced` is reported, with a reference count. The driver maintains them."""
 
     def published(self, topic_hash: int) -> int:
@@ -79,7 +79,7 @@ class PublishedWills:
         former = state.retained.get(topic)
         by_will = is_will(message.clock)
         is_overruled = by_will and former is not None and former.origin == state.device
-        if topic in state.retained.missing or not (topic in self.guarded_topics or is_overruled):
+        if topic in state.retained.missing or not (topic in self.watched_topics or is_overruled):
             return None
         expires_ns = state.retained.expires_ns(topic)
         return ValueReplaced(topic, message.payload, former, expires_ns, by_will)

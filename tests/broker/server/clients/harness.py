@@ -28,7 +28,7 @@ class NoWills:
     """What a node knows about wills that is alone."""
 
     def __init__(self) -> None:
-        self.guarded_topics = Counter()
+        self.watched_topics = Counter()
 
     def published(self, topic_hash) -> int:
         return 0

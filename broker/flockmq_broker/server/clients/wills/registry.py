@@ -475,7 +475,7 @@ class Wills:
 
     def _watch_topic(self, will: Will, by: int) -> None:
         if will.retained:
-            topics = self._ingress.known_wills.guarded_topics
+            topics = self._ingress.known_wills.watched_topics
             topics[will.topic] += by
             if not topics[will.topic]:
                 del topics[will.topic]

@@ -55,7 +55,7 @@ _ANYBODY: Final = ""
 """A dummy origin that owns no topic, used to test whether every device may publish a value."""
 
 
-class BundleGuard:
+class BundleValidator:
     """Checks the bundles that one device receives."""
 
     __slots__ = (
