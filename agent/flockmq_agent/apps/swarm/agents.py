@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.demo.steps import CHECK_S, until
-from flockmq_agent.apps.swarm.tied import BROKEN
+from flockmq_agent.apps.swarm.run_until_eof import BROKEN
 from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
@@ -64,7 +64,14 @@ class AgentProcess:
         temporary = directory / f"{rover}.tmp"
         temporary.mkdir(exist_ok=True)
         self._process = subprocess.Popen(  # noqa: S603 - it runs the user's own agent
-            [sys.executable, "-uPm", "flockmq_agent.apps.swarm.tied", script, rover, str(port)],
+            [
+                sys.executable,
+                "-uPm",
+                "flockmq_agent.apps.swarm.run_until_eof",
+                script,
+                rover,
+                str(port),
+            ],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

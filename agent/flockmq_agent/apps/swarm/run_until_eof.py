@@ -1,4 +1,4 @@
-"""Runs an agent until standard input ends: `python -m flockmq_agent.apps.swarm.tied SCRIPT ARGUMENT...`.
+"""Runs an agent until standard input ends: `python -m flockmq_agent.apps.swarm.run_until_eof SCRIPT ARGUMENT...`.
 
 The launcher holds the other end of that pipe, and gives the agent a process group of its own. So neither the agent nor
 its children outlive the launcher, even if that is killed with SIGKILL.
