@@ -20,7 +20,11 @@ INDENT: Final = " " * 9
 
 
 class Captions:
-    """The newest caption, and its way to the page."""
+    """Tells the viewer what is happening in a demo.
+
+    `show` prints each caption in the terminal at once. `publish` runs as a task, and retains the newest caption on
+    `CAPTION_TOPIC`, where the live page reads it. The demo therefore never waits for a broker to show a caption.
+    """
 
     def __init__(self) -> None:
         self._caption = b""

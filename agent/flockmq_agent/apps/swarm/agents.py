@@ -39,17 +39,21 @@ class AgentExit(NamedTuple):
     status: int
     """The exit status, which is negative for a signal."""
     sentence: str
+    """The message that tells the user why the agent has ended."""
     is_broken: bool
     """Whether it has a syntax error or lacks a package, so that another start would not help."""
 
 
 class AgentProcess:
-    """One process of an agent, which starts at once. The caller must await `stop` or call `kill` in the end.
+    """Runs one rover's agent as a child process, and shows its output line by line.
+
+    The constructor starts the process. The process has a session of its own, so Ctrl-C in the terminal does not reach
+    it. To end it, the caller must await `stop`, which gives the agent time to stop its motors, or call `kill`.
 
     Args:
         script: The agent's program.
         rover: The rover's name, which is the program's first argument.
-        port: The device's MQTT port, which is the second.
+        port: The device's MQTT port, which is the program's second argument.
         directory: The folder in which each rover's agent gets a folder for temporary files.
         show: Receives the rover's name and each line of output.
     """

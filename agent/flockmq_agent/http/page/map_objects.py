@@ -93,7 +93,11 @@ class MapObjects:
 
 
 class ReportedObjects:
-    """Finds the agents' reports behind objects. An object's own id is a hash, which means nothing to a reader."""
+    """Lets the page show an obstacle under the name that an agent gave it.
+
+    An obstacle that an agent reports becomes an object on the map. That object's id is a hash, which means nothing to
+    a person. This class maps the hash back to the reports.
+    """
 
     def __init__(self) -> None:
         self._obstacles: Mapping[tuple[str, str], Seen] = {}
@@ -101,7 +105,7 @@ class ReportedObjects:
         """By object id."""
 
     def follow(self, obstacles: Mapping[tuple[str, str], Seen]) -> Steps[None]:
-        """Take over the present obstacles."""
+        """Index the present obstacles by the ids of their objects."""
         if obstacles is self._obstacles:
             return
         reports: dict[str, list[Seen]] = {}
@@ -113,7 +117,11 @@ class ReportedObjects:
         self._obstacles, self._reports = obstacles, reports
 
     def named(self, floor_object: FloorObject) -> FloorObject:
-        """Return an object under the id that its agents gave it, with all their devices among its observers."""
+        """Return the object with the reported name, such as `rock-3`, as its id.
+
+        Several agents may report the same obstacle, so the device of each is added to the observers. An object that no
+        agent has reported is returned unchanged.
+        """
         if (reports := self._reports.get(floor_object.id)) is None:
             return floor_object
         observers = {*floor_object.observers, *(report.device for report in reports)}
