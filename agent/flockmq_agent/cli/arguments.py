@@ -44,6 +44,11 @@ def number_option(*names: str, help: str, **limits: Any) -> Any:  # noqa: A002 -
     return typer.Option(*names, help=help, callback=_refuse_nan, **limits)
 
 
+def first_port_option(*, help: str) -> Any:  # noqa: A002 - typer's name for it
+    """Return the option for the first port of a fleet on this machine. Its maximum leaves room for the other ports."""
+    return typer.Option(min=1, max=65_000, help=help)
+
+
 def _refuse_nan(value: float | None) -> float | None:
     if value is not None and math.isnan(value):
         raise typer.BadParameter("nan is not a number.")

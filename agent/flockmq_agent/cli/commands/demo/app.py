@@ -5,9 +5,7 @@ from typing import Annotated
 
 import typer
 
-from flockmq_agent.cli.arguments import (
-    number_option,
-)
+from flockmq_agent.cli.arguments import first_port_option, number_option
 from flockmq_agent.optional_table import load_hook
 
 app = typer.Typer(rich_markup_mode=None)
@@ -69,10 +67,8 @@ def demo(
     ] = None,
     port: Annotated[
         int | None,
-        typer.Option(
-            min=1,
-            max=65_000,
-            help="Port of the first device; by default 18831, in the swarm 1901, or else a free one.",
+        first_port_option(
+            help="Port of the first device; by default 18831, in the swarm 1901, or else a free one."
         ),
     ] = None,
 ) -> None:

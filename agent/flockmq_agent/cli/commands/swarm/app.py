@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from flockmq_agent.cli.arguments import first_port_option
 from flockmq_agent.cli.connection.options import run_async
 from flockmq_agent.contract.text.typed_values import expanded
 
@@ -52,10 +53,8 @@ def run(
     ] = None,
     port: Annotated[
         int | None,
-        typer.Option(
-            min=1,
-            max=65_000,
-            help="MQTT port of the first device; by default 1901, or else a free one.",
+        first_port_option(
+            help="MQTT port of the first device; by default 1901, or else a free one."
         ),
     ] = None,
 ) -> None:
