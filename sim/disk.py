@@ -21,7 +21,7 @@ if TYPE_CHECKING:
         OwnBundle,
         Shortfall,
         StoredEvents,
-        StoredTally,
+        StoredTotal,
         StreamForks,
     )
     from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
@@ -47,7 +47,7 @@ class _Content:
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
     holes: dict[tuple[str, int], list[Span]] = field(default_factory=dict)
     forks: dict[tuple[str, int], StreamForks] = field(default_factory=dict)
-    tallies: dict[tuple[str, int], StoredTally] = field(default_factory=dict)
+    tallies: dict[tuple[str, int], StoredTotal] = field(default_factory=dict)
     shortfalls: dict[tuple[str, int], list[Shortfall]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
     retained_expiries: dict[str, int] = field(default_factory=dict)
@@ -101,7 +101,7 @@ class _Content:
             self.passed = {
                 stream: at for stream, at in self.passed.items() if stream[0] not in gone
             }
-            self.tallies = {s: tally for s, tally in self.tallies.items() if s[0] not in gone}
+            self.tallies = {s: total for s, total in self.tallies.items() if s[0] not in gone}
             self.forks = {s: forks for s, forks in self.forks.items() if s[0] not in gone}
             for origin in gone:
                 self.heard.pop(origin, None)

@@ -57,8 +57,8 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     slack = 2 * limits.MESSAGE_BYTES_MAX
     yield "bytes waiting", sum(weights), limits.WAITING_BYTES_MAX + slack
     yield "holes", len(state.holes), limits.HOLES_MAX
-    yield "tallies", len(state.tallies._tallies), len(state.reliable_streams)
-    yield "deferred totals", len(state.tally_exchange.deferred), limits.STREAMS_MAX
+    yield "running totals", len(state.loss_counts._running_totals), len(state.reliable_streams)
+    yield "deferred totals", len(state.totals_exchange.deferred), limits.STREAMS_MAX
     yield "searches", sum(map(len, state.hole_search.forwarded.values())), limits.SEARCHES_MAX
     yield "routes", len(state.routes), limits.ROUTES_MAX
     yield "unicast windows", len(state.unicast_windows), limits.UNICAST_SENDERS_MAX

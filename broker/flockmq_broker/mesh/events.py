@@ -191,8 +191,8 @@ class StoredEvents(NamedTuple):
     """The obstacle topics whose newest event is in this bundle."""
 
 
-class StoredTally(NamedTuple):
-    """The running total of a stream's messages; see `repair/tallies.py`."""
+class StoredTotal(NamedTuple):
+    """The running total of a stream's messages; see `repair/loss_counts.py`."""
 
     since: Position
     position: Position
@@ -251,7 +251,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     holes: dict[Stream, list[Span]] = {}
     """By stream: all ranges that it has moved past without their bundles; see `repair/holes.py`. Releases up to 0.4.0
     ignore this field."""
-    tallies: dict[Stream, StoredTally] = {}
+    tallies: dict[Stream, StoredTotal] = {}
     """By stream: its running total of messages, which is valid only at the position in `passed`. Releases up to 0.4.0
     ignore this field."""
     shortfalls: dict[Stream, list[Shortfall]] = {}
@@ -423,7 +423,7 @@ class RestoredState:
     own: list[OwnBundle] = field(default_factory=list)
     passed: dict[Stream, Position] = field(default_factory=dict)
     holes: dict[Stream, list[Span]] = field(default_factory=dict)
-    tallies: dict[Stream, StoredTally] = field(default_factory=dict)
+    tallies: dict[Stream, StoredTotal] = field(default_factory=dict)
     shortfalls: dict[Stream, list[Shortfall]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
     first_boot: bool = True

@@ -96,7 +96,7 @@ def on_lost_start(state: MeshState, lost_incarnation: int, positions: dict[int, 
                 end = bundles[0].header.previous if bundles else reliable.position_to_store
                 leave_branch(state, stream, end, last[0])
             state.start_stream(stream, last)
-            state.tallies.forget(stream)
+            state.loss_counts.forget(stream)
             if bundles:
                 must_move = True
                 bundles[0].header = bundles[0].header._replace(sequence=1, closes=last)
@@ -160,7 +160,7 @@ def _move(state: MeshState, moving: dict[Stream, list[EncodedBundle]], incarnati
     end = (state.origin.incarnation + 1, 0)
     moved = state.origin.restart_above(incarnation, [s for rows in moving.values() for s in rows])
     for stream, old in moving.items():
-        state.tallies.forget(stream)
+        state.loss_counts.forget(stream)
         if old:
             new = [stored for stored in moved if stored.stream == stream]
             state.log.replace(stream, old[0].position, end, new)

@@ -284,7 +284,7 @@ BAD_FRAMES_MAX: Final = 8
 measured."""
 BAD_FRAMES_FORGET_MS: Final = 60_000
 """The time window in which bad frames are counted. An estimate, not measured."""
-TALLY_ENTRIES_MAX: Final = 512
+TOTALS_ENTRIES_MAX: Final = 512
 """Streams in one request for message counts. The answer has at most 70 bytes for each, and so fits into one frame."""
 DIGEST_ENTRIES_MAX: Final = 1_024
 """Entries in one digest record, of about 40 bytes each. Further ones go into the next record."""
@@ -524,7 +524,7 @@ SEARCH_PAUSE_MS: Final = 2_000
 """First pause between two searches for bundles that a stream has moved past. An estimate, not measured."""
 SEARCH_PAUSE_MAX_MS: Final = 30_000
 """Longest pause between two searches for missing bundles. A distant device that returns is found within this time."""
-TALLY_PAUSE_MAX_MS: Final = 600_000
+TOTALS_PAUSE_MAX_MS: Final = 600_000
 """Longest pause between two requests for the message counts of streams, which neighbours of release 0.4.0 never answer.
 An estimate, not measured."""
 SEARCH_MS: Final = 10_000

@@ -241,7 +241,7 @@ class MeshTimers:
         state.hole_search.expire(now_ns)
         if state.hole_search.is_due(now_ns):
             self._search_holes(now_ns)
-        state.tally_exchange.on_timer(now_ns)
+        state.totals_exchange.on_timer(now_ns)
         if state.join_until_ns is not None and now_ns >= state.join_until_ns:
             state.joining = False
         if state.rebuild_until_ns is not None and now_ns >= state.rebuild_until_ns:

@@ -18,10 +18,10 @@ from flockmq_broker.mesh.peer.peer import Peer
 from flockmq_broker.mesh.repair.gap_search import GapSearch, OpenGap
 from flockmq_broker.mesh.repair.hole_search import HoleSearch
 from flockmq_broker.mesh.repair.holes import Holes
+from flockmq_broker.mesh.repair.loss_counts import LossCounts
 from flockmq_broker.mesh.repair.rebuild import HistoryFetcher
 from flockmq_broker.mesh.repair.repair import GapRepair
-from flockmq_broker.mesh.repair.tallies import Tallies
-from flockmq_broker.mesh.repair.tally_exchange import TallyExchange
+from flockmq_broker.mesh.repair.totals_exchange import TotalsExchange
 from flockmq_broker.mesh.spread.log import BundleLog
 from flockmq_broker.mesh.spread.streams import ReliableStream
 from flockmq_broker.mesh.wire.control import BundleRequest, Hello
@@ -119,8 +119,8 @@ def test_search_for_one_hole_backs_off_to_half_a_minute_and_begins_anew_with_pro
 def test_requests_for_a_total_back_off(asks, pauses):
     streams, log, restored = {STREAM: ReliableStream((1, 9))}, BundleLog(), RestoredState()
     peers = {"b": neighbour("b"), "before its hello": Peer("c", 0)}
-    exchange = TallyExchange(
-        Tallies(streams, log, Holes(restored, 0), restored), streams, log, peers
+    exchange = TotalsExchange(
+        LossCounts(streams, log, Holes(restored, 0), restored), streams, log, peers
     )
     exchange.asks = asks
     assert pauses_s(peers["b"], exchange.on_timer, 100) == pauses

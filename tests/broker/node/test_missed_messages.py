@@ -11,7 +11,7 @@ from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.mesh.events import Gap, Loss
-from flockmq_broker.mesh.repair.tallies import MessageCount
+from flockmq_broker.mesh.repair.loss_counts import MessageCount
 from flockmq_broker.mesh.wire.bundle import lane_of
 from flockmq_broker.node.lanes import may_travel_on
 from flockmq_broker.node.missed_messages import NAMES_MAX, GapSubscribers

@@ -161,9 +161,9 @@ class ControlHandler:
             case Forks():
                 forks.on_record(self._state, peer, control, now_ns)
             case TallyRequest():
-                self._state.tally_exchange.on_request(peer, control, now_ns)
+                self._state.totals_exchange.on_request(peer, control, now_ns)
             case Totals():
-                self._state.tally_exchange.on_totals(peer, control, now_ns)
+                self._state.totals_exchange.on_totals(peer, control, now_ns)
             case Ping():
                 peer.work_budget.charge(WORK_REQUEST, "pings", now_ns)
                 peer.on_ping(control)

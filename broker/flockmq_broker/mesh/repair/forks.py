@@ -66,7 +66,7 @@ def fill_hole(state: MeshState, first: Header, last: Position, messages: int, no
     """Mark the bundles from `first` to `last` as no longer missing; if they begin an incarnation, check for a fork."""
     spans = state.holes.spans(first.stream)
     state.holes.fill(first, last)
-    state.tallies.on_filled(first.stream, last, messages)
+    state.loss_counts.on_filled(first.stream, last, messages)
     if first.sequence == 1 and _may_fork(state, first):
         for after, upto in spans:
             if after < first.position <= upto:

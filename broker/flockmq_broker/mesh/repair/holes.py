@@ -6,7 +6,7 @@ at or below its stream's position and in no hole. Holes are stored in the same c
 bundle that fills one is delivered exactly once.
 
 A hole is given up as a loss after HOLE_MS without a restart, or when more than HOLES_MAX are open. Until then
-`hole_search.py` looks for its bundles, and `tallies.py` counts their messages.
+`hole_search.py` looks for its bundles, and `loss_counts.py` counts their messages.
 """
 
 from __future__ import annotations

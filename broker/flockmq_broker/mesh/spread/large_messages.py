@@ -61,7 +61,7 @@ def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int)
         return None
     # The message is stamped with its last piece, so the hole must cover that, too.
     state.open_hole(header.stream, before, last, now_ns)
-    state.tallies.add_shortfall(header.stream, Shortfall(before, last, 1))
+    state.loss_counts.add_shortfall(header.stream, Shortfall(before, last, 1))
     return None
 
 

@@ -25,9 +25,9 @@ from flockmq_broker.mesh.limits import (
     RANGE_LIST_MAX,
     RANGES_MAX,
     REQUEST_RANGES_MAX,
-    TALLY_ENTRIES_MAX,
     TOMBSTONE_DAYS,
     TOMBSTONES_PER_BUCKET,
+    TOTALS_ENTRIES_MAX,
 )
 from flockmq_broker.mesh.wire.bundle import PRIORITIES
 from flockmq_broker.mesh.wire.frame import (
@@ -174,13 +174,13 @@ class BundleRequest(msgspec.Struct, array_like=True, frozen=True):
 class TallyRequest(msgspec.Struct, array_like=True, frozen=True):
     """Asks how many messages some reliable streams contain, so that the sender can count those that it misses."""
 
-    streams: Annotated[list[tuple[str, int]], msgspec.Meta(max_length=TALLY_ENTRIES_MAX)]
+    streams: Annotated[list[tuple[str, int]], msgspec.Meta(max_length=TOTALS_ENTRIES_MAX)]
 
 
 class Totals(msgspec.Struct, array_like=True, frozen=True):
     """The message counts of streams, in answer to a `TallyRequest`. Streams with unknown counts are left out."""
 
-    entries: Annotated[list[TotalRow], msgspec.Meta(max_length=TALLY_ENTRIES_MAX)]
+    entries: Annotated[list[TotalRow], msgspec.Meta(max_length=TOTALS_ENTRIES_MAX)]
 
 
 class Ranges(msgspec.Struct, array_like=True, frozen=True):

@@ -1,4 +1,4 @@
-"""Tells from a bundle's header how many published messages it holds (`repair/tallies.py`).
+"""Tells from a bundle's header how many published messages it holds (`repair/loss_counts.py`).
 
 Some bundles hold only what devices send each other: notices about clients, requests for large values, and the parts of
 a large message other than its last piece. These must not count as missing messages. An expired bundle has no body, and

@@ -82,5 +82,5 @@ def drop_other_streams(changes: MeshChanges) -> None:
     }
     changes.holes, changes.shortfalls, changes.forks, changes.relayed = {}, {}, {}, []
     changes.tallies = {
-        stream: tally for stream, tally in changes.tallies.items() if stream in changes.passed
+        stream: total for stream, total in changes.tallies.items() if stream in changes.passed
     }

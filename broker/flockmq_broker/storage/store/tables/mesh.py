@@ -19,7 +19,7 @@ from flockmq_broker.mesh.events import (
     RestoredState,
     Shortfall,
     StoredEvents,
-    StoredTally,
+    StoredTotal,
     StreamForks,
 )
 from flockmq_broker.mesh.limits import (
@@ -67,7 +67,7 @@ _URGENT_LANE: Final = lane_of(URGENT_PRIORITY, reliable=True)
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_events: Final = msgspec.msgpack.Decoder(StoredEvents).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
-_decode_tally: Final = msgspec.msgpack.Decoder(StoredTally).decode
+_decode_total: Final = msgspec.msgpack.Decoder(StoredTotal).decode
 _decode_shortfalls: Final = msgspec.msgpack.Decoder(list[Shortfall]).decode
 _decode_forks: Final = msgspec.msgpack.Decoder(StreamForks).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -302,7 +302,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             },
             holes=_by_stream(database, "holes", _decode_spans),
             forks=_by_stream(database, "forks", _decode_forks),
-            tallies=_by_stream(database, "tallies", _decode_tally),
+            tallies=_by_stream(database, "tallies", _decode_total),
             shortfalls=_by_stream(database, "shortfalls", _decode_shortfalls),
             retained=retained,
             retained_expiries={

@@ -1,7 +1,7 @@
-"""Asks neighbours for the message counts of streams that this device cannot count (`tallies.py`), and answers them.
+"""Asks neighbours for the message counts of streams that this device cannot count (`loss_counts.py`), and answers them.
 
-Nothing is sent while all tallies are complete. A device asks after a gap and when a link comes up, and then with pauses
-that double up to TALLY_PAUSE_MAX_MS. Releases up to 0.4.0 ignore the request.
+Nothing is sent while all running totals are complete. A device asks after a gap and when a link comes up, and then with
+pauses that double up to TOTALS_PAUSE_MAX_MS. Releases up to 0.4.0 ignore the request.
 
 A total is as untrusted as a digest. A false one changes only the number in a report.
 """
@@ -13,44 +13,44 @@ from typing import TYPE_CHECKING
 from flockmq_broker.mesh.limits import (
     MS,
     SEARCH_PAUSE_MS,
-    TALLY_ENTRIES_MAX,
-    TALLY_PAUSE_MAX_MS,
+    TOTALS_ENTRIES_MAX,
+    TOTALS_PAUSE_MAX_MS,
     WORK_REQUEST,
     WORK_RESEND,
 )
-from flockmq_broker.mesh.repair.tallies import Total
+from flockmq_broker.mesh.repair.loss_counts import Total
 from flockmq_broker.mesh.wire.control import TallyRequest, Totals
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.repair.tallies import Tallies
+    from flockmq_broker.mesh.repair.loss_counts import LossCounts
     from flockmq_broker.mesh.spread.log import BundleLog
     from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Stream
 
 
-class TallyExchange:
+class TotalsExchange:
     """Sends and answers requests for the message counts of streams."""
 
     __slots__ = (
         "_due_ns",
         "_log",
+        "_loss_counts",
         "_pause_ms",
         "_peers",
         "_streams",
-        "_tallies",
         "asks",
         "deferred",
     )
 
     def __init__(
         self,
-        tallies: Tallies,
+        loss_counts: LossCounts,
         streams: dict[Stream, ReliableStream],
         log: BundleLog,
         peers: dict[str, Peer],
     ) -> None:
-        self._tallies, self._streams, self._log, self._peers = tallies, streams, log, peers
+        self._loss_counts, self._streams, self._log, self._peers = loss_counts, streams, log, peers
         self.asks = True
         """Whether this device asks neighbours for message counts. A node that joins the mesh only briefly does not."""
         self.deferred: dict[Stream, Total] = {}
@@ -60,21 +60,21 @@ class TallyExchange:
 
     def on_timer(self, now_ns: int) -> None:
         """Apply the deferred message counts and, when it is time, ask all neighbours for the counts still needed."""
-        tallies = self._tallies
+        loss_counts = self._loss_counts
         for stream, total in list(self.deferred.items()):
-            if not tallies.is_incomplete(stream):
+            if not loss_counts.is_incomplete(stream):
                 del self.deferred[stream]
             elif total.upto <= self._streams[stream].position:
-                tallies.adopt(stream, self.deferred.pop(stream))
-        if tallies.needs_totals:
-            tallies.needs_totals, self._pause_ms, self._due_ns = False, SEARCH_PAUSE_MS, 0
+                loss_counts.adopt(stream, self.deferred.pop(stream))
+        if loss_counts.needs_totals:
+            loss_counts.needs_totals, self._pause_ms, self._due_ns = False, SEARCH_PAUSE_MS, 0
         if not self.asks or now_ns < self._due_ns:
             return
         self._due_ns = now_ns + self._pause_ms * MS
-        self._pause_ms = min(2 * self._pause_ms, TALLY_PAUSE_MAX_MS)
-        streams = tallies.incomplete()
-        for at in range(0, len(streams), TALLY_ENTRIES_MAX):
-            request = TallyRequest(streams[at : at + TALLY_ENTRIES_MAX])
+        self._pause_ms = min(2 * self._pause_ms, TOTALS_PAUSE_MAX_MS)
+        streams = loss_counts.incomplete()
+        for at in range(0, len(streams), TOTALS_ENTRIES_MAX):
+            request = TallyRequest(streams[at : at + TOTALS_ENTRIES_MAX])
             for peer in self._peers.values():
                 if peer.accepts_bundles:
                     peer.send(request)
@@ -85,25 +85,25 @@ class TallyExchange:
         rows = [
             (*stream, *total.since, *total.upto, total.messages)
             for stream in request.streams
-            if (total := self._tallies.total(stream)) is not None
+            if (total := self._loss_counts.total(stream)) is not None
         ]
         if rows:
             peer.send(Totals(rows))
 
     def on_totals(self, peer: Peer, totals: Totals, now_ns: int) -> None:
         """Adopt a neighbour's message counts for the streams that lack one, or defer those that cannot be used yet."""
-        tallies = self._tallies
+        loss_counts = self._loss_counts
         peer.work_budget.charge(WORK_REQUEST + len(totals.entries), "totals", now_ns)
         for origin, lane, *numbers in totals.entries:
             stream = (origin, lane)
             total = Total((numbers[0], numbers[1]), (numbers[2], numbers[3]), numbers[4])
-            if not tallies.is_incomplete(stream):
+            if not loss_counts.is_incomplete(stream):
                 continue
-            if not tallies.is_comparable(stream, total):
+            if not loss_counts.is_comparable(stream, total):
                 self.deferred.setdefault(stream, total)
             elif total.upto > self._streams[stream].position:
                 self.deferred[stream] = total
             else:
                 steps = len(self._log.positions(stream, total.upto, self._streams[stream].position))
                 peer.work_budget.charge(WORK_RESEND * steps, "totals", now_ns)
-                tallies.adopt(stream, total)
+                loss_counts.adopt(stream, total)

@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from flockmq_broker.mesh.events import Loss, RestoredState, Shortfall, StoredTally
-from flockmq_broker.mesh.limits import GAP_TIMEOUT_AWAY_MS, HOLE_MS, MS, TALLY_PAUSE_MAX_MS
+from flockmq_broker.mesh.events import Loss, RestoredState, Shortfall, StoredTotal
+from flockmq_broker.mesh.limits import GAP_TIMEOUT_AWAY_MS, HOLE_MS, MS, TOTALS_PAUSE_MAX_MS
 from flockmq_broker.mesh.repair.holes import Holes
-from flockmq_broker.mesh.repair.tallies import Tallies, Total
-from flockmq_broker.mesh.repair.tally_exchange import TallyExchange
+from flockmq_broker.mesh.repair.loss_counts import LossCounts, Total
+from flockmq_broker.mesh.repair.totals_exchange import TotalsExchange
 from flockmq_broker.mesh.spread.log import BundleLog
 from flockmq_broker.mesh.spread.streams import ReliableStream
 from flockmq_broker.mesh.wire.bundle import Header
@@ -171,7 +171,7 @@ def test_bundles_that_the_origin_sent_and_forgot_leave_the_totals_equal():
     network.restart("a")
     publish_bundles(network, 2)
     network.run(2_000)
-    totals = [each.running._state.tallies.total(STREAM) for each in network.devices.values()]
+    totals = [each.running._state.loss_counts.total(STREAM) for each in network.devices.values()]
     assert [total.messages for total in totals] == [5, 5, 5]
 
 
@@ -189,13 +189,13 @@ def test_messages_that_come_late_are_subtracted(monkeypatch):
 @pytest.mark.interpreted
 def test_count_is_a_lower_bound_while_no_neighbour_answers(monkeypatch):
     network, requests = in_a_row(3), []
-    monkeypatch.setattr(TallyExchange, "on_request", lambda *each: requests.append(each))
+    monkeypatch.setattr(TotalsExchange, "on_request", lambda *each: requests.append(each))
     miss(network, lambda: publish_bundles(network, 10, 2))
-    network.run(TALLY_PAUSE_MAX_MS)
+    network.run(TOTALS_PAUSE_MAX_MS)
     assert missing(network) == {"a": (2, False)}
     assert len(requests) < 12
     monkeypatch.undo()
-    network.run(TALLY_PAUSE_MAX_MS)
+    network.run(TOTALS_PAUSE_MAX_MS)
     assert missing(network) == {"a": (12, True)}
 
 
@@ -221,17 +221,17 @@ class Skipped:
     """A stream with 7 messages up to (1, 2), which has then skipped the bundles up to (1, 9)."""
 
     def __init__(self, stored_position=(1, 2)):
-        tally = StoredTally((1, 0), stored_position, 7, None)
-        restored = RestoredState(passed={STREAM: (1, 2)}, tallies={STREAM: tally})
+        running_total = StoredTotal((1, 0), stored_position, 7, None)
+        restored = RestoredState(passed={STREAM: (1, 2)}, tallies={STREAM: running_total})
         self.holes, streams = Holes(restored, 0), {STREAM: ReliableStream((1, 9))}
-        self.tallies = Tallies(streams, BundleLog(), self.holes, restored)
-        self.exchange = TallyExchange(self.tallies, streams, BundleLog(), {})
-        self.tallies.on_skipped(STREAM, (1, 2), (1, 9))
+        self.loss_counts = LossCounts(streams, BundleLog(), self.holes, restored)
+        self.exchange = TotalsExchange(self.loss_counts, streams, BundleLog(), {})
+        self.loss_counts.on_skipped(STREAM, (1, 2), (1, 9))
         self.holes.open(STREAM, (1, 2), (1, 9), 0)
 
     def fill(self, sequence, messages):
         self.holes.fill(Header(*STREAM, 1, sequence, messages, 1, 0, 1), (1, sequence))
-        self.tallies.on_filled(STREAM, (1, sequence), messages)
+        self.loss_counts.on_filled(STREAM, (1, sequence), messages)
 
     def hear(self, since, upto, messages):
         """Receive a neighbour's total."""
@@ -240,11 +240,11 @@ class Skipped:
 
     def skip(self, after, upto):
         self.exchange._streams[STREAM].position = upto
-        self.tallies.on_skipped(STREAM, after, upto)
+        self.loss_counts.on_skipped(STREAM, after, upto)
         self.holes.open(STREAM, after, upto, 0)
 
     def give_up(self):
-        return [self.tallies.give_up(*hole) for hole in self.holes.give_up(HOLE_MS * MS)]
+        return [self.loss_counts.give_up(*hole) for hole in self.holes.give_up(HOLE_MS * MS)]
 
 
 @pytest.mark.parametrize("counted_first", [True, False])
@@ -252,7 +252,7 @@ def test_gap_that_is_split_is_lost_with_one_count(counted_first):
     stream = Skipped()
     steps = [
         lambda: stream.fill(5, 10),
-        lambda: stream.tallies.adopt(STREAM, Total((1, 0), (1, 9), 107)),
+        lambda: stream.loss_counts.adopt(STREAM, Total((1, 0), (1, 9), 107)),
     ]
     for step in reversed(steps) if counted_first else steps:
         step()
@@ -260,7 +260,7 @@ def test_gap_that_is_split_is_lost_with_one_count(counted_first):
         Loss(*STREAM, (1, 2), (1, 4), 0, True),
         Loss(*STREAM, (1, 5), (1, 9), 90, True),
     ]
-    assert stream.tallies.missing() == {}
+    assert stream.loss_counts.missing() == {}
 
 
 @pytest.mark.parametrize(
@@ -275,14 +275,14 @@ def test_gap_that_is_split_is_lost_with_one_count(counted_first):
 )
 def test_total_that_does_not_fit_leaves_a_lower_bound(total):
     stream = Skipped()
-    stream.tallies.adopt(STREAM, total)
+    stream.loss_counts.adopt(STREAM, total)
     assert stream.give_up() == [Loss(*STREAM, (1, 2), (1, 9), 7, False)]
 
 
-def test_tally_is_discarded_if_an_earlier_release_has_moved_the_position():
+def test_running_total_is_discarded_if_an_earlier_release_has_moved_the_position():
     stream = Skipped(stored_position=(1, 1))
-    stream.tallies.adopt(STREAM, Total((1, 0), (1, 9), 107))
-    assert stream.tallies.missing() == {"a": (7, False)}
+    stream.loss_counts.adopt(STREAM, Total((1, 0), (1, 9), 107))
+    assert stream.loss_counts.missing() == {"a": (7, False)}
 
 
 @pytest.mark.interpreted
@@ -290,10 +290,10 @@ def test_total_that_is_ahead_waits_until_the_stream_has_caught_up():
     stream = Skipped()
     stream.hear((1, 0), (1, 12), 57)
     stream.exchange.on_timer(0)
-    assert stream.tallies.missing() == {"a": (7, False)}
+    assert stream.loss_counts.missing() == {"a": (7, False)}
     stream.skip((1, 9), (1, 12))
     stream.exchange.on_timer(0)
-    assert stream.tallies.missing() == {"a": (50, True)}
+    assert stream.loss_counts.missing() == {"a": (50, True)}
 
 
 @pytest.mark.parametrize(("has_better", "total"), [(True, 107), (False, 40)])
@@ -305,8 +305,8 @@ def test_total_of_another_count_is_adopted_only_if_no_comparable_one_comes(has_b
         stream.hear((1, 0), (1, 9), 107)
     stream.hear((1, 2), (1, 9), 30)
     stream.exchange.on_timer(0)
-    assert stream.tallies.total(STREAM).messages == total
-    assert stream.tallies.missing() == {"a": (100, True) if has_better else (7, False)}
+    assert stream.loss_counts.total(STREAM).messages == total
+    assert stream.loss_counts.missing() == {"a": (100, True) if has_better else (7, False)}
     assert not stream.exchange.deferred
 
 
@@ -318,8 +318,8 @@ def test_gaps_that_touch_share_one_count(after, counts):
     stream = Skipped()
     stream.hear((1, 0), (1, 9), 107)
     stream.holes.open(STREAM, (1, after + 1), (1, 15), 0)
-    stream.tallies.add_shortfall(STREAM, Shortfall((1, after), (1, 15), 30, True))
-    assert stream.tallies.missing() == {"a": (130, True)}
+    stream.loss_counts.add_shortfall(STREAM, Shortfall((1, after), (1, 15), 30, True))
+    assert stream.loss_counts.missing() == {"a": (130, True)}
     assert [each.messages for each in stream.give_up()] == counts
 
 
@@ -331,12 +331,12 @@ def test_count_is_a_lower_bound_once_an_unknown_number_of_messages_has_filled_a_
 ):
     stream = Skipped()
     steps = [
-        lambda: stream.tallies.on_filled_uncounted(STREAM, *((1, each) for each in filled)),
+        lambda: stream.loss_counts.on_filled_uncounted(STREAM, *((1, each) for each in filled)),
         lambda: stream.hear((1, 0), (1, 9), 107),
     ]
     for step in reversed(steps) if counted_first else steps:
         step()
-    assert stream.tallies.missing() == {"a": missing}
+    assert stream.loss_counts.missing() == {"a": missing}
 
 
 @pytest.mark.parametrize(
@@ -347,5 +347,8 @@ def test_skip_adds_its_messages_to_the_total_or_calls_for_a_new_one(messages, to
     stream = Skipped()
     stream.hear((1, 0), (1, 9), 107)
     stream.exchange.on_timer(0)
-    stream.tallies.on_obsolete(STREAM, (1, 12), messages)
-    assert (stream.tallies.total(STREAM), stream.tallies.needs_totals) == (total, total is None)
+    stream.loss_counts.on_obsolete(STREAM, (1, 12), messages)
+    assert (stream.loss_counts.total(STREAM), stream.loss_counts.needs_totals) == (
+        total,
+        total is None,
+    )

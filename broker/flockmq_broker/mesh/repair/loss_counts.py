@@ -1,12 +1,12 @@
 """Counts how many messages are missing in the ranges that streams have moved past (holes).
 
-Positions number bundles, and a bundle holds any number of messages. So each device also keeps a *tally* per stream: the
-running total of its messages. After a gap this device's total is too low, and the difference from a neighbour's total
+Positions number bundles, and a bundle holds any number of messages. So each device also keeps a *running total* of each
+stream's messages. After a gap this device's total is too low, and the difference from a neighbour's total
 is the gap's *shortfall*: the number of messages in it. Bundles that arrive late reduce the shortfall.
 
 Totals are comparable only if they count from the same position. All devices count from a stream's first bundle. An
-origin that has no tally for its stream, as after an upgrade, starts one with its next incarnation. Every other device
-without a tally adopts a neighbour's (`tally_exchange.py`).
+origin that has no running total for its stream, as after an upgrade, starts one with its next incarnation. Every other
+device without a running total adopts a neighbour's (`totals_exchange.py`).
 
 A shortfall is only a lower bound if the origin has restarted within the gap. This device may have counted bundles that
 the origin had sent and not stored, and these are in no neighbour's total. A hole without a shortfall is reported with
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_broker.mesh.events import Loss, Shortfall, StoredTally
+from flockmq_broker.mesh.events import Loss, Shortfall, StoredTotal
 from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX, HOLES_MAX
 from flockmq_broker.mesh.spread.log import gaps_between
 from flockmq_broker.mesh.wire.bundle import START, bundles_between
@@ -53,7 +53,7 @@ class Total(NamedTuple):
     messages: int
 
 
-class _Tally:
+class _RunningTotal:
     """The running count of the messages in one stream."""
 
     __slots__ = ("gap", "messages", "position", "since")
@@ -69,15 +69,15 @@ class _Tally:
         """The range whose missing messages are not in the total yet. It spans all gaps since the last comparison."""
 
 
-class Tallies:
+class LossCounts:
     """Counts the messages of each reliable stream, and derives from neighbours' counts how many are missing."""
 
     __slots__ = (
         "_holes",
         "_log",
+        "_running_totals",
         "_shortfalls",
         "_streams",
-        "_tallies",
         "_unstored_shortfalls",
         "needs_totals",
         "unstored",
@@ -91,10 +91,10 @@ class Tallies:
         restored: RestoredState,
     ) -> None:
         self._streams, self._log, self._holes = streams, log, holes
-        self._tallies = {
-            stream: _Tally(*stored)
+        self._running_totals = {
+            stream: _RunningTotal(*stored)
             for stream, stored in restored.tallies.items()
-            # An earlier release moves the position without the tally.
+            # An earlier release moves the position without the running total.
             if stored.position == restored.passed.get(stream)
         }
         self._shortfalls = dict(restored.shortfalls)
@@ -104,7 +104,7 @@ class Tallies:
         """The streams whose counts of total or missing messages have changed since the last commit."""
         self._unstored_shortfalls: dict[Stream, None] = {}
         self.needs_totals = True
-        """Whether further streams may need a neighbour's message count. `TallyExchange` resets it before it asks."""
+        """Whether further streams may need a neighbour's message count. `TotalsExchange` resets it before it asks."""
         for stream in restored.shortfalls:
             self._drop_closed(stream)
 
@@ -115,36 +115,44 @@ class Tallies:
         stream, header = stored.stream, stored.header
         if header.sequence == 1:
             self._on_new_incarnation(stored, is_own=is_own)
-        tally = self._tallies.get(stream)
-        if tally is not None:
-            tally.position = stored.position
-            tally.messages += counted_messages(header)
+        running_total = self._running_totals.get(stream)
+        if running_total is not None:
+            running_total.position = stored.position
+            running_total.messages += counted_messages(header)
             self.unstored[stream] = None
 
     def _on_new_incarnation(self, first: EncodedBundle, *, is_own: bool) -> None:
         stream, previous = first.stream, first.header.previous
-        tally = self._tallies.pop(stream, None)
+        running_total = self._running_totals.pop(stream, None)
         if previous == START:
-            self._tallies[stream] = _Tally((first.position[0], 0), previous, 0)
+            self._running_totals[stream] = _RunningTotal((first.position[0], 0), previous, 0)
         # This device may have passed bundles that the origin had sent, but not stored. No other total has them.
-        elif tally is not None and (messages := self._total_at(stream, previous, tally)) >= 0:
-            self._tallies[stream] = _Tally(tally.since, previous, messages, tally.gap)
+        elif (
+            running_total is not None
+            and (messages := self._total_at(stream, previous, running_total)) >= 0
+        ):
+            self._running_totals[stream] = _RunningTotal(
+                running_total.since, previous, messages, running_total.gap
+            )
         elif is_own:
-            self._tallies[stream] = _Tally(previous, previous, 0)
+            self._running_totals[stream] = _RunningTotal(previous, previous, 0)
         else:
             self.needs_totals = True
 
-    def _total_at(self, stream: Stream, position: Position, tally: _Tally) -> int:
+    def _total_at(self, stream: Stream, position: Position, running_total: _RunningTotal) -> int:
         """Return a stream's message count at an earlier position; -1 if the log lacks a bundle since then."""
-        later = self._log.count_messages(stream, position, tally.position)
-        return -1 if later is None else tally.messages - later
+        later = self._log.count_messages(stream, position, running_total.position)
+        return -1 if later is None else running_total.messages - later
 
     def on_skipped(self, stream: Stream, after: Position, upto: Position) -> None:
         """Note that a stream has moved past a gap."""
         if after == START:
-            self._tallies[stream] = _Tally(START, START, 0)
-        if (tally := self._tallies.get(stream)) is not None:
-            tally.position, tally.gap = upto, (tally.gap[0] if tally.gap else after, upto)
+            self._running_totals[stream] = _RunningTotal(START, START, 0)
+        if (running_total := self._running_totals.get(stream)) is not None:
+            running_total.position, running_total.gap = (
+                upto,
+                (running_total.gap[0] if running_total.gap else after, upto),
+            )
             self.unstored[stream] = None
         self.needs_totals = True
 
@@ -153,23 +161,23 @@ class Tallies:
         if messages == UNCOUNTED:
             self.forget(stream)
             self.needs_totals = True
-        elif (tally := self._tallies.get(stream)) is not None:
-            tally.position, tally.messages = upto, tally.messages + messages
+        elif (running_total := self._running_totals.get(stream)) is not None:
+            running_total.position, running_total.messages = upto, running_total.messages + messages
             self.unstored[stream] = None
 
     def forget(self, stream: Stream) -> None:
         """Discard the message count of a stream that is forgotten, or whose bundles have new positions."""
-        self._tallies.pop(stream, None)
+        self._running_totals.pop(stream, None)
         self.unstored.pop(stream, None)
 
     # Comparisons with neighbours.
 
     def total(self, stream: Stream) -> Total | None:
         """Return the total number of messages in a stream; None if it is unknown."""
-        tally = self._tallies.get(stream)
-        if tally is None or tally.gap is not None:
+        running_total = self._running_totals.get(stream)
+        if running_total is None or running_total.gap is not None:
             return None
-        return Total(tally.since, tally.position, tally.messages)
+        return Total(running_total.since, running_total.position, running_total.messages)
 
     def incomplete(self) -> list[Stream]:
         """Return the streams for which this device needs a neighbour's message count."""
@@ -182,28 +190,32 @@ class Tallies:
 
     def is_comparable(self, stream: Stream, total: Total) -> bool:
         """Return whether a neighbour's message count starts at the same position as this device's, if this has one."""
-        tally = self._tallies.get(stream)
-        if tally is None or tally.since == total.since:
+        running_total = self._running_totals.get(stream)
+        if running_total is None or running_total.since == total.since:
             return True
-        return tally.since == START and not total.since[1]
+        return running_total.since == START and not total.since[1]
 
     def adopt(self, stream: Stream, total: Total) -> None:
         """Adopt a neighbour's message count for a stream, and derive from it how many messages are missing here.
 
         Nothing changes unless the log has all bundles from the total's position to the stream's.
         """
-        position, tally = self._streams[stream].position, self._tallies.get(stream)
+        position, running_total = self._streams[stream].position, self._running_totals.get(stream)
         later = self._log.count_messages(stream, total.upto, position)
         if later is None:
             return
         messages = total.messages + later
-        if tally is not None and tally.gap is not None and self.is_comparable(stream, total):
-            after, upto = tally.gap
+        if (
+            running_total is not None
+            and running_total.gap is not None
+            and self.is_comparable(stream, total)
+        ):
+            after, upto = running_total.gap
             is_exact = upto[0] == (total.since if after == START else after)[0]
-            shortfall = Shortfall(after, upto, messages - tally.messages, is_exact)
+            shortfall = Shortfall(after, upto, messages - running_total.messages, is_exact)
             if _is_plausible(shortfall):
                 self.add_shortfall(stream, shortfall)
-        self._tallies[stream] = _Tally(total.since, position, messages)
+        self._running_totals[stream] = _RunningTotal(total.since, position, messages)
         self.unstored[stream] = None
 
     # Shortfalls.
@@ -230,9 +242,13 @@ class Tallies:
                 still_open = [left] if is_open and _is_plausible(left) else []
                 self._replace(stream, [*shortfalls[:at], *still_open, *shortfalls[at + 1 :]])
                 return
-        tally = self._tallies.get(stream)
-        if tally is not None and tally.gap is not None and tally.gap[0] < position <= tally.gap[1]:
-            tally.messages += messages
+        running_total = self._running_totals.get(stream)
+        if (
+            running_total is not None
+            and running_total.gap is not None
+            and running_total.gap[0] < position <= running_total.gap[1]
+        ):
+            running_total.messages += messages
             self.unstored[stream] = None
 
     def on_filled_uncounted(self, stream: Stream, after: Position, upto: Position) -> None:
@@ -245,16 +261,24 @@ class Tallies:
         ]
         if len(others) < len(shortfalls):
             self._replace(stream, others)
-        tally = self._tallies.get(stream)
-        if tally is not None and tally.gap is not None and tally.gap[0] < upto:
+        running_total = self._running_totals.get(stream)
+        if (
+            running_total is not None
+            and running_total.gap is not None
+            and running_total.gap[0] < upto
+        ):
             self.forget(stream)
 
     def give_up(self, stream: Stream, after: Position, upto: Position) -> Loss:
         """Return the `Loss` for a range that was given up. A count for several ranges is reported with the last."""
         count = self._uncounted(stream, [(after, upto)]).plus(self._drop_closed(stream))
-        tally = self._tallies.get(stream)
-        if tally is not None and tally.gap is not None and tally.gap[0] < upto:
-            del self._tallies[stream]  # a comparison would count these messages again
+        running_total = self._running_totals.get(stream)
+        if (
+            running_total is not None
+            and running_total.gap is not None
+            and running_total.gap[0] < upto
+        ):
+            del self._running_totals[stream]  # a comparison would count these messages again
         return Loss(stream[0], stream[1], after, upto, *count)
 
     def missing(self) -> dict[str, MessageCount]:
@@ -303,13 +327,15 @@ class Tallies:
         """Add the message counts that have changed to this turn's commit."""
         streams, self.unstored = self.unstored, {}
         for stream in streams:
-            if (tally := self._tallies.get(stream)) is None:
+            if (running_total := self._running_totals.get(stream)) is None:
                 continue
-            position, messages = self._streams[stream].position_to_store, tally.messages
-            if position != tally.position:  # a large message is in progress
-                messages = self._total_at(stream, position, tally)
+            position, messages = self._streams[stream].position_to_store, running_total.messages
+            if position != running_total.position:  # a large message is in progress
+                messages = self._total_at(stream, position, running_total)
             if messages >= 0:
-                changes.tallies[stream] = StoredTally(tally.since, position, messages, tally.gap)
+                changes.tallies[stream] = StoredTotal(
+                    running_total.since, position, messages, running_total.gap
+                )
         if self._unstored_shortfalls:
             streams, self._unstored_shortfalls = self._unstored_shortfalls, {}
             changes.shortfalls = {stream: self._shortfalls.get(stream, []) for stream in streams}
