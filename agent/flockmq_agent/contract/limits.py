@@ -85,10 +85,10 @@ OPERATION_S: Final = 10.0
 """How long a Python program's operation waits for a full mesh, as an MQTT client's message does."""
 
 # The world
-KEPT_TOPICS_MAX: Final = 90_000
+RETAINED_REGISTERS_MAX: Final = 90_000
 """Maximum retained topics, including deleted ones. The mesh's retained map has the same limit."""
-FRESH_TOPICS_MAX: Final = 30_000
-"""Maximum best-effort ("fresh") topics, which are readings, inferences, resources and links. Enough for 100 devices
+BEST_EFFORT_REGISTERS_MAX: Final = 30_000
+"""Maximum best-effort topics, which are readings, inferences, resources and links. Enough for 100 devices
 with the most readings, or 1,000 with thirty topics each. A topic takes about 1.5 KB."""
 READINGS_PER_DEVICE_MAX: Final = 256
 """Enough for 16 sensors with 16 readings each. Stops a device that keeps inventing names from evicting the readings of

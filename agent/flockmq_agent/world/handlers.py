@@ -13,8 +13,8 @@ from flockmq_agent.contract.messages import Heartbeat, Inference, Link, SignedMo
 from flockmq_agent.contract.payloads.floor import Landmark
 from flockmq_agent.world.floor.state import FloorState
 from flockmq_agent.world.liveness import Liveness
-from flockmq_agent.world.outcomes import Applied
 from flockmq_agent.world.view import Key, View, heard_since
+from flockmq_broker.api.topics import Delivered
 
 
 class ValueHandler(NamedTuple):
@@ -22,7 +22,7 @@ class ValueHandler(NamedTuple):
 
     store: Callable[[Any, Any], object]
     """Stores a value under its key, or removes the key if the value is None."""
-    receive: Callable[[Any, Any, Applied, int], None] | None = None
+    receive: Callable[[Any, Any, Delivered, int], None] | None = None
     """An optional callback that stores a newly arrived value instead of `store`, given its message and arrival time."""
 
 
@@ -55,7 +55,7 @@ class Handlers:
             "floor": ValueHandler(floor.set_layout),
         }
 
-    def _on_heartbeat(self, device: str, beat: Heartbeat, message: Applied, now_ns: int) -> None:
+    def _on_heartbeat(self, device: str, beat: Heartbeat, message: Delivered, now_ns: int) -> None:
         if not message.rebuild and device != self._device:
             self._liveness.heartbeat(device, beat.incarnation, now_ns)
 
@@ -64,7 +64,7 @@ class Handlers:
         if status.state == "down":
             self._liveness.left(device, status.incarnation)
 
-    def _on_link(self, key: Key, link: Link, message: Applied, now_ns: int) -> None:
+    def _on_link(self, key: Key, link: Link, message: Delivered, now_ns: int) -> None:
         _store_heard(self._views["link"], key, link, message, now_ns)
         if link.state == "down":
             self._liveness.link_lost(key[1])
@@ -72,17 +72,19 @@ class Handlers:
     def _on_model(self, name: str, signed: SignedModel, *_: object) -> None:
         self._views["model"].set(name, signed.manifest)
 
-    def _on_result(self, key: Key, result: Inference, message: Applied, now_ns: int) -> None:
+    def _on_result(self, key: Key, result: Inference, message: Delivered, now_ns: int) -> None:
         if key[0] == self._device:
             at_ms, label = self.withheld_labels.get(result.name, (0, ""))
             if at_ms == result.at_ms:
                 result = msgspec.structs.replace(result, label=label)
         _store_heard(self._views["inference"], key, result, message, now_ns)
 
-    def _on_landmark(self, object_id: str, landmark: Landmark, _: Applied, now_ns: int) -> None:
+    def _on_landmark(self, object_id: str, landmark: Landmark, _: Delivered, now_ns: int) -> None:
         self._floor.set_landmark(object_id, landmark, now_ns)
 
 
-def _store_heard(view: View[Any, Any], key: Any, value: Any, message: Applied, now_ns: int) -> None:
+def _store_heard(
+    view: View[Any, Any], key: Any, value: Any, message: Delivered, now_ns: int
+) -> None:
     """Store a value together with the times of its publication and arrival."""
-    view.set(key, heard_since(value, now_ns, message.clock, getattr(message, "published_ns", 0)))
+    view.set(key, heard_since(value, now_ns, message.clock, message.published_ns))

@@ -1,41 +1,9 @@
-"""Input and result types of `reducer.py`."""
+"""What the reducer reports: the outcome of each message, and its statistics."""
 
 from collections.abc import Mapping
 from enum import StrEnum
 from types import MappingProxyType
-from typing import NamedTuple, Protocol
-
-
-class Applied(Protocol):
-    """A message to apply to the world, as the node delivers it.
-
-    Programs may pass their own message objects. These may lack two attributes of `Delivered` that
-    release 0.1.0 did not have: `incarnation` (default 0) and `published_ns` (default: the current time).
-    """
-
-    @property
-    def origin(self) -> str:
-        """The device that published the message."""
-
-    @property
-    def clock(self) -> int:
-        """The hybrid logical clock when the message was published."""
-
-    @property
-    def rank(self) -> int:
-        """The rank from the message header, which a deletion needs because its empty payload carries no rank."""
-
-    @property
-    def topic(self) -> str:
-        """The topic."""
-
-    @property
-    def payload(self) -> bytes:
-        """The payload; empty for the deletion of a retained topic."""
-
-    @property
-    def rebuild(self) -> bool:
-        """Whether the message is restored state rather than new. Such a message says nothing about age or liveness."""
+from typing import NamedTuple
 
 
 class Outcome(StrEnum):
@@ -75,7 +43,9 @@ class Statistics(NamedTuple):
     evicted: int
     """The number of topics evicted because of a limit in `contract/limits.py`."""
     kept_topics: int
+    """The number of retained topics, including deleted ones."""
     fresh_topics: int
+    """The number of best-effort topics."""
     obstacles: int
     """The number of obstacles, including removed ones that are still remembered."""
     left_out: Mapping[str, int] = MappingProxyType({})

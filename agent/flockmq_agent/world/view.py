@@ -292,7 +292,7 @@ class ReadingView:
         """Return when the copy of a device's rarely published readings was last found complete; None if never."""
         return self._verified_ns.get(device)
 
-    def crowd(self, device: str) -> str:
+    def dominant_prefix(self, device: str) -> str:
         """Describe the common prefix of a device's reading names if they fill its quota; empty otherwise."""
         names = self._names.get(device, ())
         return describe_common_prefix(names) if len(names) >= READINGS_PER_DEVICE_MAX else ""

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_agent.operations import counters
-from flockmq_agent.world import reducer
+from flockmq_agent.world import store
 from tests.agent.operations.swarm import LOCAL, merged, send, swarm
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -110,7 +110,7 @@ async def test_finished_sets_give_up_their_places_at_once(remover):
 
 
 async def test_removed_obstacles_displace_no_present_one_from_a_full_world(monkeypatch):
-    monkeypatch.setattr(reducer, "OBSTACLES_MAX", 3)
+    monkeypatch.setattr(store, "OBSTACLES_MAX", 3)
     async with swarm("a") as fleet:
         for name, ttl_s, is_removed in (
             ("1", 60, True),

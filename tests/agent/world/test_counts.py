@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from flockmq_agent.contract.messages import Count, SupersededCount
-from flockmq_agent.world import reducer
+from flockmq_agent.world import store
 from flockmq_agent.world.crdt.shares import Share
 from flockmq_agent.world.kinds.counters import share_of, to_count
 from flockmq_agent.world.reducer import World
@@ -64,7 +64,7 @@ def test_deletion_ends_all_earlier_starts_even_if_they_arrive_later():
 
 
 def test_evicted_share_is_whole_when_it_returns(monkeypatch):
-    monkeypatch.setattr(reducer, "KEPT_TOPICS_MAX", 1)
+    monkeypatch.setattr(store, "RETAINED_REGISTERS_MAX", 1)
     world = world_of(counted(1, (7, 0)), status())
     assert (world.snapshot().counts, world.counts.share(KEY)) == ({}, Share())
     assert not world.counts._shares, "no trace of it takes memory"

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
-from flockmq_agent.world import reducer
+from flockmq_agent.world import store
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.floor.own_pose import OwnPose
@@ -116,7 +116,7 @@ def test_shorter_ttl_does_not_shorten_the_expiry():
 
 
 def test_full_world_evicts_the_obstacle_that_expires_first(subject, monkeypatch):
-    monkeypatch.setattr(reducer, "OBSTACLES_MAX", 2)
+    monkeypatch.setattr(store, "OBSTACLES_MAX", 2)
     events = [obstacle(name=f"o-{ttl_s}", ttl_ms=ttl_s * 1_000) for ttl_s in (5, 7, 3, 9)]
     for order in (events, events[::-1]):
         subject = World(SITE, "j-1")
@@ -126,11 +126,11 @@ def test_full_world_evicts_the_obstacle_that_expires_first(subject, monkeypatch)
 
 
 def test_mesh_evicts_retained_topics_before_the_world():
-    assert limits.RETAINED_MERGED_TOPICS_MAX + limits.TOMBSTONES_MIN <= reducer.KEPT_TOPICS_MAX
+    assert limits.RETAINED_MERGED_TOPICS_MAX + limits.TOMBSTONES_MIN <= store.RETAINED_REGISTERS_MAX
 
 
 def test_full_world_evicts_the_topic_with_the_lowest_rank(monkeypatch):
-    monkeypatch.setattr(reducer, "KEPT_TOPICS_MAX", 2)
+    monkeypatch.setattr(store, "RETAINED_REGISTERS_MAX", 2)
     inputs = [status(), count("j-2", {"1": (1, 0)}, 5), tasks("j-2", OrSet().add("j-2:1", "x"), 6)]
     for order in (inputs, inputs[::-1]):
         subject = World(SITE, "j-1")
@@ -259,7 +259,7 @@ def test_newest_reading_under_a_name_replaces_one_of_another_kind(subject):
 
 
 def test_forgotten_reading_leaves_its_view(subject, monkeypatch):
-    monkeypatch.setattr(subject._fresh, "entries_max", 1)
+    monkeypatch.setattr(subject.store.best_effort, "entries_max", 1)
     subject.apply(measurement(name="pose", x_m=1.5), 7)
     subject.apply(measurement(name="battery", at=1, charge_percent=80), 8)
     assert list(subject.snapshot().measurements) == [("j-2", "battery")]
@@ -268,7 +268,7 @@ def test_forgotten_reading_leaves_its_view(subject, monkeypatch):
 def test_full_world_forgets_the_oldest_reading_whatever_its_devices_incarnation(
     subject, monkeypatch
 ):
-    monkeypatch.setattr(subject._fresh, "entries_max", 1)
+    monkeypatch.setattr(subject.store.best_effort, "entries_max", 1)
     subject.apply(replace(measurement(name="pose", x_m=1.5), incarnation=900), 7)
     subject.apply(measurement(name="battery", at=1, charge_percent=80), 8)
     assert list(subject.snapshot().measurements) == [("j-2", "battery")]
@@ -555,7 +555,7 @@ def test_track_report_is_ordered_like_a_reading_and_expires_like_an_obstacle(sub
 
 
 def test_evicted_track_report_leaves_the_floor(monkeypatch):
-    monkeypatch.setattr(reducer, "TRACK_REPORTS_MAX", 1)
+    monkeypatch.setattr(store, "TRACK_REPORTS_MAX", 1)
     subject = World(SITE, "j-1")
     subject.apply_batch([scan(device="long", ttl_ms=2_000), scan(device="short")], S)
     subject.apply(scan(device="other"), S)

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from flockmq_agent.contract.messages import decode, encode
-from flockmq_agent.world import reducer
+from flockmq_agent.world import store
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.kinds.sets import task_set_of
 from flockmq_agent.world.reducer import World
@@ -91,7 +91,7 @@ def test_any_order_and_repetition_gives_the_same_world(messages, random, at):
 @given(st.lists(inputs(), max_size=25), st.randoms(use_true_random=False))
 def test_any_order_gives_the_same_full_world(messages, random):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(reducer, "KEPT_TOPICS_MAX", 3)
+        patch.setattr(store, "RETAINED_REGISTERS_MAX", 3)
         one, other = World(SITE, "j-1"), World(SITE, "j-2")
         one.apply_batch(messages, 1)
         other.apply_batch(random.sample(messages, len(messages)), 1)

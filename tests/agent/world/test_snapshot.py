@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from flockmq_agent.world import reducer
+from flockmq_agent.world import store
 from flockmq_agent.world.reducer import World
 from tests.agent.world.floor_messages import scan, thing
 from tests.agent.world.world_inputs import (
@@ -65,7 +65,7 @@ def test_age_of_other_devices_counts_from_their_newest_publish():
 
 
 def test_age_of_the_longest_silent_device_is_forgotten_for_a_new_one(monkeypatch):
-    monkeypatch.setattr(reducer, "PEERS_MAX", 2)
+    monkeypatch.setattr(store, "PEERS_MAX", 2)
     known = beat("a", 5), beat("b", 3), beat("a", 6, sequence=2)
     assert set(snapshot_of(*known).published_ns) == {"a", "b"}
     assert set(snapshot_of(*known, beat("c", 4)).published_ns) == {"a", "c"}

@@ -84,6 +84,10 @@ class NewestMap(Generic[ValueT]):
             )
         return newer
 
+    def has_excess(self) -> bool:
+        """Return whether the map has more than `entries_max` entries."""
+        return len(self._entries) > self.entries_max
+
     def pop_excess(self) -> Iterator[str]:
         """Remove the entries beyond `entries_max`, least weight first, and yield their keys."""
         while len(self._entries) > self.entries_max:
