@@ -30,7 +30,7 @@ from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.retained.old_values import OldValues
-from flockmq_broker.mesh.retained.recall import Recall
+from flockmq_broker.mesh.retained.read_back import ReadBack
 from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
@@ -149,9 +149,9 @@ PLANTS: Final = {
         "a value that an earlier release has dropped for its age gets no new stamp",
         "veterans", OldValues, "on_lacking", _sends_like_any_value,
     ),
-    "no-recall": PlantedBug(
+    "no-read-back": PlantedBug(
         "a device does not ask new neighbours for its own earlier values",
-        "pioneer", Recall, "topics", returns(()),
+        "pioneer", ReadBack, "topics", returns(()),
     ),
     "no-superseded-counts": PlantedBug(
         "a share of a count that a newer message lacks is not retained by the others",

@@ -12,7 +12,7 @@ A device publishes its share at once, also without a link and from an empty or r
 supersede a share that it has never seen. Each world joins the two (`world/kinds/counters.py`). The device publishes the
 joined share as soon as it knows it. Until then, the other devices retain the superseded share on `outdone-count/`.
 Plain brokers and earlier releases do not do that, so the device also reads its shares back from each new neighbour
-(`BrokerNode.recall`).
+(`BrokerNode.read_back`).
 
 A device at its limit deletes its shares of the oldest counters at 0. If shares only cancel each other out, as when one
 device adds and another subtracts, no single one may go. The device then waits until the fleet agrees on the counter
@@ -119,9 +119,9 @@ class FleetCounters(StateWriter):
         super().__init__(context, KIND)
         local_device = context.local_device
         self._applied_ids = AppliedIds(context.node.operation_values, local_device.site)
-        local_device.node.recall.prefixes += (self._prefix,)
-        local_device.node.recall.listeners.append(
-            lambda: asyncio.get_running_loop().call_soon(self._merge_recalled)
+        local_device.node.read_back.prefixes += (self._prefix,)
+        local_device.node.read_back.listeners.append(
+            lambda: asyncio.get_running_loop().call_soon(self._merge_read_back)
         )
         self._pending: dict[str, Sums] = {}
         """By counter: what sensors have counted since the last message."""
@@ -277,9 +277,9 @@ class FleetCounters(StateWriter):
         elif self._own[name].start not in share.starts:
             self._add_pending(name, 0)  # a share of a lost disk has displaced this start
 
-    def _merge_recalled(self) -> None:
+    def _merge_read_back(self) -> None:
         """Give the world the older shares and set replicas that the mesh has read back."""
-        for topic, old in self._local_device.node.recall.take():
+        for topic, old in self._local_device.node.read_back.take():
             message = Delivered(
                 old.origin, 0, old.clock, old.rank, topic, old.payload, retained=True, rebuild=True
             )

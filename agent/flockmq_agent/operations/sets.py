@@ -59,10 +59,10 @@ class SharedSets(StateWriter):
     def __init__(self, context: PartContext) -> None:
         super().__init__(context, KIND)
         local_device, self._sets = context.local_device, context.world.merge_of(Sets)
-        local_device.node.recall.prefixes += (self._prefix,)
-        local_device.node.recall.merged_prefixes += (f"flock/v1/{local_device.site}/task/",)
+        local_device.node.read_back.prefixes += (self._prefix,)
+        local_device.node.read_back.merged_prefixes += (f"flock/v1/{local_device.site}/task/",)
         # The listener of the counters comes first, and gives the world what was read back.
-        local_device.node.recall.listeners.append(
+        local_device.node.read_back.listeners.append(
             lambda: asyncio.get_running_loop().call_soon(self.repair)
         )
         self._number = local_device.node.incarnation >> (RANDOM_BITS - 1) << RANDOM_BITS

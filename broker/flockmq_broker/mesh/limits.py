@@ -345,7 +345,7 @@ signature takes 70 us; a neighbour can cause as many checks with bundles."""
 WORK_GRAFT: Final = 20
 """Cost in a neighbour's work budget of a graft or prune in a broadcast tree. A lost link may graft STREAMS_MAX origins
 at once, and duplicates prune as many."""
-RECALL_MESSAGES_MAX: Final = 1_000
+REPLAY_MESSAGES_MAX: Final = 1_000
 """Messages of the stored log that are delivered in one turn after a boot: about 5 ms of decoding and of the agent's
 work. An estimate, not measured."""
 TURN_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -450,7 +450,7 @@ measured."""
 RECONCILE_LATE_MS: Final = 1_000
 """After this time maps are reconciled even if a log could still supply the difference, which is always the case under
 steady load."""
-RECALL_WAIT_MS: Final = 2_000
+READ_BACK_WAIT_MS: Final = 2_000
 """How long this device waits for a new neighbour's copies of its own retained values. A time-out is needed because a
 neighbour does not answer for a topic that it lacks. An estimate: several round trips of a slow link."""
 RECONCILE_PAUSE_MS: Final = 500
@@ -606,7 +606,7 @@ assert PING_INTERVAL_MS * 3 < LINK_TIMEOUT_MS
 assert UNICAST_FLIGHTS_MAX < DUPLICATE_WINDOW
 assert UNICAST_ALL_FLIGHTS_MAX < UNICAST_DESTINATIONS_MAX
 assert REPAIR_DELAY_MS < REPAIR_RETRY_MS < GAP_TIMEOUT_MS < GAP_TIMEOUT_AWAY_MS
-assert RECALL_WAIT_MS < GAP_TIMEOUT_MS
+assert READ_BACK_WAIT_MS < GAP_TIMEOUT_MS
 assert CONGESTED_BYTES < CLIENTS_BLOCKED_BYTES < PUBLISH_REFUSED_BYTES < OUTBOX_BYTES_MAX
 assert LAG_BYTES_MAX + OUTBOX_BYTES_MAX < LOG_BYTES_MAX
 assert GRAFT_RETRY_MS < GRAFT_TIMEOUT_MS

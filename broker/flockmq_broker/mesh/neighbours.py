@@ -54,10 +54,10 @@ class Neighbours:
         """Return whether a paced link has not yet carried all that is queued for it, apart from light traffic."""
         return any(peer.window.is_busy() for peer in self._state.peers.values())
 
-    def awaits_recall(self, now_ns: int) -> bool:
+    def awaits_read_back(self, now_ns: int) -> bool:
         """Return whether output waits for a new neighbour to send its copies of this device's retained values."""
         peers = self._state.peers.values()
-        return any(now_ns < peer.exchange.recall_wait.until_ns for peer in peers)
+        return any(now_ns < peer.exchange.read_back_wait.until_ns for peer in peers)
 
     def accepts_direct(self, name: str) -> bool:
         """Return whether a neighbour accepts direct messages: it has answered a ping, and is newer than 0.1.0."""

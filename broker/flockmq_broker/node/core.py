@@ -83,7 +83,7 @@ class NodeCore:
         self._tasks: list[asyncio.Task[None]] = []
         self.wishes = mesh.wishes
         """This device's subscriptions to the latest-value topics of other devices."""
-        self.recall = mesh.recall
+        self.read_back = mesh.read_back
         self.fleet_size = 1
         """The number of devices in the mesh, as last passed to `set_fleet_size`."""
         self.add_reader(self.has_subscribers)

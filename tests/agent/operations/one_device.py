@@ -57,7 +57,7 @@ class OneDevice:
         self.is_full, self.commits, self._retained = False, 0, {}
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
-            recall=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
+            read_back=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
             retained_value=self._retained.get, watch_events=lambda _: None, delays_clients=False,
             clock=lambda: clock(next(_CLOCKS)), has_neighbours=lambda: False, take_dated_events=dict,
             committed=self._committed, effects_stored=self._committed,

@@ -6,7 +6,7 @@ from flockmq_agent.contract.messages import encode
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.operations.counters import COUNTERS_MAX, FleetCounters
 from flockmq_agent.world.reducer import World
-from flockmq_broker.mesh.retained.recall import Recall
+from flockmq_broker.mesh.retained.read_back import ReadBack
 from tests.agent.operations.one_device import lone_writer
 from tests.agent.world.world_inputs import SITE, clock, delivered
 
@@ -19,7 +19,7 @@ class CounterView:
         self.node = SimpleNamespace(
             device="shop",
             incarnation=7,
-            recall=Recall(),
+            read_back=ReadBack(),
             clock=lambda: clock(self.at),
             retained_value=lambda _: None,
             has_neighbours=lambda: True,

@@ -176,12 +176,12 @@ async def test_replica_of_a_later_start_has_a_higher_number():
         (replica,) = device.newest.context
         numbers.append(int(replica.removeprefix("a:")))
     assert numbers == sorted(numbers)
-    assert device.node.recall.prefixes == (
+    assert device.node.read_back.prefixes == (
         "earlier/",
         "flock/v1/town/count/a/",
         "flock/v1/town/task/a/",
     )
-    assert device.node.recall.merged_prefixes == ("flock/v1/town/task/",)
+    assert device.node.read_back.merged_prefixes == ("flock/v1/town/task/",)
 
 
 @pytest.mark.parametrize("is_full", [False, True])

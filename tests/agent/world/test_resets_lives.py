@@ -17,7 +17,7 @@ from flockmq_agent.operations import counters
 from flockmq_agent.operations.counters import FleetCounters
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.writer_quotas import ClassQuota
-from flockmq_broker.mesh.retained.recall import Recall
+from flockmq_broker.mesh.retained.read_back import ReadBack
 from tests.agent.operations.one_device import lone_writer
 from tests.agent.world.world_inputs import SITE, clock, delivered
 
@@ -57,7 +57,7 @@ class Device:
 
     def start(self):
         self.node = SimpleNamespace(
-            device=self.device, incarnation=next(self._history.times), recall=Recall(),
+            device=self.device, incarnation=next(self._history.times), read_back=ReadBack(),
             clock=lambda: clock(next(self._history.times)), retained_value=self._retained, has_neighbours=lambda: False,
         )  # fmt: skip
         self.world = World(SITE, self.device)

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.events import RelayedBundle, RestoredState
-from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_MESSAGES_MAX
+from flockmq_broker.mesh.limits import MS, REBUILD_MS, REPLAY_MESSAGES_MAX
 from flockmq_broker.mesh.repair.repair import GapRepair
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY
@@ -103,7 +103,7 @@ def test_device_gets_back_what_it_had_sent_but_not_stored():
 
 def test_stored_messages_that_expire_during_a_slow_start_are_left_out():
     network = Network("a", [])
-    for _ in range(RECALL_MESSAGES_MAX):
+    for _ in range(REPLAY_MESSAGES_MAX):
         network.devices["a"].running.publish("t", b"lasting", network.now_ns, qos=1)
     network.publish("a", "t", b"brief", qos=1, lifetime_ms=1_000)
     network.kill("a")
@@ -111,7 +111,7 @@ def test_stored_messages_that_expire_during_a_slow_start_are_left_out():
     network.now_ns += 3_000 * MS
     network.devices["a"].running.handle_timer(network.now_ns)
     network.turn("a")
-    assert network.payloads("a", rebuild=True) == [b"lasting"] * RECALL_MESSAGES_MAX
+    assert network.payloads("a", rebuild=True) == [b"lasting"] * REPLAY_MESSAGES_MAX
 
 
 def test_requests_for_history_are_forgotten_when_it_ends():

@@ -357,8 +357,8 @@ def test_correct_clock_gives_a_restored_disk_the_highest_incarnation(tmp_path, m
 
 def test_superseded_value_of_a_lost_disk_is_kept_for_the_agent_of_a_third_device():
     network = fleet()
-    recall = network.devices["c"].running.recall
-    recall.merged_prefixes = ("set/",)
+    read_back = network.devices["c"].running.read_back
+    read_back.merged_prefixes = ("set/",)
 
     def write(payload):
         for topic in "set/a", "other":
@@ -372,7 +372,7 @@ def test_superseded_value_of_a_lost_disk_is_kept_for_the_agent_of_a_third_device
     write(b"new")
     reach_only(network, ("b", "c"))
     network.run(10_000)
-    assert [(topic, entry.payload) for topic, entry in recall.take()] == [("set/a", b"last")]
+    assert [(topic, entry.payload) for topic, entry in read_back.take()] == [("set/a", b"last")]
     assert network.retained("c")["set/a"] == b"new"
 
 

@@ -242,7 +242,7 @@ def test_only_upgraded_board_restores_what_earlier_releases_have_overwritten(old
 
 
 @pytest.mark.interpreted
-def test_board_that_stops_during_a_recall_first_sends_what_it_has_held_back():
+def test_board_that_stops_during_a_read_back_first_sends_what_it_has_held_back():
     async def story(fleet):
         writer, other = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "ab")
         await other.start()

@@ -26,7 +26,7 @@ FOUND_BY = {
     "compacted-not-fetched": "retained-back",
     "evicted-not-compacted": "retained-back",
     "no-old-values": "count-lost",
-    "no-recall": "count-lost",
+    "no-read-back": "count-lost",
     "no-superseded-counts": "count-lost",
     "no-document-repair": "setting-differs",
     "no-will-replicas": "retained-lost",

@@ -324,12 +324,12 @@ class ControlHandler:
             self._request_missing(peer, ahead, now_ns, at_once=True)
         if not hello.heard:
             self.send_hello(peer, now_ns)
-        recalled = state.recall.topics(state.retained)
-        for request in state.recall.requests(recalled):
+        own_topics = state.read_back.topics(state.retained)
+        for request in state.read_back.requests(own_topics):
             peer.send(request)
         if hello.known and not is_present_start:
             is_lost = hello.known > state.last_linked
-            peer.exchange.recall_wait.start(recalled, now_ns, knows_lost_start=is_lost)
+            peer.exchange.read_back_wait.start(own_topics, now_ns, knows_lost_start=is_lost)
         state.hole_search.on_new_neighbour(peer)
         forks.on_new_neighbour(state, peer)
         previews.schedule_review(peer, state.newest_events.origins(), now_ns)

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.clock_steps import follow_step
-from flockmq_broker.mesh.limits import CLOCK_BACK_MS, MS, RECALL_MESSAGES_MAX
+from flockmq_broker.mesh.limits import CLOCK_BACK_MS, MS, REPLAY_MESSAGES_MAX
 from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.repair.rename import origin_of
 from flockmq_broker.mesh.retained.power_cut import dated_events, dated_values, has_true_dates
@@ -312,8 +312,8 @@ class HistoryLoader:
         """Whether messages remain, for this turn or a later one."""
 
     def deliver_some(self, now_ns: int) -> None:
-        """Deliver the next unexpired bundles, until the turn's limit of RECALL_MESSAGES_MAX is reached."""
-        left = RECALL_MESSAGES_MAX
+        """Deliver the next unexpired bundles, until the turn's limit of REPLAY_MESSAGES_MAX is reached."""
+        left = REPLAY_MESSAGES_MAX
         while left > 0:
             stored = next(self._bundles, None)
             if stored is None:

@@ -19,7 +19,7 @@ from flockmq_broker.mesh.limits import (
     MS,
     QUEUEING_FACTOR,
     RANGES_MAX,
-    RECALL_WAIT_MS,
+    READ_BACK_WAIT_MS,
     RECONCILE_DUE_MAX,
     RECONCILE_LATE_MS,
     RECONCILE_PAUSE_MAX_MS,
@@ -31,7 +31,7 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.differences import Differences
 from flockmq_broker.mesh.retained.ranges import WIDTH
-from flockmq_broker.mesh.retained.recall import RecallWait
+from flockmq_broker.mesh.retained.read_back import ReadBackWait
 from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.trust.work_budget import WorkBudget
 from flockmq_broker.mesh.wire.control import (
@@ -87,7 +87,7 @@ class MapExchange:
         "newer",
         "queues",
         "ranges_due",
-        "recall_wait",
+        "read_back_wait",
         "recheck_ns",
         "tombstones_due",
         "unknown",
@@ -105,7 +105,7 @@ class MapExchange:
         """Whether the link is direct, rather than through a hub, where the neighbour has shown no certificate."""
         self.compacted = TombstoneExchange(now_ns)
         self.differences = Differences()
-        self.recall_wait = RecallWait(now_ns)
+        self.read_back_wait = ReadBackWait(now_ns)
         self.difference = 0
         """The hash of the neighbour's map minus the hash of this device's map, at the last comparison."""
         self.has_compared_all = False
@@ -151,10 +151,10 @@ class MapExchange:
         """Decide after a comparison whether both retained maps have converged, and update `has_converged`.
 
         In a busy fleet the hashes may never be equal, since some write is always in transit. So it is also enough that
-        a reconciliation has fallen silent, at a time when the neighbour no longer holds values back for its recall.
+        a reconciliation has fallen silent, at a time when the neighbour no longer holds values back for its read-back.
         """
-        recalled_ns = self._linked_ns + (RECALL_WAIT_MS + RECONCILE_PAUSE_MS) * MS
-        is_silent = now_ns >= max(self._quiet_until_ns, recalled_ns) + rtt_ns
+        read_back_end_ns = self._linked_ns + (READ_BACK_WAIT_MS + RECONCILE_PAUSE_MS) * MS
+        is_silent = now_ns >= max(self._quiet_until_ns, read_back_end_ns) + rtt_ns
         is_asking = self.is_next_without_values()
         if not self.difference or (self.has_compared_all and is_silent and not is_asking):
             self.has_converged = True

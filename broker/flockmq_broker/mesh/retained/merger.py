@@ -117,10 +117,10 @@ class RetainedMerger:
     def retain_own(self, message: Message, now_ns: int, written_ms: int = 0) -> bool:
         """Merge a retained message that this device publishes. A large one is stored with its last piece."""
         state, complete = self._state, not is_large(message.payload)
-        if state.recall.covers(message.topic):
+        if state.read_back.covers(message.topic):
             for peer in state.peers.values():
-                if peer.exchange.recall_wait.add(message.topic, now_ns):
-                    peer.send(*state.recall.requests([message.topic]))
+                if peer.exchange.read_back_wait.add(message.topic, now_ns):
+                    peer.send(*state.read_back.requests([message.topic]))
         if state.clock.may_lag and state.is_alone():
             written = (written_ms << LOGICAL_BITS) or min(message.clock, state.clock.last)
             state.write_times.note(message.topic, message.clock, written, state.changes)

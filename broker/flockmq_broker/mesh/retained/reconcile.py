@@ -221,7 +221,7 @@ class Reconciler:
                 for index, (topic, head, body) in enumerate(values):
                     stated_ms = lifetimes_ms[index] if index < len(lifetimes_ms) else None
                     self._receive_proof(peer, topic, head, body, stated_ms, now_ns)
-                    exchange.recall_wait.on_value(topic, now_ns)
+                    exchange.read_back_wait.on_value(topic, now_ns)
 
     def _compare_sums(self, peer: Peer, within: Range, packed: bytes, now_ns: int) -> None:
         digits, prefix = within
@@ -271,7 +271,7 @@ class Reconciler:
                 raise InvalidFrameError("retained value outside its limits")
         state, authenticator = self._state, self._state.authenticator
         for topic, payload, qos, rank, clock, origin in rows:
-            peer.exchange.recall_wait.on_value(topic, now_ns)
+            peer.exchange.read_back_wait.on_value(topic, now_ns)
             if authenticator is not None and authenticator.needs_proof(topic):
                 state.counters["retained_unproven"] += 1
                 continue
@@ -308,7 +308,7 @@ class Reconciler:
         version = (message.rank, message.clock, origin)
         current, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
         is_known = current is not None and (current.version, proof is not None) >= (version, True)
-        if is_known and not self._state.recall.covers(topic):
+        if is_known and not self._state.read_back.covers(topic):
             # Nothing would change, so skip verifying the tag, which costs more than everything else here.
             self._dequeue(peer, topic, version)
             return
@@ -362,7 +362,7 @@ class Reconciler:
         elif self._validator.is_deleted(topic, entry_of(origin, message)):
             peer.exchange.compacted.answer(text_hash(topic))
         elif before is not None and before.clock > clock:
-            state.recall.on_older(peer.name, topic, entry_of(origin, message))
+            state.read_back.on_older(peer.name, topic, entry_of(origin, message))
         self._dequeue(peer, topic, (message.rank, clock, origin))
 
     def _dequeue(self, peer: Peer, topic: str, version: Version) -> None:

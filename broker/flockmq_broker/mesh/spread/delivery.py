@@ -96,7 +96,7 @@ class BundleDelivery:
             if flags & FLAG_RETAINED:
                 state.note_values(header, messages)
                 if fills_gap:
-                    state.recall.on_late_bundle(header, messages, state.retained)
+                    state.read_back.on_late_bundle(header, messages, state.retained)
             messages = current
         state.deliver(
             header.origin,

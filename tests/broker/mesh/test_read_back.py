@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_WAIT_MS
+from flockmq_broker.mesh.limits import MS, READ_BACK_WAIT_MS, REBUILD_MS
 from flockmq_broker.mesh.repair import forks
 from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY
 from sim.disk import Disk
@@ -20,14 +20,14 @@ def test_only_older_versions_of_the_named_topics_are_handed_over_and_only_once()
     network.run(500)
     network.kill("a", disk_lost=True)
     network.boot("a")
-    recall = network.devices["a"].running.recall
-    recall.prefixes = ("count/",)
+    read_back = network.devices["a"].running.read_back
+    read_back.prefixes = ("count/",)
     for topic in "count/a", "other":
         network.publish("a", topic, b"new", retained=True)
     network.connect(("a", "b"))
     network.run(5_000)
-    assert [(topic, entry.payload) for topic, entry in recall.take()] == [("count/a", b"old")]
-    assert recall.take() == []
+    assert [(topic, entry.payload) for topic, entry in read_back.take()] == [("count/a", b"old")]
+    assert read_back.take() == []
     assert network.retained("b") == {"count/a": b"new", "count/same": b"old", "other": b"new"}
 
 
@@ -41,10 +41,10 @@ def relinked(*, topics=("count/a",), history=0, disk_lost=True):
     network.run(500)
     network.kill("a", disk_lost=disk_lost)
     network.boot("a")
-    network.devices["a"].running.recall.prefixes = ("count/",)
+    network.devices["a"].running.read_back.prefixes = ("count/",)
     for topic in topics:
         network.publish("a", topic, b"new", qos=1, retained=True)
-    # The hello of b then comes with its digest, so a requests the history together with its recall.
+    # The hello of b then comes with its digest, so a requests the history together with its read-back.
     network.clog("b", "a", network.now_ns + 20 * MS)
     network.connect(("a", "b"))
     return network
@@ -53,17 +53,17 @@ def relinked(*, topics=("count/a",), history=0, disk_lost=True):
 def test_old_value_is_read_back_although_history_fills_the_neighbours_window():
     network = relinked(history=20)
     network.run(1_000)
-    recall = network.devices["a"].running.recall
-    assert [entry.payload for _, entry in recall.take()] == [b"old"]
+    read_back = network.devices["a"].running.read_back
+    assert [entry.payload for _, entry in read_back.take()] == [b"old"]
     assert network.retained("b") == {"count/a": b"new"}
 
 
 def test_only_urgent_messages_precede_an_answer_that_never_comes():
     network = relinked(topics=["count/unknown"], disk_lost=False)
     network.publish("a", "obstacle", b"urgent", qos=1, priority=URGENT_PRIORITY)
-    network.run(RECALL_WAIT_MS // 2)
+    network.run(READ_BACK_WAIT_MS // 2)
     assert network.payloads("b") == [b"old", b"urgent"]
-    network.run(RECALL_WAIT_MS)
+    network.run(READ_BACK_WAIT_MS)
     assert network.payloads("b") == [b"old", b"urgent", b"new"]
 
 
@@ -102,18 +102,18 @@ def overwritten_by_way_of_c(*, is_writer_off):
 
 def start_writer(network, payload):
     network.restart("a")
-    network.devices["a"].running.recall.prefixes = ("set/",)
+    network.devices["a"].running.read_back.prefixes = ("set/",)
     network.publish("a", "set/a", payload, qos=1, retained=True)
     network.run(5_000)
 
 
-def recalled(network):
-    return [entry.payload for _, entry in network.devices["a"].running.recall.take()]
+def payloads_read_back(network):
+    return [entry.payload for _, entry in network.devices["a"].running.read_back.take()]
 
 
 def test_running_writer_fetches_its_overwritten_value_from_a_log():
     network = overwritten_by_way_of_c(is_writer_off=False)
-    assert recalled(network) == [b"last"]
+    assert payloads_read_back(network) == [b"last"]
     assert network.payloads("a", rebuild=False) == [b"first", b"last", b"new"]
     assert network.retained("a") == {"set/a": b"new"}
 
@@ -129,7 +129,7 @@ def test_writer_that_was_off_fetches_its_overwritten_value_at_one_start_only(
         network.cut.discard(("a", "b"))
     for times in 1, 0:
         start_writer(network, b"newer")
-        assert recalled(network).count(b"last") == times
+        assert payloads_read_back(network).count(b"last") == times
         network.kill("a")
 
 
@@ -146,16 +146,16 @@ def test_topic_that_a_restored_disk_first_writes_after_the_hello_is_read_back():
     network.kill("a")
     network.devices["a"].disk = backup
     network.restart("a")
-    recall, calls = network.devices["a"].running.recall, []
-    recall.prefixes, recall.listeners = ("set/",), [lambda: calls.append(1)]
+    read_back, calls = network.devices["a"].running.read_back, []
+    read_back.prefixes, read_back.listeners = ("set/",), [lambda: calls.append(1)]
     network.run(50)
     network.publish("a", "set/a", b"new", qos=1, retained=True)
     network.run(100)
-    assert (recalled(network), calls) == ([b"old"], [1])
+    assert (payloads_read_back(network), calls) == ([b"old"], [1])
     assert network.retained("b") == {"set/a": b"new"}
 
 
-@pytest.mark.parametrize(("disk_lost", "after_ms"), [(True, RECALL_WAIT_MS + 100), (False, 200)])
+@pytest.mark.parametrize(("disk_lost", "after_ms"), [(True, READ_BACK_WAIT_MS + 100), (False, 200)])
 def test_new_topic_does_not_wait_after_the_deadline_or_with_an_intact_disk(disk_lost, after_ms):
     network = relinked(disk_lost=disk_lost)
     network.run(after_ms)

@@ -3,11 +3,10 @@
 After a disk was replaced or restored, a device may publish a value that lacks what an earlier one had, such as part of
 its contribution to a counter. Last-writer-wins would then destroy the only complete copy. So the first record on each
 link requests the neighbour's version of these topics, which neighbours of every release answer. An older answer loses
-in the retained map as usual, but is kept here until the agent takes it and merges it. This read-back is called
-*recall*.
+in the retained map as usual, but is stored here until the agent takes it and merges it.
 
 A neighbour encodes its answer only when its link has room, from what it retains by then. So a neighbour that knows an
-earlier start of this device gets nothing that could replace these values until it has answered (`RecallWait`).
+earlier start of this device gets nothing that could replace these values until it has answered (`ReadBackWait`).
 The same holds for a topic that a new or restored disk first writes just after the hello, before reconciliation.
 
 If the newer value reaches that neighbour through a third device, the older one is left only in its log. The third
@@ -19,7 +18,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.limits import MS, RANGES_MAX, RECALL_WAIT_MS
+from flockmq_broker.mesh.limits import MS, RANGES_MAX, READ_BACK_WAIT_MS
 from flockmq_broker.mesh.retained.retained_map import entry_of
 from flockmq_broker.mesh.wire.control import EntryRequest
 from flockmq_broker.mesh.wire.hashes import text_hash
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
 
-class Recall:
+class ReadBack:
     """Reads a device's own retained values back from new neighbours, and keeps older ones for the agent to merge."""
 
     __slots__ = ("_older", "listeners", "merged_prefixes", "prefixes")
@@ -92,7 +91,7 @@ class Recall:
         return [(key[1], entry) for key, entry in older.items()]
 
 
-class RecallWait:
+class ReadBackWait:
     """Tracks the wait for a new neighbour's copies of this device's retained values, before newer ones replace them."""
 
     __slots__ = ("_added", "_asked", "_deadline_ns", "_unanswered", "until_ns")
@@ -113,7 +112,7 @@ class RecallWait:
         Only a neighbour that `knows_lost_start` can have further topics, which `add` then requests.
         """
         self._asked, self._unanswered = set(topics), set(topics)
-        deadline_ns = now_ns + RECALL_WAIT_MS * MS
+        deadline_ns = now_ns + READ_BACK_WAIT_MS * MS
         if topics:
             self.until_ns = deadline_ns
         if knows_lost_start:
