@@ -5,7 +5,7 @@ Each entry imports only those below it:
     optional/   features that a swarm does not need; the rest reaches them only through `optional_table.py`
     cli/        the command `flockmq`
     apps/       the swarm's demo
-    device.py   a device, put together from its parts
+    device.py   a device, put together from the parts in `part_table.py`
     http/       the live page, health and metrics
     sensors/    MQTT sensors, and the code that runs a user's own
     fleet/      network, telemetry, status, history and settings

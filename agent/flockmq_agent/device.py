@@ -1,22 +1,30 @@
-"""`Device`: assembles a node, the world and the list of parts into one running device.
+"""`Device`: one member of the fleet, as `flockmq run` starts it or a Python program embeds it.
 
-The node delivers messages in batches, first to the world and then to the parts. Every other feature is a part
-(`parts/base.py`). This module decides which parts a device has and in which order they start; the node starts first and
-stops last.
+A device consists of three things, which share one event loop:
 
-If a part cannot be constructed, device.toml has an error and no device is created. `parts/supervisor.py` handles later
-failures.
+- The *node* is its MQTT broker. It serves local clients, such as the user's agent, and links to the nodes of
+  neighbouring devices. Together the nodes form the mesh, which carries messages to the whole fleet.
+- The *world* is its copy of the fleet's state, which `world/reducer.py` builds from those messages.
+- The *parts* do everything else, one feature each: they publish the heartbeat, apply the agent's operations, or run the
+  model. `part_table.py` lists them, and says which of them a device needs.
+
+Messages flow in a circle, so a device learns of its own obstacle in the same way as of a neighbour's:
+
+    clients and neighbours <-> node -> world -> parts
+                                 ^----------------'
+
+This module puts the three together, starts and stops them, and gives Python programs methods that delegate to them.
+If a part cannot be created, device.toml has an error and there is no device. If a part fails later, the others run on,
+and its supervisor (`core/parts/supervisor.py`) reports the failure and restarts the failed task.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from functools import cached_property, partial
-from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
@@ -27,14 +35,13 @@ from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
-from flockmq_agent.core.reports import activity
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node, users_from
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_free_ports
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.operations.tables import SharedTables
-from flockmq_agent.optional_table import FEATURES, in_order
+from flockmq_agent.part_table import add_parts, has_inference
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
 from flockmq_agent.world.kinds.obstacles import report_payload
@@ -66,122 +73,7 @@ if TYPE_CHECKING:
 
 logger = get_logger(__name__)
 
-ForPrograms = TypeVar("ForPrograms", bound="MessageStreams | LinkWatch | WorldChanges")
-
-
-class _PartSpec(NamedTuple):
-    """A row of `PARTS`: a part's name, its class, and the condition under which a device has it."""
-
-    name: str
-    import_path: str
-    """`module:Class`, or `package:Class` for the class in that package's `part.py`."""
-    is_needed: Callable[[PartContext], object] = lambda _: True
-
-    def load(self) -> Any:
-        """Import the part's class. A device does so only if it needs the part: numpy alone takes 12 MB."""
-        name, _, kind = f"flockmq_agent.{self.import_path}".partition(":")
-        is_package = hasattr(import_module(name), "__path__")
-        return getattr(import_module(f"{name}.part" if is_package else name), kind)
-
-
-def _has_inference(context: PartContext) -> bool:
-    return context.config.model is not None or context.config.uses_offloading
-
-
-def _may_read_results(context: PartContext) -> bool:
-    config = context.config
-    paths = [rule.when for rule in config.rule] + [command.input for command in config.command]
-    return _has_inference(context) or any(
-        str(path).lstrip().startswith("inference/") for path in paths
-    )
-
-
-_ESSENTIAL_PARTS: Final = (
-    _PartSpec("network", "fleet.network:NetworkPart"),
-    _PartSpec("catching up", "fleet.catch_up:CatchUpPart"),
-    _PartSpec("readings", "fleet.readings:ReadingsPart"),
-    _PartSpec("input warnings", "operations.input_warnings:InputWarnings"),
-    _PartSpec(
-        "earlier topics",
-        "fleet.readings.earlier_topics:EarlierTopicsPart",
-        lambda context: context.node.predates_0_10 and context.config.broker.not_readings is None,
-    ),
-    _PartSpec(
-        "earlier paths",
-        "operations.earlier_meanings:LiteralPlaceholders",
-        lambda context: context.node.predates_0_10,
-    ),
-    _PartSpec(
-        "earlier values",
-        "operations.earlier_meanings:ExpiredPlainValues",
-        lambda context: context.node.predates_0_10,
-    ),
-    _PartSpec("operations", "operations:OperationsPart"),
-    _PartSpec("counters", "operations.counters:FleetCounters"),
-    _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
-    _PartSpec("agents", "operations.agents:LocalAgents"),
-    _PartSpec("age readers", "operations.age_readers:AgeReaders"),
-    _PartSpec("obstacles", "operations.obstacles:ReportedObstacles"),
-    _PartSpec("obstacle checks", "operations.obstacle_checks:ObstacleChecks"),
-    _PartSpec("sets", "operations.sets:SharedSets"),
-    _PartSpec("tables", "operations.tables:SharedTables"),
-    _PartSpec("power", "fleet.power:PowerPart"),
-    _PartSpec("reports", "fleet.status:StatusPart"),
-    _PartSpec(
-        "activity",
-        "fleet.activity:ActivityPart",
-        lambda context: context.config.swarm and os.environ.get(activity.VARIABLE),
-    ),
-    _PartSpec(
-        "observer", "fleet.observer:ObserverPart", lambda context: context.observer is not None
-    ),
-    _PartSpec(
-        "history",
-        "fleet.history:HistoryPart",
-        lambda context: context.config.history or context.config.http,
-    ),
-    _PartSpec("settings", "fleet.settings:SettingsPart"),
-    _PartSpec("agreement", "fleet.agreement:AgreementPart"),
-    # With offloading, a subclass from `optional/` takes its place.
-    _PartSpec(
-        "inference",
-        "inference:InferencePart",
-        lambda context: context.config.model and not context.config.uses_offloading,
-    ),
-    _PartSpec("readers", "inference.reader_check:ReaderCheckPart", _may_read_results),
-    _PartSpec("rules", "rules:RulesPart", lambda context: context.config.rule),
-    _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
-    _PartSpec("merged values", "fleet.merged_values:MergedValuesPart"),
-    _PartSpec("floor", "sensors.floor:FloorPart"),
-    _PartSpec("interest", "fleet.interest:InterestPart"),
-    _PartSpec("sensors", "sensors:SensorsPart"),
-)
-
-
-def _all_parts() -> list[_PartSpec]:
-    """Return the essential parts and those of the installed features, in start order."""
-    specs = {spec.name: spec for spec in _ESSENTIAL_PARTS}
-    order = in_order(
-        specs, {part.name: part.after for feature in FEATURES for part in feature.parts}
-    )
-    for feature in FEATURES:
-        for name, path, _, is_needed in feature.parts if feature.is_installed else ():
-            specs[name] = _PartSpec(name, f"optional.{feature.folder}.{path}", is_needed)
-    return [specs[name] for name in order if name in specs]
-
-
-PARTS: Final = _all_parts()
-"""All parts in start order. A part may use the parts above it."""
-
-PRELOADED: Final = (
-    "sensors.floor.observer",
-    "sensors.floor.scans",
-    "fleet.interest.floor_interest",
-    "fleet.settings.store",
-    "fleet.settings.overrides",
-)
-"""The modules that a first scan or setting needs. Importing them then would pause the event loop for up to 30 ms. So a
-device that observes, decides or belongs to a fleet with identities imports them at its start, for 1.4 MB."""
+Closable = TypeVar("Closable", bound="MessageStreams | LinkWatch | WorldChanges")
 
 
 class Device(Startable):
@@ -228,15 +120,15 @@ class Device(Startable):
             log_bytes_max=config.store.log_mb * 1_000_000,
         )
         try:
-            self._create_parts(store, sensors, observer)
+            self._assemble(store, sensors, observer)
         except BaseException:
             store.close()  # the program may correct the configuration, and try again
             raise
 
-    def _create_parts(
+    def _assemble(
         self, store: Store, sensors: Mapping[str, Sensor], observer: Observer | None
     ) -> None:
-        """Create everything that uses the store."""
+        """Create the node and the parts. They share a `PartContext`, through which each part reaches all the rest."""
         config, tls = self._config, identity_from(self._config)
         users = users_from(config)
         self.node = node = make_node(config, store, tls, users)
@@ -247,22 +139,25 @@ class Device(Startable):
             config, node, self._world, local_device, calls, tls, sensors, observer, parts
         )
         self._amqtt: AmqttPart | None = None
-        if (
-            config.amqtt is not None
-        ):  # not in PARTS: it opens before the node, and a failure ends the start
+        # amqtt's port is not in the table of parts, since it opens before the node, and its failure ends the start.
+        if config.amqtt is not None:
             from flockmq_agent.fleet.network.embedded_amqtt import part as amqtt  # noqa: PLC0415 - amqtt takes long to import
 
             self._amqtt = amqtt.AmqttPart(config, node, users)
             parts.add("amqtt", self._amqtt)
         elif self._port_problem is not None:
             parts.add("amqtt", WithoutAmqttPart(self._port_problem))
-        for spec in PARTS:
-            if spec.is_needed(self._context):
-                parts.add(spec.name, spec.load()(self._context))
-        if sensors or tls or config.floor or config.model or config.command:
-            for name in PRELOADED:
-                import_module(f"flockmq_agent.{name}")
-        # Commands go on during a stalled write, so the world must not lack an obstacle meanwhile.
+        add_parts(self._context)
+        self._connect_node()
+
+    def _connect_node(self) -> None:
+        """Have the node deliver its messages to the supervisor, which feeds the world and then the parts.
+
+        Delivery does not wait for the disk. A robot drives on during a stalled write, so its world must not lack an
+        obstacle meanwhile. In return, the node learns which topics the parts need in full, and which current values
+        it can show to a new MQTT subscriber.
+        """
+        node, parts = self.node, self._parts
         node.subscribe(
             parts.deliver,
             prefixes=parts.prefixes,
@@ -308,6 +203,7 @@ class Device(Startable):
         await self.stop()
 
     async def _stop(self) -> None:
+        """Stop the parts before the node, which must still store and send their last messages."""
         for close in self._close_on_stop:
             close()
         await self._parts.require(OperationsPart).apply_waiting()
@@ -357,6 +253,8 @@ class Device(Startable):
         await self.node.publish(topic, payload, qos=qos, retained=retain)
         if qos:
             await self._parts.require(OperationsPart).wait_for_effect(topic, payload)
+
+    # The operations of an agent that runs in this process. `operations/part.py` describes their way.
 
     async def report_obstacle(
         self,
@@ -446,10 +344,13 @@ class Device(Startable):
         await self._operate("agent", agent, "goodbye")
 
     async def _operate(self, kind: str, name: str, verb: str, value: object = None) -> None:
+        """Perform the operation that an MQTT client would publish on `local/flockmq/{kind}/{name}/{verb}`."""
         message = message_for(kind, name, verb, value)
         if not self._is_started and self._stopping is None:
             warn_not_started(self._name, f"the operation on {message.topic}")
         await self._parts.require(OperationsPart).perform(message)
+
+    # Reading the fleet's messages and state.
 
     def messages(self, topic_filter: str, *, session: str = "") -> MessageStream:
         """Return the messages that match an MQTT topic filter; see `Node.messages`."""
@@ -491,6 +392,8 @@ class Device(Startable):
             ValueError: There is no such kind.
         """
         return self._changes.stream(kinds)
+
+    # Models and settings.
 
     async def infer(
         self,
@@ -586,7 +489,8 @@ class Device(Startable):
             )
         )
 
-    def _close_with_device(self, resource: ForPrograms) -> ForPrograms:
+    def _close_with_device(self, resource: Closable) -> Closable:
+        """Have `stop` close a resource, so that no program waits on it for ever. After `stop`, close it at once."""
         if self._stopping is None:
             self._close_on_stop.append(resource.close)
         else:
@@ -595,7 +499,7 @@ class Device(Startable):
 
     @property
     def _inference(self) -> InferencePart | None:
-        if not _has_inference(self._context):
+        if not has_inference(self._context):
             return None
         from flockmq_agent.inference.part import InferencePart  # noqa: PLC0415 - other devices lack this part
 

@@ -1,86 +1,30 @@
-"""`FEATURES`: the one table through which the features in `optional/` attach to the essential code.
+"""`FEATURES`: the one table through which the features in `optional/` attach to the rest of flockmq.
 
-The essential code, which is everything outside `optional/`, never imports a feature. It asks this table, which imports
-a module only when it is needed. The table itself is outside `optional/`, so that it can name a feature whose folder
-has been deleted. All layers read it, so it cannot import the types of `Config` and `PartContext`.
+That rest, the *essential code*, never imports a feature. So you can read and run a swarm without them, and a device
+spends no memory on the modules that it does not use. Each row names a folder of `optional/`, and what it adds:
+
+- `keys` are the entries of device.toml that need the feature.
+- `parts` join the device's own (`part_table.py`), and `commands` join the command line.
+- `hooks` are objects that the essential code loads by name, with `load_hook`.
+- `factories` and `sensor_keys` are the sensors and model inputs that device.toml can select.
+
+Take `hourly_counts`. If device.toml has `[[hourly]]`, the device imports `HourlyCountsPart` from that folder's
+`part.py`, and starts it after the part `rules`. If the folder has been deleted, the device refuses the file and names
+the missing feature. That is why this table is outside `optional/`.
 """
 
 from __future__ import annotations
 
-from importlib import import_module
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.optional_rows import OptionalCommand, OptionalFeature, OptionalPart
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-
-class OptionalPart(NamedTuple):
-    """A part that starts right after the part named in `after`, if its condition holds for the `PartContext`."""
-
-    name: str
-    import_path: str
-    after: str
-    is_needed: Callable[[Any], object] = lambda _: True
-
-
-class OptionalCommand(NamedTuple):
-    """A command of the typer `app` in `module`, or that whole app as a group. `--help` lists it below `after`."""
-
-    name: str
-    module: str
-    after: str
-    parent: str = ""
-    """The essential group that has the command, such as `model`."""
-    is_group: bool = False
-
-
-class OptionalFeature(NamedTuple):
-    """A row of `FEATURES`. Its modules are named relative to its folder."""
-
-    folder: str
-    keys: Mapping[str, Callable[[Any], object]] = {}
-    """The tables and keys of device.toml that need the feature, each with its condition on the `Config`."""
-    parts: tuple[OptionalPart, ...] = ()
-    commands: tuple[OptionalCommand, ...] = ()
-    hooks: Mapping[str, str] = {}
-    """`module:name` of each object that the essential code asks for with `load_hook` or `load_hooks`."""
-    factories: Mapping[str, tuple[str, ...]] = {}
-    """The factories of sensors and model inputs, each with those of its options that are paths."""
-    sensor_keys: Mapping[str, str] = {}
-    """The keys of `[sensor]` that select one of these factories, with its released name, which stored hashes cover."""
-
-    @property
-    def path(self) -> Path:
-        """The feature's folder."""
-        return Path(__file__).parent / "optional" / self.folder
-
-    @property
-    def is_installed(self) -> bool:
-        """Whether this installation has the feature."""
-        return (self.path / "__init__.py").is_file()
-
-    def full_name(self, name: str) -> str:
-        """Return the absolute form of `module` or `module:name`."""
-        return f"flockmq_agent.optional.{self.folder}.{name}"
-
-    def require(self, asked_by: str) -> None:
-        """Raise a `ConfigError` that begins with `asked_by` if the feature is not installed."""
-        if not self.is_installed:
-            raise ConfigError(
-                f"{asked_by} needs the optional feature flockmq_agent/optional/{self.folder}, which is missing from "
-                "this installation; install the complete flockmq package to use it"
-            )
-
-    def load(self, name: str) -> Any:
-        """Import `module:name`."""
-        module, _, attribute = self.full_name(name).partition(":")
-        return getattr(import_module(module), attribute)
+    from collections.abc import Iterable, Mapping
 
 
 FEATURES: Final = (
+    # Cameras as sensors, and pictures as the inputs of a model.
     OptionalFeature(
         "cameras",
         keys={
@@ -90,32 +34,37 @@ FEATURES: Final = (
         },
         parts=(
             OptionalPart(
-                "pictures", "images.part:ImagesPart", "hourly", lambda context: context.has_images
+                "pictures",
+                "images.part:ImagesPart",
+                after="hourly",
+                is_needed=lambda context: context.has_images,
             ),
             OptionalPart(
                 "picture routes",
                 "page.images:ImageRoutes",
-                "pictures",
-                lambda context: context.config.http,
+                after="pictures",
+                is_needed=lambda context: context.config.http,
             ),
             OptionalPart(
                 "model pictures",
                 "model_pictures.part:ModelPicturesPart",
-                "sensors",
-                lambda context: context.config.model and context.config.model.takes_pictures,
+                after="sensors",
+                is_needed=lambda context: (
+                    context.config.model and context.config.model.takes_pictures
+                ),
             ),
             OptionalPart(
                 "calibration",
                 "calibration.part:CalibrationPart",
-                "model pictures",
-                lambda context: any(
+                after="model pictures",
+                is_needed=lambda context: any(
                     hasattr(sensor, "newest_boxes") for sensor in context.sensors.values()
                 ),
             ),
         ),
         commands=(
-            OptionalCommand("calibrate", "cli.app", "keep", parent="fleet"),
-            OptionalCommand("detect", "cli.app", "history", parent="model"),
+            OptionalCommand("calibrate", "cli.app", after="keep", parent="fleet"),
+            OptionalCommand("detect", "cli.app", after="history", parent="model"),
         ),
         hooks={
             "camera in [sensor.scan]": "foreign_boxes:BoxPlacer",
@@ -127,6 +76,7 @@ FEATURES: Final = (
         factories={"sensor:make": ("source", "model", "edge_tpu_model", "labels", "lens")},
         sensor_keys={"source": "flockmq_agent.sensors.camera.sensor:make"},
     ),
+    # Robots in a hall: commands such as speed limits, and the record of their stops.
     OptionalFeature(
         "hall",
         keys={
@@ -134,37 +84,43 @@ FEATURES: Final = (
             "a rule about the floor": lambda config: config.keeps_lost_objects,
         },
         parts=(
-            OptionalPart("stop queries", "stops.queries:StopQueries", "reports"),
+            OptionalPart("stop queries", "stops.queries:StopQueries", after="reports"),
             OptionalPart(
-                "stops", "stops.part:StopsPart", "history", lambda context: context.config.command
+                "stops",
+                "stops.part:StopsPart",
+                after="history",
+                is_needed=lambda context: context.config.command,
             ),
             OptionalPart(
                 "lost objects",
                 "lost_objects.part:LostObjectsPart",
-                "readers",
-                lambda context: context.config.keeps_lost_objects,
+                after="readers",
+                is_needed=lambda context: context.config.keeps_lost_objects,
             ),
             OptionalPart(
                 "commands",
                 "commands.part:CommandsPart",
-                "lost objects",
-                lambda context: context.config.command,
+                after="lost objects",
+                is_needed=lambda context: context.config.command,
             ),
-            OptionalPart("release", "release.part:ReleasePart", "commands"),
+            OptionalPart("release", "release.part:ReleasePart", after="commands"),
             OptionalPart(
                 "release route",
                 "release.route:ReleaseRoute",
-                "http",
-                lambda context: context.config.http,
+                after="http",
+                is_needed=lambda context: context.config.http,
             ),
             OptionalPart(
-                "stops route", "stops.route:StopsRoute", "http", lambda context: context.config.http
+                "stops route",
+                "stops.route:StopsRoute",
+                after="http",
+                is_needed=lambda context: context.config.http,
             ),
         ),
         commands=(
-            OptionalCommand("stops", "cli.app", "status"),
-            OptionalCommand("release", "cli.app", "stops"),
-            OptionalCommand("hall", "cli.plan.app", "fleet", is_group=True),
+            OptionalCommand("stops", "cli.app", after="status"),
+            OptionalCommand("release", "cli.app", after="stops"),
+            OptionalCommand("hall", "cli.plan.app", after="fleet", is_group=True),
         ),
         hooks={
             "doctor checks": "cli.safety_settings:check_safety_settings",
@@ -172,28 +128,36 @@ FEATURES: Final = (
             "hall demo options": "demo.command:HallOptions",
         },
     ),
+    # Shows a device's values in Home Assistant.
     OptionalFeature(
         "home_assistant",
         keys={"[home_assistant]": lambda config: config.home_assistant},
         parts=(
-            OptionalPart("former home assistant", "stale_topics:StaleTopicCleaner", "reports"),
+            OptionalPart(
+                "former home assistant", "stale_topics:StaleTopicCleaner", after="reports"
+            ),
             OptionalPart(
                 "home assistant",
                 "part:HomeAssistantPart",
-                "former home assistant",
-                lambda context: context.config.home_assistant,
+                after="former home assistant",
+                is_needed=lambda context: context.config.home_assistant,
             ),
         ),
     ),
+    # Publishes counts by the hour.
     OptionalFeature(
         "hourly_counts",
         keys={"[[hourly]]": lambda config: config.hourly},
         parts=(
             OptionalPart(
-                "hourly", "part:HourlyCountsPart", "rules", lambda context: context.config.hourly
+                "hourly",
+                "part:HourlyCountsPart",
+                after="rules",
+                is_needed=lambda context: context.config.hourly,
             ),
         ),
     ),
+    # Offers the fleet's models over KServe's Open Inference Protocol.
     OptionalFeature(
         "inference_server",
         keys={
@@ -203,16 +167,18 @@ FEATURES: Final = (
             OptionalPart(
                 "open inference",
                 "part:KServePart",
-                "http",
-                lambda context: context.config.http and context.config.uses_offloading,
+                after="http",
+                is_needed=lambda context: context.config.http and context.config.uses_offloading,
             ),
         ),
     ),
+    # The demo of road junctions that forecast their traffic.
     OptionalFeature(
         "junctions",
         hooks={"flockmq demo city": "demo.command:demo"},
         factories={"sensor:make": ("directory",), "forecast:make": ("network",)},
     ),
+    # Teaches a device new labels, and refits a model's last layer.
     OptionalFeature(
         "learning",
         keys={
@@ -220,27 +186,28 @@ FEATURES: Final = (
             "keep_answers in [ask]": lambda config: config.ask and config.ask.keep_answers,
         },
         parts=(
-            OptionalPart("learning", "part:LearningPart", "release"),
+            OptionalPart("learning", "part:LearningPart", after="release"),
             OptionalPart(
                 "label routes",
                 "page:LabelRoutes",
-                "learning",
-                lambda context: context.config.learning and context.config.http,
+                after="learning",
+                is_needed=lambda context: context.config.learning and context.config.http,
             ),
             OptionalPart(
                 "refit",
                 "refit.part:RefitPart",
-                "label routes",
-                lambda context: context.config.refits,
+                after="label routes",
+                is_needed=lambda context: context.config.refits,
             ),
         ),
         commands=(
-            OptionalCommand("teach", "cli.app", "detect", parent="model"),
-            OptionalCommand("labels", "cli.app", "teach", parent="model"),
-            OptionalCommand("refit", "cli.app", "labels", parent="model"),
+            OptionalCommand("teach", "cli.app", after="detect", parent="model"),
+            OptionalCommand("labels", "cli.app", after="teach", parent="model"),
+            OptionalCommand("refit", "cli.app", after="labels", parent="model"),
         ),
         hooks={"--examples": "cli.labels:add_labels", "check labels": "cli.labels:check_labels"},
     ),
+    # Runs a model, or some of its stages, on other devices.
     OptionalFeature(
         "offloading",
         keys={"[ask]": lambda config: config.ask, "[share]": lambda config: config.share},
@@ -248,22 +215,26 @@ FEATURES: Final = (
             OptionalPart(
                 "shared inference",
                 "part:OffloadingPart",
-                "inference",
-                lambda context: context.config.uses_offloading,
+                after="inference",
+                is_needed=lambda context: context.config.uses_offloading,
             ),
         ),
         hooks={"Fleet.infer": "fleet_models:models_of_others"},
     ),
+    # Joins the meshes of several sites through a backbone broker.
     OptionalFeature(
         "sites",
         keys={"sites in [[bridge]]": lambda config: any(bridge.sites for bridge in config.bridge)},
         parts=(
-            OptionalPart("sites", "part:SitesPart", "refit"),
+            OptionalPart("sites", "part:SitesPart", after="refit"),
             OptionalPart(
-                "site pages", "pages:RemoteSitePages", "sites", lambda context: context.config.http
+                "site pages",
+                "pages:RemoteSitePages",
+                after="sites",
+                is_needed=lambda context: context.config.http,
             ),
         ),
-        commands=(OptionalCommand("backbone", "cli.app", "calibrate", parent="fleet"),),
+        commands=(OptionalCommand("backbone", "cli.app", after="calibrate", parent="fleet"),),
         hooks={
             "flockmq status --sites": "cli.status:sites",
             "--backbone": "cli.backbone:publish_to_backbone",
@@ -296,7 +267,10 @@ def load_hooks(name: str) -> list[Any]:
 
 
 def in_order(names: Iterable[str], after: Mapping[str, str]) -> list[str]:
-    """Return the essential names, with each key of `after` inserted behind the name that it maps to."""
+    """Return the essential names, with each key of `after` inserted behind the name that it maps to.
+
+    An inserted name can have followers too: `in_order(["a", "b"], {"x": "a", "y": "x"})` gives a, x, y, b.
+    """
     ordered = []
     for name in names:
         ordered += [

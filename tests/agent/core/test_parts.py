@@ -13,9 +13,9 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, LinkChangedEvent, NoteEvent
 from flockmq_agent.core.parts.protocols import ReadsClientTopics
 from flockmq_agent.core.parts.supervisor import PartSupervisor
-from flockmq_agent.device import PARTS
 from flockmq_agent.fleet.telemetry.part import TelemetryPart
 from flockmq_agent.http.part import HttpPart
+from flockmq_agent.part_table import PARTS
 from flockmq_agent.world.reducer import World
 from tests.support.waiting import until
 
@@ -87,7 +87,8 @@ def test_part_is_found_by_its_class_and_by_the_protocols_that_it_declares():
 
 PRINTS_UNUSED_PARTS = """
 import sys
-from flockmq_agent.device import PARTS, Device
+from flockmq_agent.part_table import PARTS
+from flockmq_agent.device import Device
 
 device = Device({config!r})
 assert device._inference is None

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 from flockmq_agent.contract.messages import decode
 from flockmq_agent.core.parts.events import ResourcesChangedEvent
-from flockmq_agent.device import PARTS
 from flockmq_agent.operations.part import OperationsPart
+from flockmq_agent.part_table import PARTS
 from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import Refused

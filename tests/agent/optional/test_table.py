@@ -4,8 +4,8 @@ import pytest
 from typer.main import get_command
 
 from flockmq_agent.cli.program import program
-from flockmq_agent.device import PARTS
 from flockmq_agent.optional_table import FEATURES, in_order
+from flockmq_agent.part_table import PARTS
 from tests.support.paths import AGENT
 
 
