@@ -483,7 +483,7 @@ class NodeCore:
         """A number that is higher after each boot."""
         return self._mesh.incarnation
 
-    def rise_above(self, incarnation: int) -> None:
+    def advance_incarnation(self, incarnation: int) -> None:
         """Start a new incarnation above `incarnation`, unless the current one is already higher."""
         self._mesh.raise_incarnation_above(incarnation)
         self.request_flush()

@@ -60,7 +60,7 @@ class TelemetryPart(Part):
         self._parts = context.parts
         self._is_secured = context.tls is not None
         self._has_rules = bool(context.config.rule)
-        self._presence = Presence(self._device, lambda: node.incarnation, node.rise_above)
+        self._presence = Presence(self._device, lambda: node.incarnation, node.advance_incarnation)
         self._links = LinkTopics(local_device, world)
         self._links_up: set[str] = set()
         self._links_lost: dict[str, None] = dict.fromkeys(

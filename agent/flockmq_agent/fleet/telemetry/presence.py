@@ -40,15 +40,18 @@ class Presence:
     Args:
         device: The device's id.
         incarnation: Returns this start's incarnation, which the mesh may raise after a disk was lost.
-        rise_above: Makes the mesh continue with an incarnation above the given one.
+        advance_incarnation: Makes the mesh continue with an incarnation above the given one.
     """
 
     def __init__(
-        self, device: str, incarnation: Callable[[], int], rise_above: Callable[[int], None]
+        self,
+        device: str,
+        incarnation: Callable[[], int],
+        advance_incarnation: Callable[[int], None],
     ) -> None:
         self._device = device
         self._incarnation = incarnation
-        self._rise_above = rise_above
+        self._advance_incarnation = advance_incarnation
         self._refutation = 0
         self._declared_lost: dict[str, tuple[tuple[int, int], int]] = {}
         """By device: the (incarnation, refutation) with which it was declared lost, and when."""
@@ -80,7 +83,7 @@ class Presence:
             stored_status.incarnation > mine
             or (stored_status.incarnation == mine and stored_status.refutation >= REFUTATION_MAX)
         ):
-            self._rise_above(stored_status.incarnation)
+            self._advance_incarnation(stored_status.incarnation)
             mine = self._incarnation()
         if stored_status is not None and stored_status.incarnation == mine:
             if stored_status.state == "up":

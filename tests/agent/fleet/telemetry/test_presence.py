@@ -161,14 +161,14 @@ class Life:
     def __init__(self, incarnation):
         self.incarnation = incarnation
 
-    def rise_above(self, incarnation):
+    def advance_incarnation(self, incarnation):
         self.incarnation = max(self.incarnation, incarnation + 1)
 
 
 def test_status_of_a_later_incarnation_is_refuted_above_it():
     """After a lost disk, or a false claim that the device could not refute otherwise."""
     life = Life(6)
-    presence = Presence("b", lambda: life.incarnation, life.rise_above)
+    presence = Presence("b", lambda: life.incarnation, life.advance_incarnation)
     answer = presence.refute(status("lost", 1_001, 3, by="a"), 0)
     assert (answer.state, answer.incarnation) == ("up", 1_002)
     assert presence.refute(answer, 0) is None
@@ -176,6 +176,6 @@ def test_status_of_a_later_incarnation_is_refuted_above_it():
 
 def test_highest_refutation_is_refuted_in_a_later_incarnation():
     life = Life(6)
-    presence = Presence("b", lambda: life.incarnation, life.rise_above)
+    presence = Presence("b", lambda: life.incarnation, life.advance_incarnation)
     answer = presence.refute(status("lost", 6, 2**24 - 1, by="a"), 0)
     assert (answer.state, answer.incarnation, answer.refutation) == ("up", 7, 0)
