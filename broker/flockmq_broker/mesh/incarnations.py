@@ -47,10 +47,10 @@ def known_start(state: MeshState, peer: Peer) -> int:
 
     The replay check also counts a start that has only said hello. The hello on this link is not from a lost start.
     """
-    heard = state.origin_clocks.incarnation(peer.name)
-    if peer.hello is not None and peer.hello.incarnation == heard:
-        heard = 0
-    return max(state.known_incarnation(peer.name), min(heard, INCARNATION_KNOWN_MAX))
+    seen_incarnation = state.origin_clocks.incarnation(peer.name)
+    if peer.hello is not None and peer.hello.incarnation == seen_incarnation:
+        seen_incarnation = 0
+    return max(state.known_incarnation(peer.name), min(seen_incarnation, INCARNATION_KNOWN_MAX))
 
 
 def positions_of_origin(state: MeshState, origin: str) -> list[tuple[int, int, int]]:

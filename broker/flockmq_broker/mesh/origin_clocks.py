@@ -54,10 +54,10 @@ class OriginClocks:
 
     __slots__ = ("_last_arrival_ns", "_newest", "_stored_ns", "_unstored", "has_unstored")
 
-    def __init__(self, heard: dict[str, tuple[int, int]], now_ns: int) -> None:
+    def __init__(self, stored_clocks: dict[str, tuple[int, int]], now_ns: int) -> None:
         self._newest = {
             origin: _NewestStamp(incarnation, clock, now_ns, 0, None)
-            for origin, (incarnation, clock) in heard.items()
+            for origin, (incarnation, clock) in stored_clocks.items()
         }
         self._unstored: set[str] = set()
         self.has_unstored = False

@@ -39,7 +39,7 @@ class _Origin:
 
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
-        self.heard_ns = self.wished_ns = self.value_ns = -HURRIED_MS * MS
+        self.last_seen_ns = self.wished_ns = self.value_ns = -HURRIED_MS * MS
         self.topics: list[int] = []
         """The topics of the last subscription that was sent."""
         self.must_reset = False
@@ -49,7 +49,7 @@ class _Origin:
         """Return whether it is time to repeat an unchanged subscription."""
         if now_ns - self.value_ns < OVERDUE_MS * MS:
             return now_ns - self.wished_ns >= FLOWING_REPEAT_MS * MS
-        is_unanswered = now_ns - HURRIED_MS * MS < self.heard_ns < self.wished_ns
+        is_unanswered = now_ns - HURRIED_MS * MS < self.last_seen_ns < self.wished_ns
         return is_unanswered or now_ns - self.wished_ns >= REPEAT_MS * MS
 
 
@@ -72,7 +72,7 @@ class DatagramReceiver:
     def hears(self, device: str, now_ns: int) -> bool:
         """Return whether a datagram from a device has arrived within the last SILENT_MS."""
         origin = self._origins.get(device)
-        return origin is not None and now_ns - origin.heard_ns < SILENT_MS * MS
+        return origin is not None and now_ns - origin.last_seen_ns < SILENT_MS * MS
 
     def due_wishes(self, now_ns: int) -> list[Datagram]:
         """Return the subscription datagrams ("wishes") to send now."""
@@ -92,7 +92,7 @@ class DatagramReceiver:
             return
         try:
             plain = origin.channel.open(data, address)
-            origin.heard_ns = now_ns
+            origin.last_seen_ns = now_ns
             if plain:
                 origin.value_ns = now_ns
                 self._receive_record(origin, plain, now_ns)

@@ -41,7 +41,7 @@ class _Topic:
 
     def __init__(self, origin: str, name: str, now_ns: int) -> None:
         self.origin, self.name, self.hash = origin, name, text_hash(name)
-        self.heard_ns = self.read_ns = now_ns
+        self.last_seen_ns = self.read_ns = now_ns
 
 
 class Muting:
@@ -72,7 +72,7 @@ class Muting:
     def has_only_sample(self, topic: str, now_ns: int) -> bool:
         """Return whether an origin may have published newer values on a topic than this device has."""
         return any(
-            now_ns - record.heard_ns < SAMPLE_AGE_MS_MAX * MS
+            now_ns - record.last_seen_ns < SAMPLE_AGE_MS_MAX * MS
             and (key in self.muted or key in self._repeats)
             and not self.arrivals.needs_no_link(key)
             for key, record in self._topics.items()
@@ -88,7 +88,7 @@ class Muting:
                 if record is None:
                     has_unknown = True
                 else:
-                    record.heard_ns = now_ns
+                    record.last_seen_ns = now_ns
         return has_unknown and is_narrow(header)
 
     def on_datagram(self, origin: str, topic: str, now_ns: int, *, follows_loss: bool) -> None:
@@ -155,7 +155,7 @@ class Muting:
         self._topics = {
             key: record
             for key, record in self._topics.items()
-            if now_ns - record.heard_ns < FORGET_MS * MS
+            if now_ns - record.last_seen_ns < FORGET_MS * MS
         }
         before, self.muted = (
             self.muted,

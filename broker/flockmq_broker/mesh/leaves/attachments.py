@@ -101,7 +101,7 @@ class Attachments:
         if rtt_ms != peer.role.rtt_ms:
             peer.role.rtt_ms, self.needs_review = rtt_ms, True
 
-    def on_heard(self, peer: Peer) -> None:
+    def on_frame_received(self, peer: Peer) -> None:
         """Record that a probed neighbour has sent a frame, so that its link is not overdue."""
         role = peer.role
         role.asked_ns, self._state.timers_changed = None, True

@@ -19,14 +19,14 @@ DRIFT_DIVISOR: Final = 1_000
 class PeerClock:
     """Computes a lower bound of another device's monotonic clock from a received timestamp and its time of arrival."""
 
-    __slots__ = ("_heard_ns", "_sent_ns")
+    __slots__ = ("_received_ns", "_sent_ns")
 
     def __init__(self, sent_ns: int, now_ns: int) -> None:
-        self._sent_ns, self._heard_ns = sent_ns, now_ns
+        self._sent_ns, self._received_ns = sent_ns, now_ns
 
     def reset(self, sent_ns: int, now_ns: int) -> None:
         """Base the lower bound of the other device's clock on this timestamp alone."""
-        self._sent_ns, self._heard_ns = sent_ns, now_ns
+        self._sent_ns, self._received_ns = sent_ns, now_ns
 
     def hear(self, sent_ns: int, now_ns: int) -> None:
         """Use a timestamp from the other device if it raises the lower bound of that device's clock."""
@@ -35,5 +35,5 @@ class PeerClock:
 
     def at_least_ns(self, at_ns: int) -> int:
         """Return a lower bound of the other device's clock at the local time `at_ns`."""
-        elapsed_ns = at_ns - self._heard_ns
+        elapsed_ns = at_ns - self._received_ns
         return max(0, self._sent_ns + elapsed_ns - abs(elapsed_ns) // DRIFT_DIVISOR)

@@ -61,7 +61,7 @@ class BundleValidator:
     __slots__ = (
         "_authenticator",
         "_clocks",
-        "_heard_on_joining",
+        "_incarnations_on_joining",
         "_joined_ns",
         "_other_key_ns",
         "_state",
@@ -76,7 +76,7 @@ class BundleValidator:
         self._clocks = state.origin_clocks
         self._joined_ns: int | None = None
         """When this device met its first neighbour, if it started without stored state."""
-        self._heard_on_joining: dict[str, int] = {}
+        self._incarnations_on_joining: dict[str, int] = {}
         """By origin: its latest incarnation that this device heard while it joined."""
         self._other_key_ns: tuple[int, int] | None = None
         """When the latest series of bundles refused for a different fleet key began, and when its last one came."""
@@ -279,7 +279,7 @@ class BundleValidator:
             return False
         age_ms = self._clocks.observe(header.origin, header.incarnation, header.clock, now_ns)
         if self._state.joining:
-            self._note_heard_on_joining(header.origin, now_ns)
+            self._note_incarnation_on_joining(header.origin, now_ns)
         return remaining_ms > 0 and self._is_old(header, age_ms)
 
     def is_replayed(self, header: Header, now_ns: int) -> bool:
@@ -304,18 +304,18 @@ class BundleValidator:
             return
         self._clocks.observe(hello.device, hello.incarnation, hello.clock, now_ns)
         if self._state.joining:
-            self._note_heard_on_joining(hello.device, now_ns)
+            self._note_incarnation_on_joining(hello.device, now_ns)
 
-    def _note_heard_on_joining(self, origin: str, now_ns: int) -> None:
+    def _note_incarnation_on_joining(self, origin: str, now_ns: int) -> None:
         if self._joined_ns is None:
             self._joined_ns = now_ns
-        if len(self._heard_on_joining) < STREAMS_MAX:
-            self._heard_on_joining[origin] = self._clocks.incarnation(origin)
+        if len(self._incarnations_on_joining) < STREAMS_MAX:
+            self._incarnations_on_joining[origin] = self._clocks.incarnation(origin)
 
     def predates_join(self, header: Header, now_ns: int) -> bool:
         """Return whether a bundle was created so long before this device joined that it counts as history."""
-        heard = self._heard_on_joining.get(header.origin, 0)
-        if self._joined_ns is None or header.incarnation > heard:
+        seen_incarnation = self._incarnations_on_joining.get(header.origin, 0)
+        if self._joined_ns is None or header.incarnation > seen_incarnation:
             return False
         here_ms = (now_ns - self._joined_ns) // MS
         return self._clocks.age_ms(header, now_ns) > here_ms + REPLAY_MARGIN_MS
