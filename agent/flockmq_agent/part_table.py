@@ -99,7 +99,7 @@ _ESSENTIAL_PARTS: Final = (
         "inference:InferencePart",
         lambda context: context.config.model and not context.config.uses_offloading,
     ),
-    _PartSpec("readers", "inference.reader_check:ReaderCheckPart", _may_read_results),
+    _PartSpec("readers", "inference.consumer_check:ConsumerCheckPart", _may_read_results),
     _PartSpec("rules", "rules:RulesPart", lambda context: context.config.rule),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
     _PartSpec("merged values", "fleet.merged_values:MergedValuesPart"),

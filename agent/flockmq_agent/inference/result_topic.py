@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ObjectResult
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.inference.readers import Readers
+    from flockmq_agent.inference.consumers import Consumers
 
 logger = get_logger(__name__)
 
@@ -40,10 +40,10 @@ DURATION_MAX_MS: Final = 3_600_000.0
 class ResultTopic:
     """Publishes this device's results of the model `name`."""
 
-    def __init__(self, local_device: LocalDevice, name: str, readers: Readers) -> None:
+    def __init__(self, local_device: LocalDevice, name: str, consumers: Consumers) -> None:
         self._local_device = local_device
         self.name = name
-        self.readers = readers
+        self.consumers = consumers
         self.topic = topic_names.inference_topic(
             site=local_device.site, device=local_device.device, name=name
         )
@@ -72,7 +72,7 @@ class ResultTopic:
         """Publish a model's outputs as a result, with the extra fields `more`. Return the message without `outputs`."""
         reserved = len(msgspec.json.encode(others)) if others else 0
         fields = result_fields(
-            flat, outputs, tensors, self.readers.classes, further_classes, reserved
+            flat, outputs, tensors, self.consumers.classes, further_classes, reserved
         )
         message = Inference(
             name=self.name,

@@ -11,8 +11,8 @@ import numpy as np
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
+from flockmq_agent.inference.consumer_check.part import ConsumerCheckPart
 from flockmq_agent.inference.models.packages.package import read_package
-from flockmq_agent.inference.reader_check.part import ReaderCheckPart
 from tests.agent.inference.models.follow import payload
 from tests.support.waiting import until
 
@@ -123,6 +123,6 @@ class Running:
             f"{each.what}: {each.why}; {each.do}"
             for each in (
                 *self.device._inference.problems(),
-                *self.device._parts.require(ReaderCheckPart).problems(),
+                *self.device._parts.require(ConsumerCheckPart).problems(),
             )
         )

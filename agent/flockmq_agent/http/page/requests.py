@@ -151,11 +151,11 @@ class PageRequests:
         return _json(answers.value(ask))
 
     async def _list_backlogs(self, request: web.Request) -> web.Response:
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         return _json(msgspec.json.encode(self._node.clients.statistics().log))
 
     async def _list_clients(self, request: web.Request) -> web.Response:
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         return _json(msgspec.json.encode([row._asdict() for row in self._node.list_clients()]))
 
     async def _show_history(self, request: web.Request) -> web.Response:
@@ -169,7 +169,7 @@ class PageRequests:
 
     def _query(self, request: web.Request, kind: type[QueryT]) -> tuple[SiteQueries, QueryT]:
         """Decode a query and find its site. A page must be open, because topics are collected only then."""
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         other = self._other_site(request)
         answers = self._answers if other is None else other.answers
         if not answers.is_watched:
@@ -207,7 +207,7 @@ class PageRequests:
 
     async def _roll_back(self, request: web.Request) -> web.Response:
         client, ask = client_of(request), read_query(request, _RollbackRequest)
-        check_reader(client)
+        check_read_access(client)
         if self._rollbacks is None:
             raise web.HTTPNotFound(
                 text="this device has no operator key; use `flockmq model rollback`\n"
@@ -235,7 +235,7 @@ def _described(client: HttpClient) -> str:
     return client.admitted.described("somebody on this device")
 
 
-def check_reader(client: HttpClient) -> None:
+def check_read_access(client: HttpClient) -> None:
     """Check that a client may read all topics.
 
     Raises:
@@ -253,7 +253,7 @@ def check_operator(client: HttpClient) -> None:
     Raises:
         web.HTTPForbidden: It may not.
     """
-    check_reader(client)
+    check_read_access(client)
     if not client.is_operator:
         raise web.HTTPForbidden(
             text=f"{client.name} is not an operator; log in as a user with that role, "

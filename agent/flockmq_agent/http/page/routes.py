@@ -30,7 +30,7 @@ from flockmq_agent.http.page.limits import TICKET_S, TICKETS_MAX
 from flockmq_agent.http.page.live import LiveFeed
 from flockmq_agent.http.page.other_sites import ShowsOtherSites, selected_site
 from flockmq_agent.http.page.queries import SiteQueries
-from flockmq_agent.http.page.requests import PageRequests, check_reader
+from flockmq_agent.http.page.requests import PageRequests, check_read_access
 from flockmq_agent.http.page.topics import TopicTree
 from flockmq_broker.api.security import Right
 
@@ -129,7 +129,7 @@ class LivePage:
 
     async def _enter(self, request: web.Request) -> web.Response:
         client = client_of(request)
-        check_reader(client)
+        check_read_access(client)
         other = self._other_site(request)
         now_s = time.monotonic()
         for key in [key for key, ticket in self._tickets.items() if ticket.until_s < now_s]:

@@ -21,7 +21,7 @@ from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, camera_se
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.http.client import client_of
-from flockmq_agent.http.page.requests import check_operator, check_reader, read_query
+from flockmq_agent.http.page.requests import check_operator, check_read_access, read_query
 from flockmq_broker.api.errors import FlockmqError
 from flockmq_broker.api.topics import Id  # noqa: TC001 - msgspec reads the annotations
 
@@ -76,7 +76,7 @@ class SaveRoute:
         from flockmq_agent.sensors.commissioning import save  # noqa: PLC0415 - few pages save
 
         client, ask = client_of(request), read_query(request, _SaveRequest)
-        check_reader(client)
+        check_read_access(client)
         if request.query.get("site", "") not in {"", self._context.config.site}:
             raise web.HTTPNotFound(
                 text="only the page of a device in that site can save this setting\n"

@@ -80,5 +80,7 @@ class ResultPublisher:
 
     def publish_no_object(self, version: str) -> None:
         """Publish a result without an object, which ends the alerts about objects."""
-        self._results.publish_empty(version, self._classes or sorted(self._results.readers.classes))
+        self._results.publish_empty(
+            version, self._classes or sorted(self._results.consumers.classes)
+        )
         self.is_about_object, self.forecast = False, ()

@@ -15,7 +15,7 @@ from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.bodies import body_of
 from flockmq_agent.http.client import client_of
-from flockmq_agent.http.page.requests import check_reader
+from flockmq_agent.http.page.requests import check_read_access
 from flockmq_agent.optional.learning.part import LearningPart
 from flockmq_agent.optional.learning.requests import read_request
 
@@ -38,7 +38,7 @@ class LabelRoutes(Part):
         routes.add("POST", "/page/teach", self._teach)
 
     async def _list(self, request: web.Request) -> web.Response:
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         return web.json_response(self._learner.report())
 
     async def _teach(self, request: web.Request) -> web.Response:

@@ -23,13 +23,13 @@ from flockmq_agent.core.reports.fields import (
     ServedModelStatus,
 )
 from flockmq_agent.core.reports.process_usage import battery_percent, memory_free_mb
+from flockmq_agent.inference.consumers import Consumers
 from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
 from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
 from flockmq_agent.inference.models.published_models import PublishedModels
-from flockmq_agent.inference.readers import Readers
 from flockmq_agent.inference.result_topic import ResultTopic
 from flockmq_agent.optional.offloading.client import OffloadingClient
 from flockmq_agent.optional.offloading.fleet_models import SharedModels
@@ -320,12 +320,12 @@ class OffloadManager:
         shared: bool,
     ) -> None:
         nice = NICE if shared else 0
-        readers = Readers(self._config, model)
+        consumers = Consumers(self._config, model)
         for path in self._stage_inputs.paths if self._stage_inputs else ():
-            readers.add("an input of [share]", path)
+            consumers.add("an input of [share]", path)
 
         def describe_silenced(info: ModelInfo, running: ModelInfo | None) -> str:
-            return readers.describe_silenced(running.outputs, info.outputs) if running else ""
+            return consumers.describe_silenced(running.outputs, info.outputs) if running else ""
 
         if self._main is not None and model == self._main_name and not stage:
             client = FailoverClient(InferenceLimits(), num_threads=threads, nice=nice)
@@ -358,7 +358,7 @@ class OffloadManager:
             waiting_max,
             shared=shared,
             inputs=self._stage_inputs,
-            results=ResultTopic(self._local_device, model, readers),
+            results=ResultTopic(self._local_device, model, consumers),
         )
         self._clients.append(client)
         self._served.append(served)

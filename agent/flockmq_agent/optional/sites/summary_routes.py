@@ -18,7 +18,7 @@ from prometheus_client.registry import Collector
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.client import client_of
 from flockmq_agent.http.metrics.families import gauges
-from flockmq_agent.http.page.requests import check_reader
+from flockmq_agent.http.page.requests import check_read_access
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -93,7 +93,7 @@ class SiteRoutes:
         return web.Response(body=encode(registry), headers={hdrs.CONTENT_TYPE: content_type})
 
     async def _list(self, request: web.Request) -> web.Response:
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         now_ms = self._now_ms()
         sites: list[dict[str, Any]] = [
             {"name": name, "away": summary.is_away(now_ms), **msgspec.to_builtins(summary)}

@@ -17,10 +17,10 @@ from flockmq_agent.core.config.tables.models import ModelConfig
 from flockmq_agent.core.interfaces.backend import StateKind, TensorInfo
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import BatchEvent
+from flockmq_agent.inference.consumers import Consumers
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, Stream
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.local import field_inputs, pipeline
-from flockmq_agent.inference.readers import Readers
 from flockmq_agent.world.reducer import World
 from tests.agent.world.world_inputs import SITE, clock, measurement
 
@@ -132,7 +132,7 @@ class Rig:
     def __init__(self, features=None, running=model(), **keys):
         self.world, self.worker, self.follower = World(SITE, "pi"), SummingWorker(), Follower()
         self.published, self.events, self._clocks = [], [], count()
-        self.readers = Readers(SimpleNamespace(rule=(), command=(), model=None), "m")
+        self.consumers = Consumers(SimpleNamespace(rule=(), command=(), model=None), "m")
         self.node = node = SimpleNamespace(
             publish_nowait=lambda _, data: self.published.append(json.loads(data))
         )
@@ -144,7 +144,7 @@ class Rig:
         ):
             config = ModelConfig(name="m", **keys)
             self.own = pipeline.OwnModel(
-                local_device, config, self.world, models, self.events.append, self.readers
+                local_device, config, self.world, models, self.events.append, self.consumers
             )
         if running is not None:
             self.activate(running)

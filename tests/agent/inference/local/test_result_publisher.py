@@ -53,7 +53,7 @@ async def test_result_lists_the_other_objects_in_sight():
 
 async def test_empty_scene_is_published_once_and_then_only_on_request():
     async with Rig(fields({"objects": "door"}), BIRDS) as rig:
-        rig.readers.classes.add("owl")
+        rig.consumers.classes.add("owl")
         rig.own.note_objects(frozenset(), repeats=False)
         assert not rig.published
         rig.own.note_objects(frozenset(), repeats=True)

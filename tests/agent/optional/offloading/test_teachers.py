@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from onnx.helper import make_node
 
-from flockmq_agent.inference.reader_check.part import ReaderCheckPart
+from flockmq_agent.inference.consumer_check.part import ConsumerCheckPart
 from flockmq_agent.optional.offloading.other_models import question
 from flockmq_agent.optional.offloading.scheduling import worker_selection
 from flockmq_agent.optional.offloading.serving import served_model
@@ -155,10 +155,10 @@ async def test_class_that_is_read_on_any_device_and_the_teacher_lacks_is_a_probl
         assert (await classify(camera, "red"))["best"] == "crimson"
         lack = "rule r reads the class red of model m, which large does not give"
         await until(lambda: lack in camera.problems, "the camera's problem")
-        readers = siren.device._parts.require(ReaderCheckPart)
-        await until(lambda: lack in str(readers.problems()), "the siren's problem")
+        consumers = siren.device._parts.require(ConsumerCheckPart)
+        await until(lambda: lack in str(consumers.problems()), "the siren's problem")
         # Results have the student's spelling.
-        assert "rule s reads classes.Blue, which model m does not give" in str(readers.problems())
+        assert "rule s reads classes.Blue, which model m does not give" in str(consumers.problems())
 
 
 async def test_class_that_a_rule_reads_and_no_expert_has_is_a_problem(workbench):

@@ -54,7 +54,7 @@ class RolloutView:
         """Digest of the encoded manifest."""
         self._statuses: dict[tuple[str, str], ModelStatus] = {}
         """The statuses of all models and stages, by device and name."""
-        self._readers: dict[str, Resources] = {}
+        self._consumers: dict[str, Resources] = {}
         """The newest resources of each device."""
         self._absences: dict[str, str] = {}
         """By device: `down`, `lost`, or empty."""
@@ -72,12 +72,12 @@ class RolloutView:
         kind = classify(topic).name
         try:
             if topic == READERS_TOPIC:
-                self._readers = (
-                    msgspec.json.decode(payload, type=dict[str, Resources]) | self._readers
+                self._consumers = (
+                    msgspec.json.decode(payload, type=dict[str, Resources]) | self._consumers
                 )
             elif kind == "resources":
                 if isinstance(resources := decode(kind, payload), Resources):
-                    self._readers[parse(topic)["device"]] = resources
+                    self._consumers[parse(topic)["device"]] = resources
             elif kind == "status":
                 self._absences[parse(topic)["device"]] = absence_in(payload) if payload else "down"
             elif kind == "model" and parse(topic)["name"] == self._name:
@@ -112,15 +112,17 @@ class RolloutView:
     def unchecked(self) -> list[str]:
         """Return the devices that read the model's results, and have not yet judged the published version."""
         counter = self.manifest.counter if self.manifest is not None else 0
-        readers = sorted(self._readers.items())
+        consumers = sorted(self._consumers.items())
         return [
-            device for device, reader in readers if reader.reads.get(self._name, counter) < counter
+            device
+            for device, consumer in consumers
+            if consumer.reads.get(self._name, counter) < counter
         ]
 
     def warnings(self) -> Iterator[str]:
-        """Describe each reader that the published version does not serve."""
+        """Describe each consumer that the published version does not serve."""
         unchecked = self.unchecked()
-        for device, resources in sorted(self._readers.items()):
+        for device, resources in sorted(self._consumers.items()):
             if device in unchecked:
                 yield f"{device} reads this model, and has not checked this version yet; see `flockmq status`"
                 continue

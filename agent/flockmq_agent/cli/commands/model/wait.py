@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 GIVE_UP_S: Final = 5.0
 """Grace period after a rejection, for other devices to report that they are adopting the version. The value is an
 estimate, not measured."""
-READERS_S: Final = 6.0
+CONSUMERS_S: Final = 6.0
 """How long the verdict of a reading device may take: it is sent at once, and if that is lost, again within 5 s."""
 
 
@@ -117,7 +117,7 @@ async def wait_for_version(
                         if len(rollout.running()) >= devices:
                             if not rollout.unchecked():
                                 break
-                            until_s = min(until_s, clock() + READERS_S)
+                            until_s = min(until_s, clock() + CONSUMERS_S)
                         elif classify(message.topic).name == "resources":
                             continue  # they keep coming, and must not prolong the grace period
                         give_up_at_s = clock() + GIVE_UP_S if rollout.has_failed() else until_s

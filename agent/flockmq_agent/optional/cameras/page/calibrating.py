@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from flockmq_agent.http.client import client_of
-from flockmq_agent.http.page.requests import check_reader, read_query
+from flockmq_agent.http.page.requests import check_read_access, read_query
 from flockmq_agent.optional.cameras.calibration.service import (
     SERVICE,
     CalibrationProgress,
@@ -30,7 +30,7 @@ class _Query(CalibrationRequest, frozen=True, kw_only=True):
 
 async def send_calibration(calls: RpcEndpoint, request: web.Request) -> web.Response:
     """Answer with a `CalibrationProgress`."""
-    check_reader(client_of(request))
+    check_read_access(client_of(request))
     query = read_query(request, _Query)
     try:
         answer = await calls.call(query.device, SERVICE, msgspec.json.encode(query))

@@ -24,7 +24,7 @@ from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.client import client_of
-from flockmq_agent.http.page.requests import check_reader, read_query
+from flockmq_agent.http.page.requests import check_read_access, read_query
 from flockmq_agent.optional.cameras.images.limits import (
     CACHED_IMAGES_MAX,
     SENT_BYTES_MAX,
@@ -109,7 +109,7 @@ class ImageRoutes(Part):
         return _answer(jpeg)
 
     async def _send_received(self, request: web.Request) -> web.Response:
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         device, sensor = request.match_info["device"], request.match_info["sensor"]
         if device == self._device:
             return await self._send_newest(request)
@@ -122,7 +122,7 @@ class ImageRoutes(Part):
             own = self._allowed(request, query.sensor)
             frame = await own.live(query.sensor, SENT_SIDE_MAX if query.small else SIDE_MAX)
         else:
-            check_reader(client_of(request))
+            check_read_access(client_of(request))
             frame = await self._fetch(query.device, query.sensor)
         if frame is None or frame.view.frame == query.after:
             return web.Response(status=web.HTTPNoContent.status_code)
@@ -154,7 +154,7 @@ class ImageRoutes(Part):
 
     async def _list(self, request: web.Request) -> web.Response:
         """List the cameras and the stored images that the client may see."""
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         now_ns, own = time.monotonic_ns(), self._own
         cameras: list[dict[str, Any]] = [
             {
@@ -182,7 +182,7 @@ class ImageRoutes(Part):
         Raises:
             web.HTTPException: Access is denied, or the sensor has no images.
         """
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         if self._own is None or sensor not in self._own.sensors:
             raise web.HTTPNotFound(
                 text='there are no such pictures; set pictures = "device" in [sensor] of a camera\n'

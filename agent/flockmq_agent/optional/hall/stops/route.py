@@ -11,7 +11,7 @@ from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.bodies import body_of
 from flockmq_agent.http.client import client_of
-from flockmq_agent.http.page.requests import check_reader
+from flockmq_agent.http.page.requests import check_read_access
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -31,7 +31,7 @@ class StopsRoute(Part):
     async def _send(self, request: web.Request) -> web.Response:
         from flockmq_agent.optional.hall.stops.client import fetch_stops  # noqa: PLC0415 - few devices are asked
 
-        check_reader(client_of(request))
+        check_read_access(client_of(request))
         try:
             answer = await fetch_stops(self._calls, body_of(request))
         except (ValueError, RecursionError) as error:

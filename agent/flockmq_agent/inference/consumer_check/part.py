@@ -2,7 +2,7 @@
 
 The trial of a new version checks only the rules of the device that runs it, and a class that a result does not list
 counts as 0. So a rule on another device would never fire again, without any error. Every device has the manifests, and
-therefore checks its own readers (`inference/readers.py`) here.
+therefore checks its own consumers (`inference/consumers.py`) here.
 
 A device publishes its verdict as soon as a manifest arrives, with that manifest's counter. `flockmq model publish
 --wait-for` waits for these verdicts, and prints them.
@@ -23,9 +23,9 @@ from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.core.parts.protocols import HasInputPaths
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.problem_list import problem_of
+from flockmq_agent.inference.consumers import Consumers, describe_lack, paths_in
 from flockmq_agent.inference.models.class_mapping import ClassMapping, class_mapping
 from flockmq_agent.inference.models.published_models import PublishedModels
-from flockmq_agent.inference.readers import Readers, describe_lack, paths_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -39,7 +39,7 @@ _Advisers: TypeAlias = set[tuple[str, tuple[str, ...]]]
 """Pairs of a model, and the teacher or the experts that some device asks beside it."""
 
 
-class ReaderCheckPart(Part):
+class ConsumerCheckPart(Part):
     """Checks that the published models have the outputs and classes that this device's configuration uses."""
 
     def __init__(self, context: PartContext) -> None:
@@ -49,16 +49,16 @@ class ReaderCheckPart(Part):
         self._config = context.config
         self._inputs = inputs = list(inference.input_paths()) if inference is not None else []
         paths = [*paths_in(context.config), *((who, path, None) for who, path in inputs)]
-        self._readers = [reader for reader in paths if reader[1].kind == "inference"]
+        self._consumers = [consumer for consumer in paths if consumer[1].kind == "inference"]
         self._checked: object = None
         """The manifests, teachers and experts for which `_findings` is cached. Many classes take milliseconds."""
         self._findings: list[ProblemFinding] = []
 
     def listens(self) -> Listeners:
-        return {"model": lambda *_: self._emit(ResourcesChangedEvent())} if self._readers else {}
+        return {"model": lambda *_: self._emit(ResourcesChangedEvent())} if self._consumers else {}
 
     def problems(self) -> list[ProblemFinding]:
-        if not (self._readers or self._config.command):
+        if not (self._consumers or self._config.command):
             return []
         manifests, advisers = self._manifests(), self._advisers()
         if (manifests, advisers) != self._checked:
@@ -70,7 +70,7 @@ class ReaderCheckPart(Part):
         return self._findings
 
     def resources(self, resources: Resources) -> Resources:
-        if not self._readers:
+        if not self._consumers:
             return resources
         # The device's list of problems is up to a second old, so it may be about the version before.
         listed = {
@@ -86,7 +86,7 @@ class ReaderCheckPart(Part):
         ]
         others = [problem for problem in resources.problems if problem.kind != READER]
         room = max(1, PROBLEMS_SENT_MAX - len(others))
-        named = {path.name for _, path, _ in self._readers}
+        named = {path.name for _, path, _ in self._consumers}
         reads = dict.fromkeys(sorted(named - {"+"}), 0) | {
             name: manifest.counter
             for name, manifest in self._manifests().items()
@@ -117,10 +117,10 @@ class ReaderCheckPart(Part):
             mappings = _mappings(name, others, manifests)
             if not others or len(mappings) < len(others):
                 continue
-            readers, listed = Readers(self._config, name), ", ".join(others)
+            consumers, listed = Consumers(self._config, name), ", ".join(others)
             for who, path in self._inputs:
-                readers.add(who, path)
-            for who, read in readers.by_class(manifests[name].results):
+                consumers.add(who, path)
+            for who, read in consumers.by_class(manifests[name].results):
                 if all(read in mapping.lacking for mapping in mappings):
                     yield ProblemFinding(
                         "model",
@@ -134,7 +134,7 @@ class ReaderCheckPart(Part):
         self, manifests: dict[str, Manifest], advisers: _Advisers
     ) -> Iterator[ProblemFinding]:
         """Yield a problem for each rule, command or input whose field is missing in all models that it reads."""
-        for who, path, equals in self._readers:
+        for who, path, equals in self._consumers:
             lacks = {}
             for name in manifests.keys() if path.name == "+" else manifests.keys() & {path.name}:
                 further = [

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.inference.readers import Readers, describe_lack
+from flockmq_agent.inference.consumers import Consumers, describe_lack
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
 from tests.support.waiting import until
@@ -20,7 +20,7 @@ AB, BA, AC = ([output(classes=tuple(names))] for names in ("ab", "ba", "ac"))
 TEXT, NUMBER = output("label", (1,), "str"), output("label", (1,), "int64")
 
 
-def readers(field="", equals=None, command=None):
+def consumers(field="", equals=None, command=None):
     rule = SimpleNamespace(name="r", when=f"inference/+/m/{field}", equals=equals)
     config = SimpleNamespace(
         device="pi",
@@ -28,7 +28,7 @@ def readers(field="", equals=None, command=None):
         command=[command] if command else [],
         model=SimpleNamespace(name="m"),
     )
-    return Readers(config, "m")
+    return Consumers(config, "m")
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def readers(field="", equals=None, command=None):
     ],
 )
 def test_version_is_judged_by_what_a_rule_reads(field, equals, before, after, reason):
-    found = readers(field, equals).describe_silenced(before, after)
+    found = consumers(field, equals).describe_silenced(before, after)
     assert reason in found if reason else not found
 
 
@@ -67,7 +67,7 @@ def test_version_is_judged_by_what_a_rule_reads(field, equals, before, after, re
 )
 def test_command_notices_renumbered_classes(selected, path):
     command = SimpleNamespace(topic="speed", output=selected, input=path)
-    assert "command speed reads" in readers(command=command).describe_silenced(AB, BA)
+    assert "command speed reads" in consumers(command=command).describe_silenced(AB, BA)
 
 
 @pytest.mark.slow
@@ -110,7 +110,7 @@ ZIPMAP = [TEXT, output(labels=("a", "b"))]
         ("outputs.y.0.1", None, [output("")], ""),  # and the first ones the names
     ],
 )
-def test_manifest_tells_what_a_reader_lacks(field, equals, outputs, lacks):
+def test_manifest_tells_what_a_consumer_lacks(field, equals, outputs, lacks):
     found = describe_lack(field, equals, outputs, ["taught"])
     assert lacks in found if lacks else not found
 

@@ -1,9 +1,9 @@
 """Checks that a model's version has the outputs and classes that a device's configuration refers to.
 
-A *reader* is a rule, a command or another model's input that uses the model's results. A new version *silences* a
-reader if it lacks a value or a class that the running version gives to that reader, or has another class at that
-position. Such a reader would stop reacting without any error. `reader_check/` reports a problem for each reader that
-refers to something which the published version lacks.
+A *consumer* is a rule, a command or another model's input that uses the model's results. A new version *silences* a
+consumer if it lacks a value or a class that the running version gives to that consumer, or has another class at that
+position. Such a consumer would stop reacting without any error. `consumer_check/` reports a problem for each consumer
+that refers to something which the published version lacks.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.values.paths import ValuePath
 
 MODEL_INPUT: Final = "an input of [model]"
-"""What messages call a reader in `[model.inputs]`."""
+"""What messages call a consumer in `[model.inputs]`."""
 
 
 class _Selection(NamedTuple):
@@ -37,7 +37,7 @@ class _Selection(NamedTuple):
     """The number of output dimensions that the path does not index; 0 for a single value."""
 
 
-class _Reader(NamedTuple):
+class _Consumer(NamedTuple):
     who: str
     field: str
     """A field of the result, or the `output` of a command."""
@@ -58,12 +58,12 @@ class _Reader(NamedTuple):
         return f"{self.who} reads {self.field}{value}"
 
 
-class Readers:
+class Consumers:
     """The rules, commands and inputs in a device's configuration that read the results of the model `name`."""
 
     def __init__(self, config: Config, name: str) -> None:
         self._name = name
-        self._readers: list[_Reader] = []
+        self._consumers: list[_Consumer] = []
         self.classes: set[str] = set()
         """The classes whose scores are read."""
         for who, path, equals in paths_in(config):
@@ -71,8 +71,8 @@ class Readers:
         is_own = config.model is not None and config.model.name == name
         for command in config.command:
             if is_own and command.output and not isinstance(command.input, str):
-                self._readers.append(
-                    _Reader(f"command {command.topic}", command.output, is_command=True)
+                self._consumers.append(
+                    _Consumer(f"command {command.topic}", command.output, is_command=True)
                 )
 
     def add(self, who: str, path: ValuePath, equals: object = None) -> None:
@@ -81,48 +81,49 @@ class Readers:
         The path may name any device, since all devices run the same version.
         """
         if path.kind == "inference" and path.name in {"+", self._name}:
-            self._readers.append(_Reader(who, path.field, equals))
+            self._consumers.append(_Consumer(who, path.field, equals))
             if path.field.startswith("classes."):
                 self.classes.add(path.field.removeprefix("classes."))
 
-    def with_inputs(self, paths: Iterable[ValuePath]) -> Readers:
+    def with_inputs(self, paths: Iterable[ValuePath]) -> Consumers:
         """Return a copy in which these are the only inputs of `[model]`, since a version may take just some of them."""
-        readers = copy.copy(self)
-        readers._readers = [reader for reader in self._readers if reader.who != MODEL_INPUT]  # noqa: SLF001 - the same class
+        consumers = copy.copy(self)
+        others = [consumer for consumer in self._consumers if consumer.who != MODEL_INPUT]
+        consumers._consumers = others  # noqa: SLF001 - the same class
         for path in paths:
-            readers.add(MODEL_INPUT, path)
-        return readers
+            consumers.add(MODEL_INPUT, path)
+        return consumers
 
     def by_class(self, outputs: Sequence[TensorInfo]) -> Iterator[tuple[str, str]]:
-        """Yield (reader, class) for each rule, command or input that reads a single class, by name or by position."""
-        for reader in self._readers:
-            selection = _find(reader, outputs)
-            if selection is not None and (reader.class_name or len(selection.classes) == 1):
-                yield reader.who, reader.class_name or selection.classes[0]
+        """Yield (consumer, class) for each rule, command or input that reads a single class, by name or by position."""
+        for consumer in self._consumers:
+            selection = _find(consumer, outputs)
+            if selection is not None and (consumer.class_name or len(selection.classes) == 1):
+                yield consumer.who, consumer.class_name or selection.classes[0]
 
     def describe_silenced(self, before: Sequence[TensorInfo], after: Sequence[TensorInfo]) -> str:
         """Describe the first rule, command or input that a change of the outputs would break; empty if none."""
         lost = (
             set(_all_classes(before)).difference(_all_classes(after)) if _all_classes(after) else ()
         )
-        for reader in self._readers:
-            old, new = _find(reader, before), _find(reader, after)
+        for consumer in self._consumers:
+            old, new = _find(consumer, before), _find(consumer, after)
             if old is None:
                 continue
-            if new is None or (new.open_axes and not old.open_axes) or reader.equals in lost:
-                return f"{reader}, which this version lacks"
+            if new is None or (new.open_axes and not old.open_axes) or consumer.equals in lost:
+                return f"{consumer}, which this version lacks"
             for was, now in zip(old.classes, new.classes, strict=False):
                 if was != now:
-                    return f'{reader}, which was "{was:.30}" and is now "{now:.30}"'
+                    return f'{consumer}, which was "{was:.30}" and is now "{now:.30}"'
             was_unscaled = any(
                 output.is_unscaled and output.name == old.output for output in before
             )
             if was_unscaled and any(
                 output.is_float and output.name == new.output for output in after
             ):
-                return f"{reader}, which was an integer and is now a real number"
+                return f"{consumer}, which was an integer and is now a real number"
             if old.output != new.output and any(output.name == old.output for output in after):
-                return f"{reader}, which was in {old.output} and is now in {new.output}"
+                return f"{consumer}, which was in {old.output} and is now in {new.output}"
         return ""
 
 
@@ -146,7 +147,7 @@ def describe_lack(
         outputs: The outputs as the version's manifest describes them.
         further: The classes that a teacher or an expert may add.
     """
-    reader = _Reader("", field, equals)
+    consumer = _Consumer("", field, equals)
     if field.partition(".")[0] in {"best", "classes"}:
         outputs = [
             output._replace(classes=(*output.classes, *further)) if output.classes else output
@@ -154,9 +155,9 @@ def describe_lack(
         ]
     elif field.startswith("outputs.") and _may_be_unlisted(field, outputs):
         return ""
-    selection = _find(reader, outputs)
+    selection = _find(consumer, outputs)
     if selection is None:
-        return _offer(reader, outputs)
+        return _offer(consumer, outputs)
     labels = [name for output in outputs for name in output.labels]
     is_text = any(output.is_text and output.name == selection.output for output in outputs)
     if is_text and labels and equals is not None and str(equals) not in labels:
@@ -167,7 +168,7 @@ def describe_lack(
 def _may_be_unlisted(field: str, outputs: Sequence[TensorInfo]) -> bool:
     """Return whether a field uses a name that the manifests of earlier releases lack: an output's, or a label."""
     row, _, last = field.rpartition(".")
-    selection = None if last.isdecimal() else _find(_Reader("", row), outputs)
+    selection = None if last.isdecimal() else _find(_Consumer("", row), outputs)
     has_labels = any(output.labels for output in outputs)
     is_label = (
         selection is not None and selection.open_axes == 1 and len(outputs) > 1 and not has_labels
@@ -182,12 +183,12 @@ def _suggest(class_name: str, classes: Sequence[str]) -> str:
     return f'it has no such class, but for example "{similar}"'
 
 
-def _offer(reader: _Reader, outputs: Sequence[TensorInfo]) -> str:
+def _offer(consumer: _Consumer, outputs: Sequence[TensorInfo]) -> str:
     """Return a hint that names a class or the outputs that the model has, in place of a missing field."""
     classes = [name for output in outputs for name in output.classes]
-    if classes and reader.field.partition(".")[0] in {"best", "classes"}:
+    if classes and consumer.field.partition(".")[0] in {"best", "classes"}:
         class_name = str(
-            reader.equals if reader.field == "best" else reader.field.partition(".")[2]
+            consumer.equals if consumer.field == "best" else consumer.field.partition(".")[2]
         )
         return _suggest(class_name, classes)
     fields = [
@@ -200,15 +201,15 @@ def _all_classes(outputs: Sequence[TensorInfo]) -> list[str]:
     return [name for output in outputs for name in output.classes or output.labels]
 
 
-def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Selection | None:
+def _find(consumer: _Consumer, outputs: Sequence[TensorInfo]) -> _Selection | None:
     """Return the part of these outputs that a rule, command or input reads; None if they lack it."""
-    if reader.is_command:
-        name, _, position = reader.field.rpartition(".")
+    if consumer.is_command:
+        name, _, position = consumer.field.rpartition(".")
         named = [output for output in outputs if name in {"", output.name}]
         return _at_position(position, named) or _Selection()
-    head, _, rest = reader.field.partition(".")
+    head, _, rest = consumer.field.partition(".")
     if head in {"best", "classes"}:
-        class_name = reader.class_name
+        class_name = consumer.class_name
         is_there = any(
             class_name in output.classes if class_name else output.classes for output in outputs
         )
@@ -224,9 +225,9 @@ def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Selection | None:
             selection := _in_output(rest[len(tensor.name) + 1 :], tensor)
         ):
             is_class_number = not tensor.is_float and "int" in tensor.dtype
-            if is_class_number and isinstance(reader.equals, int):
+            if is_class_number and isinstance(consumer.equals, int):
                 names = [name for output in outputs for name in output.classes]
-                return selection._replace(classes=names[reader.equals : reader.equals + 1])
+                return selection._replace(classes=names[consumer.equals : consumer.equals + 1])
             return selection
     return None
 
