@@ -252,7 +252,7 @@ async def test_gateway_that_was_off_repeats_nothing_that_another_has_sent(tmp_pa
 
 @pytest.mark.slow
 async def test_gateway_that_stands_by_sends_what_the_active_one_never_got(tmp_path, monkeypatch):
-    monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
+    monkeypatch.setattr(outward, "SKIPPED_MS", 0)
 
     async with site_without_hub(tmp_path) as site:
         standby = await site.start("b", KEPT)
@@ -283,7 +283,7 @@ async def test_gateways_with_different_filters_say_so_and_lose_nothing(tmp_path,
         for topic in ("out/x", "more/x", "out/x"):
             await active.publish(topic, b"1", qos=1)
         await until(lambda: bridge(standby).counters.get("out_by_a"), "the report")
-        monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
+        monkeypatch.setattr(outward, "SKIPPED_MS", 0)
         await until(lambda: site.received("more/x"), "what only the second one has")
         await site.stop(standby)
         await site.start("b", PLAIN)

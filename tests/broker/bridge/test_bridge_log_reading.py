@@ -130,7 +130,7 @@ async def test_clock_that_is_set_forward_makes_no_message_old(monkeypatch, is_no
 async def test_gateway_of_an_earlier_release_makes_another_drop_nothing_that_it_has_kept(
     monkeypatch,
 ):
-    monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
+    monkeypatch.setattr(outward, "SKIPPED_MS", 0)
 
     async with running() as gateway:
         gateway.publish("kept/x", b"from the outage")
@@ -146,7 +146,7 @@ async def test_gateway_of_an_earlier_release_makes_another_drop_nothing_that_it_
 
 
 async def test_late_messages_of_a_standby_gateway_replace_no_value_at_the_broker(monkeypatch):
-    monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
+    monkeypatch.setattr(outward, "SKIPPED_MS", 0)
 
     async with running() as gateway:
         gateway.outward.update_role(CAUGHT_UP)

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 CAUGHT_UP_MS: Final = 1_000
 """A gateway has caught up if no message has waited longer than this for the mesh and its disk. An estimate."""
-PASSED_MS: Final = 2_000
+HANDLED_MS: Final = 2_000
 """A gateway that has caught up has dealt with what another received this long before its claim: CAUGHT_UP_MS, and as
 much again for the paths from the broker and through the mesh."""
 HELD_MS: Final = 6_000
@@ -158,12 +158,12 @@ class SessionHandover:
         if inward.role is InwardRole.STANDBY:
             inward.copies.drop_held(now_ns - HELD_MS * MS)
             since_ns = inward.copies.complete_since_ns
-            if since_ns is not None and since_ns < now_ns - PASSED_MS * MS:
+            if since_ns is not None and since_ns < now_ns - HANDLED_MS * MS:
                 if self._cover is None or self._cover.complete_since_ns != since_ns:
                     inward.copies.forget_surplus()
                 self._cover = _Cover(session.term if session else None, since_ns)
         elif inward.role is InwardRole.DRAINING:
-            inward.admit_before(now_ns - PASSED_MS * MS)
+            inward.admit_before(now_ns - HANDLED_MS * MS)
             if not self._is_quiet(client):
                 return
             if inward.has_ambiguous(now_ns):

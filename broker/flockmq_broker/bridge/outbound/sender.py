@@ -80,7 +80,7 @@ QoS 0 messages are then upgraded to QoS 1 for this long, so that the queue can i
 UPGRADED_MESSAGES_MAX: Final = 1_000
 UPGRADED_BYTES_MAX: Final = 8 * 1024 * 1024
 """While messages are upgraded, a QoS 0 message is dropped if this much is queued in memory. Both are estimates."""
-PASSED_OVER_MS: Final = 10_000
+SKIPPED_MS: Final = 10_000
 """An unreported message has not reached the active gateway if it is older by this much than all messages that are
 pending there. This is three claim lifetimes, so that a standby gateway has had time to ask. The value is an estimate.
 """
@@ -577,9 +577,7 @@ class OutwardForwarder:
         entry = ticket.entry
         # Earlier releases do not report progress, so assume that they have sent the message. But they have no `keep`,
         # so they lack messages from before they became active.
-        predates_active = (
-            backlog.has_keep and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
-        )
+        predates_active = backlog.has_keep and ticket.logged_ms < self._other_active_ms - SKIPPED_MS
         if active.behind_ms is None and not predates_active:
             return True
         if self._filters.is_two_way(entry.topic):
@@ -758,7 +756,7 @@ def _was_missed_by(ticket: SendTicket, active: Claim) -> bool:
     if active.behind_ms is None:
         return True
     since_ms = ticket.fetch.since_ms if ticket.fetch else ticket.logged_ms
-    return active.has_all and _now_ms() - since_ms >= active.behind_ms + PASSED_OVER_MS
+    return active.has_all and _now_ms() - since_ms >= active.behind_ms + SKIPPED_MS
 
 
 def _now_ms() -> int:

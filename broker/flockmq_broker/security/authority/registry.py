@@ -135,8 +135,8 @@ class AuthorityRecord(msgspec.Struct):
 def check_clock(directory: Path, book: AuthorityRecord, now_ms: int) -> None:
     """Refuse a time before the last change of the record, or long after it if the clock is not synchronised."""
     changed_ms = book.changed_ms or max((key.from_ms for key in book.keys), default=now_ms)
-    passed_ms = now_ms - changed_ms
-    if passed_ms < -BEHIND_MS or (passed_ms > PAUSE_DAYS * DAY_MS and not is_synchronised()):
+    elapsed_ms = now_ms - changed_ms
+    if elapsed_ms < -BEHIND_MS or (elapsed_ms > PAUSE_DAYS * DAY_MS and not is_synchronised()):
         shown, changed = (Moment(each_ms, synchronised=False) for each_ms in (now_ms, changed_ms))
         raise AuthorityUnusable(
             f"the clock shows {shown}, but the authority in {directory} was last changed on {changed}; set the clock "

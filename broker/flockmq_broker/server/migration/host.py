@@ -101,7 +101,7 @@ class MigrationHost:
             for hole in holes
         ]
 
-    def passed_vector(self) -> VersionVector:
+    def stream_positions(self) -> VersionVector:
         """Return the version vector up to which this device will never deliver a message again.
 
         Unlike `vector`, it also covers own messages that were sent but not stored before the process was killed.
@@ -129,7 +129,7 @@ class MigrationHost:
         Raises:
             MigrationError: The device does not settle, because large messages are being delivered continuously.
         """
-        has_all = await wait_until(lambda: self.reaches(self.passed_vector(), vector), seconds)
+        has_all = await wait_until(lambda: self.reaches(self.stream_positions(), vector), seconds)
         if not await wait_until(self.settle, seconds):
             raise MigrationError(
                 "session transfer timed out: large messages are still being delivered"

@@ -127,7 +127,7 @@ class Mdns:
         """Why no device can be found, or what is wrong with an announcement; empty if all is well."""
         self.malformed = 0
         self.last_malformed = ""
-        self.passed_over = 0
+        self.skipped = 0
         """Announcements that were skipped because too many queries were running."""
 
     def has_found_nobody(self) -> bool:
@@ -281,7 +281,7 @@ class Mdns:
             self._read(info)
         elif name not in self._resolving:
             if len(self._resolving) >= RESOLVING_MAX:
-                self.passed_over += 1
+                self.skipped += 1
                 return
             task = asyncio.get_running_loop().create_task(self._resolve(info, zeroconf))
             self._resolving[name] = task

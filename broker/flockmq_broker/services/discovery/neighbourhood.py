@@ -191,7 +191,7 @@ class Neighbourhood:
                 "mqtt_name": mdns.client_names.state if mdns and mdns.client_names else "",
                 "malformed": mdns.malformed if mdns else 0,
                 "last_malformed": mdns.last_malformed if mdns else "",
-                "passed_over": mdns.passed_over if mdns else 0,
+                "passed_over": mdns.skipped if mdns else 0,
                 "no_room": self._book.refused + self._book.evicted,
                 "seeds": {f"{host}:{port}": state for (host, port), state in self._seeds.items()},
                 "is_alone_on_ipv6": self._is_alone_on_ipv6,

@@ -267,5 +267,5 @@ class LogCursor:
         # An entry may have lost its payload since it was read, and then counts twice.
         self.waiting_bytes = max(0, self.waiting_bytes - size_bytes) if self.waiting else 0
         self.since_ms = max(self.since_ms, at_ms)
-        self._entries.on_passed(self.slot, position)
+        self._entries.on_advanced(self.slot, position)
         self.store()

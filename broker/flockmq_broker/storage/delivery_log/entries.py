@@ -109,9 +109,9 @@ class LogEntries:
         self._changes.values[name] = value
         self.is_changed = True
 
-    def on_passed(self, slot: int, position: int) -> None:
+    def on_advanced(self, slot: int, position: int) -> None:
         """Record that a slot's cursor needs no entry before `position`, once this turn is stored."""
-        self._changes.passed[slot] = position
+        self._changes.cursor_positions[slot] = position
 
     def take(self) -> LogChanges:
         """Return and reset the changes that have to be stored."""

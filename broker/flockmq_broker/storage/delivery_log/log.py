@@ -255,8 +255,8 @@ class DeliveryLog:
         for slots, sizes in by_slots.items():
             all_bytes = sum(size for _, size in sizes)
             for cursor in filter(None, map(by_slot.get, slots_of(slots))):
-                passed = sizes[: bisect_left(sizes, (cursor.position, 0))]
-                freed_bytes = all_bytes - sum(size for _, size in passed)
+                dropped_sizes = sizes[: bisect_left(sizes, (cursor.position, 0))]
+                freed_bytes = all_bytes - sum(size for _, size in dropped_sizes)
                 cursor.waiting_bytes = max(0, cursor.waiting_bytes - freed_bytes)
 
     def _may_warn(self, now_ms: int) -> bool:

@@ -198,18 +198,18 @@ class SegmentFiles:
 
     # Writing.
 
-    def append(self, batches: list[bytes], passed: Mapping[int, int]) -> None:
+    def append(self, batches: list[bytes], cursor_positions: Mapping[int, int]) -> None:
         """Durably write the entries of these batches that are not written yet. Blocks.
 
         Args:
             batches: Encoded arrays of entries.
-            passed: By slot: a position before which its cursor needs nothing, even after a power cut.
+            cursor_positions: By slot: a position before which its cursor needs nothing, even after a power cut.
 
         Raises:
             OSError: Some entries were not written.
         """
         with self._writing:
-            blocks = in_blocks(_needed(self.end, batches, passed))
+            blocks = in_blocks(_needed(self.end, batches, cursor_positions))
             for block in blocks:
                 self._append(block, blocks)
             if batches:
@@ -323,7 +323,9 @@ class SegmentFiles:
         return [Segment(path, contents, size_bytes, is_complete=True)] if contents.ends else []
 
 
-def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> Iterator[LogEntry]:
+def _needed(
+    position: int, batches: list[bytes], cursor_positions: Mapping[int, int]
+) -> Iterator[LogEntry]:
     """Yield the entries from a position on that some cursor has not passed.
 
     Each entry is yielded once, although journals contain some batches twice after a failed sync.
@@ -331,7 +333,7 @@ def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> I
 
     @cache
     def slowest(slots: bytes) -> int:
-        return min((passed.get(slot, 0) for slot in slots_of(slots)), default=0)
+        return min((cursor_positions.get(slot, 0) for slot in slots_of(slots)), default=0)
 
     for entry in chain.from_iterable(map(decode_entries, batches)):
         if entry.position >= position:

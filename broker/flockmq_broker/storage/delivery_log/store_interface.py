@@ -26,7 +26,7 @@ class LogChanges(msgspec.Struct, array_like=True):
     """New entries in order, as MessagePack arrays."""
     values: dict[str, bytes | None] = {}
     """Metadata values by name; None deletes a value."""
-    passed: dict[int, int] = {}
+    cursor_positions: dict[int, int] = {}
     """By slot: the position that its cursor has advanced to. Only in memory, for the next checkpoint."""
     slots: int = 0
     """The union of the new entries' slot masks. Also only in memory."""
@@ -35,13 +35,13 @@ class LogChanges(msgspec.Struct, array_like=True):
         """Add later changes."""
         self.batches += newer.batches
         self.values |= newer.values
-        self.passed |= newer.passed
+        self.cursor_positions |= newer.cursor_positions
         self.slots |= newer.slots
 
-    def unpassed_batches(self) -> list[bytes]:
+    def needed_batches(self) -> list[bytes]:
         """Return the batches from the first that a cursor may still need; at least the last batch."""
         slots = (slot for slot in range(self.slots.bit_length()) if self.slots >> slot & 1)
-        slowest = min((self.passed.get(slot, 0) for slot in slots), default=0)
+        slowest = min((self.cursor_positions.get(slot, 0) for slot in slots), default=0)
         last = len(self.batches) - 1
         return self.batches[bisect_right(self.batches, slowest, hi=last, key=end_of) :]
 

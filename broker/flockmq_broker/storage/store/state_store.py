@@ -580,7 +580,7 @@ class Store:
             if self._sync_failed:
                 self.log.segments.append(log.batches, {})
             else:
-                self.log.segments.append(log.unpassed_batches(), log.passed)
+                self.log.segments.append(log.needed_batches(), log.cursor_positions)
         except OSError as error:
             reason = describe_disk_error(error, self._path.parent)
             raise StoreFailed(

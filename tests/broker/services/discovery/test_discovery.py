@@ -127,7 +127,7 @@ async def test_queries_for_missing_addresses_are_limited(monkeypatch):
             mdns._service_changed(None, SERVICE_TYPE, name, ServiceStateChange.Added)
         await asyncio.sleep(0)
         assert len(waiting) == RESOLVING_MAX
-        assert mdns.passed_over == 1000 - RESOLVING_MAX
+        assert mdns.skipped == 1000 - RESOLVING_MAX
         for number in range(1000):
             name = f"x{number}.{SERVICE_TYPE}"
             mdns._service_changed(None, SERVICE_TYPE, name, ServiceStateChange.Removed)

@@ -31,21 +31,21 @@ _IDENTIFIER: Final = bytes((properties.SUBSCRIPTION_ID,))
 
 
 def with_properties(
-    flags: int, payload: bytes, passed_on: bytes, options: tuple[int, ...]
+    flags: int, payload: bytes, forwarded_properties: bytes, options: tuple[int, ...]
 ) -> tuple[int, bytes]:
     """Return flags and content of a queued message for an MQTT 5 client.
 
     Args:
         flags: The PUBLISH flags, with the expiry time if that is known.
         payload: The payload.
-        passed_on: The message's MQTT 5 properties.
+        forwarded_properties: The message's MQTT 5 properties.
         options: The options of the matching subscriptions, whose identifiers are added.
     """
-    block = passed_on + _identifiers(options)
+    block = forwarded_properties + _identifiers(options)
     if not block:
         return flags, payload
     if flags < 1 << EXPIRES_SHIFT:  # otherwise the expiry time is already set
-        flags |= expires_flags(passed_on)
+        flags |= expires_flags(forwarded_properties)
     return flags | HAS_PROPERTIES, properties.with_length(block) + payload
 
 
@@ -65,18 +65,24 @@ class RoutedMessage:
         payload: The payload.
         qos: As published.
         retained: Whether it was published as retained.
-        passed_on: Its MQTT 5 properties.
+        forwarded_properties: Its MQTT 5 properties.
     """
 
     def __init__(
-        self, topic_field: bytes, payload: bytes, qos: int, *, retained: bool, passed_on: bytes
+        self,
+        topic_field: bytes,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool,
+        forwarded_properties: bytes,
     ) -> None:
         self._topic_field = topic_field
         self._payload = payload
         self._qos = qos
         self._retained = retained
-        self._passed_on = passed_on
-        self._expires = expires_flags(passed_on)
+        self._forwarded_properties = forwarded_properties
+        self._expires = expires_flags(forwarded_properties)
         self._contents: dict[bytes, bytes] = {}
         """By encoded subscription identifiers: properties with their length, and payload."""
         self._frames: dict[tuple[int, bytes | None], bytes] = {}
@@ -128,7 +134,7 @@ class RoutedMessage:
     def _content(self, identifiers: bytes) -> bytes:
         content = self._contents.get(identifiers)
         if content is None:
-            block = properties.with_length(self._passed_on + identifiers)
+            block = properties.with_length(self._forwarded_properties + identifiers)
             content = self._contents[identifiers] = block + self._payload
         return content
 

@@ -178,7 +178,9 @@ class Backlogs:
             if self.is_subscribed(session, topic):
                 field, granted, options = self._subscription(session, topic)
                 properties = self._ingress.retained_properties(topic)
-                value = RoutedMessage(field, entry.payload, 0, retained=True, passed_on=properties)
+                value = RoutedMessage(
+                    field, entry.payload, 0, retained=True, forwarded_properties=properties
+                )
                 value.deliver(session, granted, options, is_own=False)
                 self._flush(session)
 
@@ -252,7 +254,11 @@ class Backlogs:
                 subscriptions[entry.topic] = self._subscription(session, entry.topic)
             field, granted, options = subscriptions[entry.topic]
             message = RoutedMessage(
-                field, entry.payload, entry.qos, retained=entry.retained, passed_on=entry.properties
+                field,
+                entry.payload,
+                entry.qos,
+                retained=entry.retained,
+                forwarded_properties=entry.properties,
             )
             message.deliver(session, granted, options, is_own=False, global_id=entry.global_id)
 

@@ -84,7 +84,7 @@ def _queue(ingress: Ingress, session: Session, values: list[InitialValue], optio
         retain = 0 if own is None and ingress.is_leased(topic) else FLAG_RETAIN
         flags, content = min(qos, published) << 1 | retain, payload
         if session.mqtt5:
-            passed_on = ingress.retained_properties(topic) if own is None else own
-            flags, content = with_properties(flags, payload, passed_on, (options,))
+            forwarded_properties = ingress.retained_properties(topic) if own is None else own
+            flags, content = with_properties(flags, payload, forwarded_properties, (options,))
         retained.append((flags, string_field(topic), content))
     session.replay(retained)

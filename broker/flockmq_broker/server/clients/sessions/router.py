@@ -288,7 +288,7 @@ class Router:
             if options or session.is_special:  # it needs a packet of its own
                 if message is None:
                     message = RoutedMessage(
-                        field, payload, qos, retained=retained, passed_on=properties
+                        field, payload, qos, retained=retained, forwarded_properties=properties
                     )
                 is_own = session.skips_own and self.publisher.is_own(session, source)
                 message.deliver(session, granted, options, is_own=is_own, global_id=global_id)

@@ -319,7 +319,7 @@ class SharedSubscriptions:
         flags: int,
         topic_field: bytes,
         payload: bytes,
-        passed_on: bytes,
+        forwarded_properties: bytes,
         source: MessageSource | None,
     ) -> None:
         """Give a message to a subscription that it matches. `source` is None if only this device has it."""
@@ -328,7 +328,7 @@ class SharedSubscriptions:
             self._local_serial = max(self._local_serial + 1, self._clock())
             source = ("", self._local_serial, False)
         origin, clock, late = source
-        message = SharedMessage((origin, clock), flags, topic_field, payload, passed_on)
+        message = SharedMessage((origin, clock), flags, topic_field, payload, forwarded_properties)
         message.arrived = self._clock()
         if late:  # a device that has joined since it was published lacks it
             message.arrived = min(message.arrived, clock)
@@ -491,7 +491,9 @@ class SharedSubscriptions:
                 message.flags |= now_ms() + moved.left_ms << EXPIRES_SHIFT
             else:
                 waited_ms = wall_ms_of(self._clock()) - wall_ms_of(message.message_id[1])
-                message.flags |= expires_flags(reduce_expiry(message.passed_on, waited_ms))
+                message.flags |= expires_flags(
+                    reduce_expiry(message.forwarded_properties, waited_ms)
+                )
             is_given = (group, message.message_id) in given_ids
             group.offer_moved(message, self._clock(), is_given=is_given)
             self._limit_unfinished()

@@ -32,10 +32,10 @@ class SharedMessage:
         "check_s",
         "claimed",
         "flags",
+        "forwarded_properties",
         "is_local",
         "is_offered",
         "message_id",
-        "passed_on",
         "payload",
         "received_s",
         "reported",
@@ -52,7 +52,7 @@ class SharedMessage:
         flags: int,
         topic_field: bytes,
         payload: bytes,
-        passed_on: bytes,
+        forwarded_properties: bytes,
     ) -> None:
         self.message_id = message_id
         self.flags = flags  # as in `queues/queued_message.py`, without HAS_PROPERTIES
@@ -60,7 +60,7 @@ class SharedMessage:
         # Whether only local members may get it: it has no origin in the mesh, or its topic stays on this device.
         self.is_local = not message_id[0] or classify(topic_field[2:].decode()).route is Route.LOCAL
         self.payload = payload
-        self.passed_on = passed_on  # MQTT 5 properties
+        self.forwarded_properties = forwarded_properties  # MQTT 5 properties
         self.responsible = (
             UNASSIGNED  # the device that hands it out; empty if no member is connected
         )
@@ -84,14 +84,14 @@ class SharedMessage:
     @property
     def size_bytes(self) -> int:
         """The size of the message, as it counts towards the limits."""
-        return len(self.topic_field) + len(self.payload) + len(self.passed_on)
+        return len(self.topic_field) + len(self.payload) + len(self.forwarded_properties)
 
     def stored(self) -> tuple[int, bytes, bytes]:
         """Return flags, topic field and content for the journal. The content begins with the message's id."""
         origin, clock = self.message_id
         name = origin.encode()
         head = bytes((len(name),)) + name + clock.to_bytes(_CLOCK_BYTES, "big")
-        content = head + with_length(self.passed_on) + self.payload
+        content = head + with_length(self.forwarded_properties) + self.payload
         return stored_flags(self.flags | HAS_PROPERTIES), self.topic_field, content
 
     @classmethod
@@ -103,8 +103,8 @@ class SharedMessage:
             content[1:end].decode(),
             int.from_bytes(content[end : end + _CLOCK_BYTES], "big"),
         )
-        passed_on, start = take_block(content, end + _CLOCK_BYTES)
+        forwarded_properties, start = take_block(content, end + _CLOCK_BYTES)
         flags = restored_flags(stored.flags) & ~HAS_PROPERTIES
-        message = cls(message_id, flags, stored.topic_field, content[start:], passed_on)
+        message = cls(message_id, flags, stored.topic_field, content[start:], forwarded_properties)
         message.serial = stored.serial
         return message

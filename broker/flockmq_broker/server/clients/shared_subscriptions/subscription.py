@@ -393,7 +393,9 @@ class SharedSubscription:
         if not options & RETAIN_AS_PUBLISHED:
             flags &= ~FLAG_RETAIN
         if session.mqtt5:
-            flags, content = with_properties(flags, content, message.passed_on, (options,))
+            flags, content = with_properties(
+                flags, content, message.forwarded_properties, (options,)
+            )
         qos = min(message.qos, options & QOS_MASK)
         flags = flags & ~0x06 | qos << 1
         if not session.takes(flags, message.topic_field, content):

@@ -212,7 +212,7 @@ class Wills:
         if delay_s := min(registered_will.will.delay_s, session_s):
             loop = asyncio.get_running_loop()
             self._delays[registered_will.session] = loop.call_later(
-                delay_s, self._delay_passed, registered_will
+                delay_s, self._on_delay_elapsed, registered_will
             )
         else:
             self._ask_or_publish(registered_will)
@@ -222,7 +222,7 @@ class Wills:
         registered_will = self._due.get(session)
         if registered_will is not None and registered_will.will.delay_s:
             # In a later turn, since a session may be removed in the middle of another message.
-            asyncio.get_running_loop().call_soon(self._delay_passed, registered_will)
+            asyncio.get_running_loop().call_soon(self._on_delay_elapsed, registered_will)
 
     def session_moved(self, session: str, *, was_half_open: bool) -> None:
         """Drop the will of a client that has resumed its session on another device, as `client_returned` would here.
@@ -237,7 +237,7 @@ class Wills:
         """Tell a device and its neighbours that one of its clients is back, so that its will is not due."""
         self._notify_mesh(ClientNotice(resumed=[(device, session)]))
 
-    def _delay_passed(self, registered_will: RegisteredWill) -> None:
+    def _on_delay_elapsed(self, registered_will: RegisteredWill) -> None:
         if (timer := self._delays.pop(registered_will.session, None)) is not None:
             timer.cancel()
         self._ask_or_publish(registered_will)

@@ -91,13 +91,13 @@ def read_stored(stored: StoredSession) -> Iterator[RegisteredWill]:
     session, _, client_id = stored.client_id.rpartition("\0")
     number = int(session.split("\0")[1]) if "\0" in session else 0
     for serial, keep_alive_s, flags, topic_field, payload, salt in stored.messages:
-        passed_on, start = take_block(payload, 0) if flags & HAS_PROPERTIES else (b"", 0)
+        forwarded_properties, start = take_block(payload, 0) if flags & HAS_PROPERTIES else (b"", 0)
         will = Will(
             topic_field[2:].decode(),
             payload[start:],
             flags >> 1 & 3,
             bool(flags & FLAG_RETAIN),
-            passed_on,
+            forwarded_properties,
             flags >> _DELAY_SHIFT,
         )
         yield RegisteredWill(

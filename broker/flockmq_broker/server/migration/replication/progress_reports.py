@@ -195,7 +195,7 @@ class ProgressReporter:
     async def _report(self, replica_holder: str) -> None:
         if not self._host.settle():
             return
-        vector, is_reset, self._is_reset = self._host.passed_vector(), self._is_reset, False
+        vector, is_reset, self._is_reset = self._host.stream_positions(), self._is_reset, False
         now_s = time.monotonic()
         due: list[tuple[OwnedSession, VersionVector]] = []
         report = ProgressReport([], [])

@@ -135,9 +135,9 @@ class ReplicaHolder:
         if any(progress.vector >= len(report.vectors) for progress in report.sessions):
             raise MigrationError("the report lacks a vector")
         self.note_gaps()
-        passed_vector = self._host.passed_vector()
+        stream_positions = self._host.stream_positions()
         return [
-            self._on_progress(holder, progress, report.vectors[progress.vector], passed_vector)
+            self._on_progress(holder, progress, report.vectors[progress.vector], stream_positions)
             for progress in report.sessions
         ]
 
@@ -146,7 +146,7 @@ class ReplicaHolder:
         holder: str,
         progress: SessionProgress,
         done: VersionVector,
-        passed_vector: VersionVector,
+        stream_positions: VersionVector,
     ) -> ReplicaStatus:
         replica = self.replicas.get(progress.line)
         if self._is_owned(progress.line):  # until the conflict between the two is resolved
@@ -180,7 +180,7 @@ class ReplicaHolder:
         self._host.spawn(replica.drop_done())
         return (
             ReplicaStatus.WAITING
-            if replica.waiting or not self._host.reaches(passed_vector, replica.done)
+            if replica.waiting or not self._host.reaches(stream_positions, replica.done)
             else ReplicaStatus.DONE
         )
 
