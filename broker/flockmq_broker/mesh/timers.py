@@ -213,21 +213,21 @@ class MeshTimers:
                     self._intake.fill_hole(stored, now_ns)
         state.hole_search.search(now_ns)
 
-    def _count_steady(self) -> None:
+    def _count_constant_rate(self) -> None:
         """Count the records too long for a constant-rate link, and the seconds in which one is over a second behind."""
         counters, late = self._state.counters, False
         for peer in self._state.peers.values():
-            if peer.steady_bytes:
+            if peer.constant_rate_bytes:
                 if exceeded := peer.frame_builder.exceeded:
                     counters["steady_exceeded"] += exceeded
                     peer.frame_builder.exceeded = 0
-                late = late or peer.outbox.size_bytes > peer.steady_bytes
+                late = late or peer.outbox.size_bytes > peer.constant_rate_bytes
         if late:
             counters["steady_late_s"] += 1
 
     def _run_housekeeping(self, now_ns: int) -> None:
         state = self._state
-        self._count_steady()
+        self._count_constant_rate()
         if state.lets_neighbours_lag:
             for peer in state.peers.values():
                 peer.relieve_publishers(now_ns)

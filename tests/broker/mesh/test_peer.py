@@ -24,15 +24,15 @@ NOW = 60_000 * MS
 STREAM = ("o", 5)
 
 
-def answered(*rtts_ms, steady_bytes=0):
-    peer = Peer("b", NOW, steady_bytes)
+def answered(*rtts_ms, constant_rate_bytes=0):
+    peer = Peer("b", NOW, constant_rate_bytes)
     for each in rtts_ms:
         peer.on_pong(NOW, NOW + each * MS)
     return peer
 
 
 @pytest.mark.parametrize(
-    ("rtts_ms", "steady_bytes", "timeout_ms"),
+    ("rtts_ms", "constant_rate_bytes", "timeout_ms"),
     [
         ((), 0, 5_000),
         ((240,), 0, 2_000),
@@ -43,9 +43,9 @@ def answered(*rtts_ms, steady_bytes=0):
     ],
 )
 def test_time_out_allows_for_two_pings_and_four_of_the_slowest_round_trips(
-    rtts_ms, steady_bytes, timeout_ms
+    rtts_ms, constant_rate_bytes, timeout_ms
 ):
-    peer = answered(*rtts_ms, steady_bytes=steady_bytes)
+    peer = answered(*rtts_ms, constant_rate_bytes=constant_rate_bytes)
     assert peer.timeout_ns == timeout_ms * MS
     later_ns = NOW + (SLOWEST_RTT_MS + 3_000) * MS
     peer.on_pong(later_ns, later_ns + MS)
@@ -65,11 +65,11 @@ def test_answered_ping_postpones_the_next_one_even_on_a_stalled_link():
     assert peer.ping_due_ns == NOW + 1_000 * MS
 
 
-def test_steady_link_is_not_paced():
-    for steady_bytes in 0, 1_000:
-        window = answered(steady_bytes=steady_bytes).window
+def test_constant_rate_link_is_not_paced():
+    for constant_rate_bytes in 0, 1_000:
+        window = answered(constant_rate_bytes=constant_rate_bytes).window
         window.sent_bytes += 1 << 20
-        assert window.is_open() == bool(steady_bytes)
+        assert window.is_open() == bool(constant_rate_bytes)
 
 
 def test_neighbour_is_suspended_after_a_stall_and_resumes_with_room_in_socket_and_window():
@@ -156,10 +156,10 @@ def test_digest_of_several_records_is_checked_and_counted_at_its_end():
     [(5, 0, True, 0), (5, 1, False, 1), (9, 0, False, 0)],
     ids=["longest that fits", "too long", "bulk"],
 )
-def test_steady_link_keeps_a_record_within_its_rate_unless_it_is_too_long_or_bulk(
+def test_constant_rate_link_keeps_a_record_within_its_rate_unless_it_is_too_long_or_bulk(
     lane, excess_bytes, is_hidden, counted
 ):
-    peer, frames = answered(steady_bytes=1_000), []
+    peer, frames = answered(constant_rate_bytes=1_000), []
     head = encode_header(Header("a", lane, 1, 1, 1, 5, 0, 1))
     size_bytes = FRAGMENTS_MAX * (1_000 - frame.HEAD_BYTES - FRAGMENT_HEAD_BYTES) + excess_bytes
     body = bytes(size_bytes - len(frame.encode_bundle(head, b"", frame.NO_EXPIRY, 0)))

@@ -57,7 +57,7 @@ _ROW_BYTES: Final = 32
 _OFFERS_MAX: Final = 4
 """How often a value older than ten days is sent over one link to a neighbour of release 0.7.0 or earlier. Once is not
 enough, since the neighbour's concurrent comparisons may make it drop the value again."""
-_STEADY_NS: Final = RECONCILE_SOON_MS * MS * 3 // 4
+_STABLE_NS: Final = RECONCILE_SOON_MS * MS * 3 // 4
 """How long the difference between two retained maps must be constant before they are reconciled. It is slightly less
 than the interval at which the neighbour repeats its digest."""
 
@@ -73,9 +73,9 @@ class MapExchange:
         "_pause_ms",
         "_quiet_until_ns",
         "_recheck_after_ms",
+        "_stable_since_ns",
         "_start_after_ns",
         "_started_difference",
-        "_steady_since_ns",
         "compacted",
         "difference",
         "differences",
@@ -112,7 +112,7 @@ class MapExchange:
         """Whether either side has started a reconciliation on this link."""
         self.has_converged = False
         """Whether this device has got the values that the neighbour had when the link came up."""
-        self._linked_ns = self._differs_since_ns = self._steady_since_ns = now_ns
+        self._linked_ns = self._differs_since_ns = self._stable_since_ns = now_ns
         self.recheck_ns: int | None = None
         """When to compare again, by sending a digest."""
         self._recheck_after_ms = RECONCILE_SOON_MS
@@ -141,7 +141,7 @@ class MapExchange:
             self._recheck_after_ms = RECONCILE_SOON_MS
             self._started_difference, self._pause_ms = 0, RECONCILE_PAUSE_MS
         elif difference != self.difference:
-            self._steady_since_ns = now_ns
+            self._stable_since_ns = now_ns
             if self.difference == 0:
                 self._differs_since_ns = now_ns
         self.difference = difference
@@ -169,14 +169,16 @@ class MapExchange:
         self, now_ns: int, *, logs_can_repair: bool, at_once: bool, queueing_ns: int = 0
     ) -> bool:
         """Start reconciliation if it is due. Returns whether it has started."""
-        steady = at_once or (now_ns - self._steady_since_ns >= _STEADY_NS and not logs_can_repair)
+        is_stable = at_once or (
+            now_ns - self._stable_since_ns >= _STABLE_NS and not logs_can_repair
+        )
         # Writes in a queue look like a difference. A new link does not wait for them, since catching up depends on it.
         wait_ns = QUEUEING_FACTOR * queueing_ns if self.has_converged else 0
         wait_ns = min(wait_ns, RECONCILE_PAUSE_MAX_MS * MS)
         late = now_ns - self._differs_since_ns >= max(RECONCILE_LATE_MS * MS, wait_ns)
-        new = steady and self.difference != self._started_difference
+        new = is_stable and self.difference != self._started_difference
         after_ns = self._quiet_until_ns if new else self._start_after_ns
-        if not (steady or late) or now_ns < after_ns or self._is_sending():
+        if not (is_stable or late) or now_ns < after_ns or self._is_sending():
             return False
         self._pause_ms = RECONCILE_PAUSE_MS if new else self._pause_ms
         self._start_after_ns = now_ns + max(self._pause_ms * MS, wait_ns)

@@ -47,7 +47,7 @@ class TombstoneExchange:
         "_days",
         "_fetch_after_ns",
         "_fingerprint",
-        "_is_steady",
+        "_is_stable",
         "_pause_ms",
         "queues",
     )
@@ -55,7 +55,7 @@ class TombstoneExchange:
     def __init__(self, now_ns: int) -> None:
         self._fingerprint: int | None = None
         """The checksum of the neighbour's tombstones; None before its first digest, and for releases up to 0.7.0."""
-        self._is_steady = False
+        self._is_stable = False
         """Whether the neighbour's tombstone checksum is stable: it is the first one, or unchanged since the last
         digest."""
         self._fetch_after_ns = now_ns
@@ -77,7 +77,7 @@ class TombstoneExchange:
 
     def on_digest(self, fingerprint: int | None) -> None:
         """Record the checksum in a digest of the neighbour."""
-        self._is_steady = self._fingerprint in (None, fingerprint)
+        self._is_stable = self._fingerprint in (None, fingerprint)
         self._fingerprint = fingerprint
         self._answered.clear()
 
@@ -90,7 +90,7 @@ class TombstoneExchange:
         if not self.may_have_more_than(compacted):
             self._pause_ms, self._fetch_after_ns = TOMBSTONES_PAUSE_MS, now_ns
             return False
-        if not self._is_steady or now_ns < self._fetch_after_ns:
+        if not self._is_stable or now_ns < self._fetch_after_ns:
             return False
         self._fetch_after_ns = now_ns + self._pause_ms * MS
         self._pause_ms = min(2 * self._pause_ms, TOMBSTONES_PAUSE_MAX_MS)
