@@ -87,11 +87,11 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
     write_with(new)
     findings = check_device_toml(NEXT_CONFIG, with_running_problems=False)
     problems = [finding for finding in findings if finding.state == "missing"]
-    is_only_misfit = bool(problems) and problems == _model_findings()
-    if problems and not (force and is_only_misfit):
+    is_only_mismatch = bool(problems) and problems == _model_findings()
+    if problems and not (force and is_only_mismatch):
         NEXT_CONFIG.unlink()
         lines = "\n".join(f"{problem.what}; {problem.advice}".rstrip("; ") for problem in problems)
-        if is_only_misfit:
+        if is_only_mismatch:
             lines += "\nIf these settings are for a version that you will publish next, add --force"
         raise ConfigError(lines.replace(NEXT_CONFIG.name, str(CONFIG.absolute())))
     config = load(NEXT_CONFIG)

@@ -26,8 +26,8 @@ class RunsModel(Protocol):
     """Topics of readings at other sites that the model uses."""
 
     @abstractmethod
-    def require_outputs(self, describe_misfit: Callable[[Sequence[TensorInfo]], str], /) -> None:
-        """Let a version of the model fail its trial if `describe_misfit` objects to its outputs."""
+    def require_outputs(self, describe_mismatch: Callable[[Sequence[TensorInfo]], str], /) -> None:
+        """Let a version of the model fail its trial if `describe_mismatch` objects to its outputs."""
 
     @abstractmethod
     def check_meanwhile(self, check: Callable[[FloorBasis], None], /) -> None:

@@ -151,7 +151,9 @@ class InputAdapter(ABC):
         return [topic_names.topic_matcher(topic_filter) for topic_filter in filters]
 
     @abstractmethod
-    def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
+    def describe_mismatch(
+        self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool
+    ) -> str:
         """Return why the inputs do not fit the model `info`; empty if they do, or if that is not known yet.
 
         `running` is the model in the worker, and `is_first` says that no version is active.

@@ -86,16 +86,18 @@ class UserFeatures(InputAdapter):
             return self._error
         return "the features use none of this device's readings"
 
-    def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
+    def describe_mismatch(
+        self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool
+    ) -> str:
         """Return why a model does not fit. Any first version fits until the features have had an observation."""
         if self.by_name:
             can_tell = running is not None and not self._try_filling(running)
         else:
             can_tell = self._has_noted or not is_first
-        misfit = self._try_filling(info) if can_tell else ""
-        if misfit:
+        mismatch = self._try_filling(info) if can_tell else ""
+        if mismatch:
             self._comparisons_left, self._has_run = COMPARISONS_MAX, False
-        return misfit
+        return mismatch
 
     def note_failure(self) -> None:
         """Allow further comparisons of two versions."""
@@ -107,11 +109,11 @@ class UserFeatures(InputAdapter):
             return UNKNOWN
         self._comparisons_left -= 1
         self._has_run = False
-        if not (misfit := self._try_filling(info)):
+        if not (mismatch := self._try_filling(info)):
             return FITS
         if replaced is None or self._try_filling(replaced):
             return UNKNOWN
-        return InputFit(WRONG_SHAPE, misfit)
+        return InputFit(WRONG_SHAPE, mismatch)
 
     def _try_filling(self, info: ModelInfo) -> str:
         """Return why the features cannot fill the inputs of a model now; empty if they can."""

@@ -31,7 +31,7 @@ CASE_NAME_MAX: Final = 64
 """Maximum length of a case's name, so that a status of 200 characters also has room for the value that failed."""
 
 
-class CaseMisfitError(InputRefused):
+class CaseMismatchError(InputRefused):
     """A case's inputs or outputs are not those of the model."""
 
 
@@ -74,37 +74,37 @@ def inputs_of(case: Case, tensors: Sequence[TensorInfo]) -> dict[str, Any]:
     A model's only input may have any name, since each export format names it differently.
 
     Raises:
-        CaseMisfitError: The case has an input that the model lacks, or values of another shape.
+        CaseMismatchError: The case has an input that the model lacks, or values of another shape.
     """
     inputs = case.inputs
     if len(inputs) == len(tensors) == 1:
         inputs = {tensors[0].name: next(iter(inputs.values()))}
     unknown = sorted(inputs.keys() - {tensor.name for tensor in tensors})
     if unknown:
-        raise CaseMisfitError(
+        raise CaseMismatchError(
             f"inputs.{one_line(unknown[0]):.60} is not an input of the model, which takes {describe_tensors(tensors)}"
         )
     return {tensor.name: _padded(inputs.get(tensor.name, []), tensor) for tensor in tensors}
 
 
 def _padded(values: list[Any], tensor: TensorInfo) -> Any:
-    """Return values in the shape of an input, with zeros for missing rows. Raises CaseMisfitError."""
+    """Return values in the shape of an input, with zeros for missing rows. Raises CaseMismatchError."""
     name = f"inputs.{tensor.name}"
     if tensor.is_text:
         if not values:
-            raise CaseMisfitError(f"{name} is missing; the model takes text there")
+            raise CaseMismatchError(f"{name} is missing; the model takes text there")
         return values
     try:
         array = np.array(values, np.float64)
     except (ValueError, TypeError, OverflowError):
-        raise CaseMisfitError(
+        raise CaseMismatchError(
             f"{name} must be numbers in rows of equal length; the model takes {tensor.shape}"
         ) from None
     if array.size and tensor.open not in {(), (0,)}:
         # A dimension other than the batch may have any length, so no row is missing.
         return array.reshape((1,) * (len(tensor.shape) - array.ndim) + array.shape)
     if array.size and not _begins(array.shape, tensor.shape):
-        raise CaseMisfitError(
+        raise CaseMismatchError(
             f"{name} has the shape {array.shape}, but the model takes {tensor.shape}; only whole rows may be left out"
         )
     padded = np.zeros(math.prod(tensor.shape))
@@ -129,7 +129,7 @@ def describe_violation(case: Case, outputs: Mapping[str, Array]) -> str:
     """Describe the first output that is outside its range; empty if the case holds.
 
     Raises:
-        CaseMisfitError: The case expects an output that the model lacks.
+        CaseMismatchError: The case expects an output that the model lacks.
     """
     if len(outputs) == len({expectation.output for expectation in case.expect}) == 1:
         outputs = {case.expect[0].output: next(iter(outputs.values()))}
@@ -145,12 +145,12 @@ def describe_violation(case: Case, outputs: Mapping[str, Array]) -> str:
 
 
 def _values(expected: Expectation, name: str, outputs: Mapping[str, Array]) -> Array:
-    """Return the values that an expectation is about. Raises CaseMisfitError."""
+    """Return the values that an expectation is about. Raises CaseMismatchError."""
     numbers = {key: array for key, array in outputs.items() if array.dtype.kind != "U"}
     array = numbers.get(expected.output)
     if array is None or (expected.index or 0) >= array.size:
         listing = ", ".join(f"{key} {array.shape}" for key, array in numbers.items()) or "only text"
-        raise CaseMisfitError(
+        raise CaseMismatchError(
             f"expect.{name:.60} is not a numeric output of the model, which gives {listing}"
         )
     values = array.ravel().astype(np.float32)

@@ -144,7 +144,7 @@ class DeviceModels:
         model: str,
         stage: str = "",
         *,
-        describe_misfit: Callable[[ModelInfo], str] = _fits,
+        describe_mismatch: Callable[[ModelInfo], str] = _fits,
         describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = _fits,
         inputs: ModelInputs | None = None,
         main: bool = False,
@@ -155,7 +155,7 @@ class DeviceModels:
             client: Runs the model.
             model: The model's name.
             stage: The stage's name; empty for the whole model.
-            describe_misfit: Returns why the device's features do not fit a model.
+            describe_mismatch: Returns why the device's features do not fit a model.
             describe_silenced: See `FollowerContext`.
             inputs: The source of the inputs, if this device fills them.
             main: Whether it is the model of `[model]`.
@@ -177,7 +177,7 @@ class DeviceModels:
             lambda status: self._publish_status(msgspec.structs.replace(status, name=name)),
             self._local_device.now_ms,
             lambda: self._fleet(name),
-            describe_misfit,
+            describe_mismatch,
             partial(self._documents.restore, topic),
             protect,
             describe_silenced,

@@ -64,7 +64,7 @@ TRIES_MAX: Final = 3
 """Maximum number of workers that are tried for one stage. By then most deadlines have passed."""
 
 
-class ModelMisfitError(JobRefusedError):
+class ModelMismatchError(JobRefusedError):
     """The version that a device runs cannot take a job's input, or its answer could not be used. Another may."""
 
     def __init__(self, reason: str) -> None:
@@ -326,8 +326,8 @@ class JobRunner:
         return result
 
     def _note_miss(self, device: str, name: str, version: str, refusal: JobRefusedError) -> None:
-        """Record a request without a usable answer. A misfit would repeat itself, so it is a problem at once."""
-        times = MISSES_MAX if isinstance(refusal, ModelMisfitError) else 1
+        """Record a request without a usable answer. A mismatch would repeat itself, so it is a problem at once."""
+        times = MISSES_MAX if isinstance(refusal, ModelMismatchError) else 1
         reason, is_late = refusal.reason.removeprefix(f"{device}: "), refusal.failure == "late"
         self._selector.misses.add(
             Miss(device, name, version, reason, time.monotonic(), is_late, times)

@@ -48,7 +48,7 @@ from flockmq_agent.optional.offloading.scheduling.worker_selection import (
 )
 from flockmq_agent.optional.offloading.serving.second_worker import SecondWorker
 from flockmq_agent.optional.offloading.serving.served_model import ServedModel
-from flockmq_agent.optional.offloading.serving.stage_inputs import StageInputs, describe_misfit
+from flockmq_agent.optional.offloading.serving.stage_inputs import StageInputs, describe_mismatch
 from flockmq_agent.optional.offloading.strategies.experts import ExpertsPlan
 from flockmq_agent.optional.offloading.strategies.lowest_latency import LowestLatencyPlan
 from flockmq_agent.optional.offloading.strategies.staged import StagedPlan, stage_problems
@@ -343,8 +343,8 @@ class OffloadManager:
                 client,
                 model,
                 stage,
-                describe_misfit=lambda info: (
-                    describe_misfit(self._stage_inputs, info) if stage else ""
+                describe_mismatch=lambda info: (
+                    describe_mismatch(self._stage_inputs, info) if stage else ""
                 ),
                 describe_silenced=describe_silenced,
             )

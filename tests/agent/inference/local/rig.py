@@ -101,10 +101,10 @@ class Follower:
         self.status = self.active = self.compared = None
         self.refused, self.last_refused, self.stopped_by = {}, "", ""
 
-    def follow(self, _client, _name, *, describe_misfit, describe_silenced, inputs, main):
+    def follow(self, _client, _name, *, describe_mismatch, describe_silenced, inputs, main):
         assert main
         self.inputs = inputs
-        self.describe_misfit, self.describe_silenced = describe_misfit, describe_silenced
+        self.describe_mismatch, self.describe_silenced = describe_mismatch, describe_silenced
         return self
 
     async def run(self):

@@ -68,7 +68,7 @@ async def test_result_counts_from_its_first_message_unless_that_was_retained():
 @pytest.mark.parametrize("streams", [False, True])
 async def test_model_of_only_state_runs_steadily_unless_it_would_add_the_same_input_twice(streams):
     async with Rig(fields("count/passed"), None) as rig:
-        assert rig.follower.describe_misfit(model(streams=streams)) == ""
+        assert rig.follower.describe_mismatch(model(streams=streams)) == ""
         rig.activate(model(streams=streams))
         await asyncio.sleep(2.5 * SHARED_STATE_INTERVAL_S)
         assert len(rig.published) == (0 if streams else 2)
@@ -97,10 +97,10 @@ async def test_change_of_a_fleet_value_runs_the_model():
 
 async def test_version_is_checked_by_its_input_names_until_values_have_arrived():
     renamed, longer = model(tensor={"name": "renamed"}), model((1, 2))
-    assert "closest key, inputs.x" in Rig(running=None).follower.describe_misfit(renamed)
-    assert Rig(running=renamed).follower.describe_misfit(model()) == ""
+    assert "closest key, inputs.x" in Rig(running=None).follower.describe_mismatch(renamed)
+    assert Rig(running=renamed).follower.describe_mismatch(model()) == ""
     async with Rig() as rig:
-        describe = rig.follower.describe_misfit
+        describe = rig.follower.describe_mismatch
         assert "renamed" in describe(renamed) and describe(longer) == ""
         await rig.send(1)
         assert "renamed" in describe(renamed) and describe(longer).startswith("it takes (1, 2): ")
@@ -112,7 +112,7 @@ async def test_version_is_checked_by_its_input_names_until_values_have_arrived()
 
 @pytest.mark.parametrize(("source", "fitting"), [(NEAREST, model()), (PICTURES, GREY)])
 async def test_first_version_must_have_the_shape_of_the_floor_or_of_a_picture(source, fitting):
-    describe = Rig(fields(source), None).follower.describe_misfit
+    describe = Rig(fields(source), None).follower.describe_mismatch
     assert describe(fitting) == "" and describe(model((1, 5)))
 
 

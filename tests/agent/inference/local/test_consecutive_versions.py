@@ -109,11 +109,13 @@ async def test_input_that_nothing_configures_is_reported_at_once_with_the_closes
 
 async def test_parked_rover_checks_a_version_against_its_last_reading():
     async with Rig(fields([PATH, ROCK]), model((1, 4))) as rig:
-        assert rig.follower.describe_misfit(model((1, 6))) == ""
+        assert rig.follower.describe_mismatch(model((1, 6))) == ""
         await rig.send([1, 2, 3])
         await asyncio.sleep(3600)
-        assert "has 4 values, but the model takes 6" in rig.follower.describe_misfit(model((1, 6)))
-        assert rig.follower.describe_misfit(model((4,))) == ""
+        assert "has 4 values, but the model takes 6" in rig.follower.describe_mismatch(
+            model((1, 6))
+        )
+        assert rig.follower.describe_mismatch(model((4,))) == ""
 
 
 async def test_missing_input_counts_against_a_version_only_while_the_previous_one_could_run():
@@ -156,7 +158,7 @@ async def test_python_features_get_another_chance_after_one_bad_reading(is_in_tr
     async with Rig(FeaturesWithRatio(), old if is_in_trial else new) as rig:
         await rig.observe(0)
         if is_in_trial:
-            assert rig.follower.describe_misfit(new)
+            assert rig.follower.describe_mismatch(new)
         else:
             assert rig.follower.inputs.compare(new, old).state == "wrong shape"
             rig.activate(old)
@@ -167,7 +169,7 @@ async def test_python_features_get_another_chance_after_one_bad_reading(is_in_tr
 async def test_python_features_are_not_called_for_an_unfit_version_forever():
     old, new = model((1, 2)), model((1, 3))
     async with Rig(Features(), old) as rig:
-        assert rig.follower.describe_misfit(new)
+        assert rig.follower.describe_mismatch(new)
         for state in ["wrong shape"] * COMPARISONS_MAX + ["unknown"]:
             await rig.observe(1)
             assert rig.follower.inputs.compare(new, old).state == state

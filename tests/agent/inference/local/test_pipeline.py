@@ -326,7 +326,7 @@ async def test_worker_gets_the_configured_threads_and_edge_tpu(keys, wish):
 
 
 async def test_whole_model_needs_all_its_inputs_from_this_device():
-    assert "far" in Rig().follower.describe_misfit(JOINED)
+    assert "far" in Rig().follower.describe_mismatch(JOINED)
 
 
 async def test_version_must_keep_the_outputs_that_commands_and_inputs_read():
@@ -336,7 +336,7 @@ async def test_version_must_keep_the_outputs_that_commands_and_inputs_read():
     for info in (model(outputs=(renamed,)), model(output=renamed, outputs=())):
         assert "an input of [model] reads outputs.y" in describe(info, model())
     assert describe(model(output=renamed), model()) == ""
-    rig.own.describe_output_misfit = lambda outputs: f"no command takes {outputs[0].name}"
+    rig.own.describe_output_mismatch = lambda outputs: f"no command takes {outputs[0].name}"
     assert describe(model(), model()) == describe(model(), None) == "no command takes y"
 
 
@@ -425,7 +425,7 @@ async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origi
         await settle()
     assert origins == [InputOrigin(now_ns, MS, now_ns / 1e9, 0)]
     assert (remote.inferences, rig.worker.inferences) == (1, 0)
-    assert rig.follower.describe_misfit(JOINED) == ""
+    assert rig.follower.describe_mismatch(JOINED) == ""
 
 
 def test_saturation_is_found_in_any_quantised_input_that_is_given():

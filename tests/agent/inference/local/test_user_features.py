@@ -99,7 +99,7 @@ async def test_input_that_the_features_cannot_fill_gives_no_result(keys, running
 
 async def test_first_version_fits_until_the_features_have_had_an_observation():
     rig = Rig(Features(), None)
-    describe = rig.follower.describe_misfit
+    describe = rig.follower.describe_mismatch
     assert describe(TRIPLE) == ""
     await rig.observe(1)
     assert describe(TRIPLE).startswith("it takes (1, 3): ValueError")
@@ -107,19 +107,19 @@ async def test_first_version_fits_until_the_features_have_had_an_observation():
 
 
 async def test_later_version_fits_if_it_can_be_filled_or_takes_what_the_running_one_does():
-    describe = Rig(Features(), PAIR).follower.describe_misfit
+    describe = Rig(Features(), PAIR).follower.describe_mismatch
     assert describe(TRIPLE) and describe(TEXT)
-    describe = Rig(Features(), TRIPLE).follower.describe_misfit
+    describe = Rig(Features(), TRIPLE).follower.describe_mismatch
     assert describe(model((1, 3), tensor={"name": "renamed"})) == ""
 
 
 async def test_named_inputs_reject_a_version_only_if_they_fit_the_running_version():
     renamed = model(tensor={"name": "renamed"})
-    assert Rig(Following(), None).follower.describe_misfit(renamed) == ""
+    assert Rig(Following(), None).follower.describe_mismatch(renamed) == ""
     async with Rig(Following()) as rig:
-        assert rig.follower.describe_misfit(renamed) == ""
+        assert rig.follower.describe_mismatch(renamed) == ""
         assert await rig.send(4) == [4]
-        assert "renamed" in rig.follower.describe_misfit(renamed)
+        assert "renamed" in rig.follower.describe_mismatch(renamed)
 
 
 async def test_features_with_paths_follow_the_world_and_not_the_sensor():

@@ -186,7 +186,7 @@ class FollowerHarness:
         self.idle = idle
         self.statuses = []
         self.fleet = FleetStatus(frozenset(), {})
-        self.misfit = ""
+        self.mismatch = ""
         self.put_back = []
         self.client = FailoverClient(limits or InferenceLimits())
         self.store = ContentStore(directory / "models-store")
@@ -206,7 +206,7 @@ class FollowerHarness:
             self.statuses.append,
             lambda: 1,
             lambda: self.fleet,
-            lambda _: self.misfit,
+            lambda _: self.mismatch,
             ManifestRestorer(
                 lambda: len(self.fleet.alive),
                 self.put_back.append,

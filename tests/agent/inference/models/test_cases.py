@@ -12,7 +12,7 @@ from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.cases import (
     Case,
-    CaseMisfitError,
+    CaseMismatchError,
     Expectation,
     describe_violation,
     inputs_of,
@@ -116,7 +116,7 @@ def test_open_dimension_takes_the_rows_that_are_written():
     "values", [[[1, 2, 3]], [[1]], [[1, 2]] * 4, [[1, 2], [3]], [1, 2, 3], ["a"]]
 )
 def test_rows_that_do_not_fit_are_refused_with_the_shape(values):
-    with pytest.raises(CaseMisfitError, match=r"the model takes \(1, 3, 2\)"):
+    with pytest.raises(CaseMismatchError, match=r"the model takes \(1, 3, 2\)"):
         padded(values, (1, 3, 2))
 
 
@@ -230,8 +230,8 @@ async def test_replaced_cases_end_also_on_a_device_that_missed_the_replacement(t
 
 
 async def test_earlier_case_that_does_not_fit_names_the_remedy(tmp_path, models):
-    misfit = msgspec.structs.replace(case_for(DENSE), inputs={"x": [1, 2, 3]})
-    draft = good(models, cases=(misfit,))
+    mismatch = msgspec.structs.replace(case_for(DENSE), inputs={"x": [1, 2, 3]})
+    draft = good(models, cases=(mismatch,))
     async with running_follower(tmp_path, models) as it:
         it.follower.on_manifest(payload(draft, 1))
         status = await it.wait_for_status("1", "failed")

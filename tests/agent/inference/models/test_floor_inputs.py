@@ -204,7 +204,7 @@ def test_rows_take_the_shape_of_the_model(shape):
         ({"nearest": 4}, "near", (1, 4, 5), "closest key, inputs.x; the model takes near (1, 4, 5)"),
     ],
 )  # fmt: skip
-def test_misfit_is_refused_with_what_would_fit(source, name, shape, reason):
+def test_mismatch_is_refused_with_what_would_fit(source, name, shape, reason):
     with pytest.raises(InputRefused, match=re.escape(reason)):
         fields_at(source, world_of()).fit([TensorInfo(shape, "float32", name=name)])
 

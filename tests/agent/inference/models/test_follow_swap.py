@@ -227,10 +227,10 @@ async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_resta
 
     async with running_follower(tmp_path, models) as it:
         await begin(it, first)
-        it.misfit = "inputs.x has 4 values, but the model takes 6"
+        it.mismatch = "inputs.x has 4 values, but the model takes 6"
         it.follower.on_manifest(second)
         status = await it.wait_for_status("2", "failed", "1")
-        assert status.reason == f"wrong shape: {it.misfit}"
+        assert status.reason == f"wrong shape: {it.mismatch}"
     assert not any(trial.boots for trial in it.memory._history.begun.values())
     async with running_follower(tmp_path, models) as it:
         it.follower.on_manifest(second)
@@ -241,7 +241,7 @@ async def test_stage_that_does_not_fit_is_not_loaded_again_and_again(tmp_path, m
     first, second = good(models), payload(good(models, "2", WIDE), 2)
     async with running_follower(tmp_path, models) as it:
         await begin(it, first)
-        it.misfit = "the stage takes an input that nothing configures"
+        it.mismatch = "the stage takes an input that nothing configures"
         it.follower.on_manifest(second)
         await it.wait_for_status("2", "failed", "1")
         await until(lambda: it.follower._pending is None, "the end of the trial")

@@ -143,7 +143,9 @@ async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
 
 
 @pytest.mark.slow
-async def test_first_version_that_misfits_the_floor_inputs_runs_once_they_are_corrected(tmp_path):
+async def test_first_version_that_does_not_fit_the_floor_inputs_runs_once_they_are_corrected(
+    tmp_path,
+):
     draft = packed(tmp_path / "models", onnx_models.echo(1, 8, 5))
     floor = FloorConfig("hall", "pose")
 

@@ -106,7 +106,7 @@ async def test_rollback_works_after_the_standby_worker_was_killed(tmp_path, mode
 async def test_loaded_version_that_no_longer_fits_is_refused(tmp_path, models):
     async with running_follower(tmp_path, models) as it:
         _, back = await upgrade(it, models)
-        it.misfit = "a rule reads an output that it lacks"
+        it.mismatch = "a rule reads an output that it lacks"
         it.follower.on_manifest(back)
         await it.wait_for_status("1", "failed", "2")
         await until(lambda: len(workers(it)) == 1, "its workers end")

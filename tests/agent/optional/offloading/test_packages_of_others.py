@@ -8,8 +8,8 @@ from flockmq_agent.inference.models.class_mapping import class_mapping
 from flockmq_agent.inference.models.manifest import Tensor
 from flockmq_agent.optional.offloading.other_models.comparison import (
     describe_assumption,
-    describe_gate_misfit,
-    describe_input_misfit,
+    describe_gate_mismatch,
+    describe_input_mismatch,
 )
 from flockmq_agent.optional.offloading.scheduling.missed_answers import (
     RECENT_S,
@@ -48,7 +48,7 @@ def interface(pixels=None, dtype="float32", scale=0.0, zero_point=0, names=None)
 
 
 @pytest.mark.parametrize(
-    ("other", "misfit"),
+    ("other", "mismatch"),
     [
         (interface(((128,), (128,))), ""),
         (interface(None, "uint8", 1 / 128, 128), ""),
@@ -58,15 +58,15 @@ def interface(pixels=None, dtype="float32", scale=0.0, zero_point=0, names=None)
          "it takes pixels from 0 to 1, but this device's model takes them from -1 to 1"),
     ],
 )  # fmt: skip
-def test_scalings_of_an_input_from_a_program_are_compared(other, misfit):
+def test_scalings_of_an_input_from_a_program_are_compared(other, mismatch):
     own = interface(((127.5,), (127.5,)))
-    assert describe_input_misfit(own, other, is_picture=False) == misfit
+    assert describe_input_mismatch(own, other, is_picture=False) == mismatch
 
 
 def test_quantisation_matters_only_for_pixels():
     one, other = interface(None, "uint8", 1 / 128, 128), interface(None, "uint8", 1 / 255)
-    assert describe_input_misfit(one, other, is_picture=True)
-    assert not describe_input_misfit(one, other, is_picture=False)
+    assert describe_input_mismatch(one, other, is_picture=True)
+    assert not describe_input_mismatch(one, other, is_picture=False)
 
 
 def test_unknown_scaling_is_noted_also_if_the_own_model_takes_bytes():
@@ -76,10 +76,10 @@ def test_unknown_scaling_is_noted_also_if_the_own_model_takes_bytes():
 
 
 def test_gate_has_a_weight_for_each_expert_in_their_order():
-    assert not describe_gate_misfit(interface(names="a,b"), ["a", "b"])
-    assert not describe_gate_misfit(interface(names="birds,insects"), ["a", "b"])
-    assert "in that order" in describe_gate_misfit(interface(names="b,a"), ["a", "b"])
-    assert "2 weights" in describe_gate_misfit(interface(), ["a", "b", "c"])
+    assert not describe_gate_mismatch(interface(names="a,b"), ["a", "b"])
+    assert not describe_gate_mismatch(interface(names="birds,insects"), ["a", "b"])
+    assert "in that order" in describe_gate_mismatch(interface(names="b,a"), ["a", "b"])
+    assert "2 weights" in describe_gate_mismatch(interface(), ["a", "b", "c"])
 
 
 def test_only_recent_consecutive_misses_of_the_running_version_are_a_problem():

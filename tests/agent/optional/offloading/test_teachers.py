@@ -115,8 +115,8 @@ async def test_experts_keep_classes_of_their_own(workbench):
 async def test_teacher_that_does_not_fit_is_a_problem_until_one_fits(
     workbench, labels, options, cause
 ):
-    misfit = classifier(96, [2, 0, 1][: len(labels)])
-    models = [workbench.version(misfit, f"--name large {options}", labels)], student(workbench)
+    mismatch = classifier(96, [2, 0, 1][: len(labels)])
+    models = [workbench.version(mismatch, f"--name large {options}", labels)], student(workbench)
     fitting = teacher(workbench)
     async with camera_and_gateway(workbench, CAMERA + ALWAYS, *models) as (camera, gateway):
         assert (await classify(camera, "red"))["kind"] == "student"

@@ -59,13 +59,13 @@ def _check_version(config: Config, model: ModelConfig, manifest: Manifest) -> Fi
     except ConfigError:  # the check of the features names this error
         return Finding("ok", stored)
     fields.select(tensors)
-    misfit = describe_unconfigured(fields.keys, [tensor.name for tensor in tensors])
-    if not misfit and fields.picture is None:  # only the loaded model says how it takes pictures
+    mismatch = describe_unconfigured(fields.keys, [tensor.name for tensor in tensors])
+    if not mismatch and fields.picture is None:  # only the loaded model says how it takes pictures
         try:
             fields.fit(tensors)
         except InputRefused as refused:
-            misfit = refused.reason
-    if misfit:
-        return Finding("warn", f"{stored}, but [model] does not fit it: {printable(misfit)}")
+            mismatch = refused.reason
+    if mismatch:
+        return Finding("warn", f"{stored}, but [model] does not fit it: {printable(mismatch)}")
     unused = ", ".join(f"inputs.{key}" for key in fields.unused_keys)
     return Finding("ok", stored + (unused and f", and does not take {printable(unused)}"))

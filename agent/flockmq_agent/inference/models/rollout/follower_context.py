@@ -32,7 +32,7 @@ class FollowerContext(NamedTuple):
     clock_ms: Callable[[], int]
     """Returns the wall time in milliseconds."""
     fleet: Callable[[], FleetStatus]
-    describe_misfit: Callable[[ModelInfo], str]
+    describe_mismatch: Callable[[ModelInfo], str]
     """Returns why the device's features do not fit a model; empty if they do."""
     restore: Callable[[bytes, bytes], None]
     """Given a winning and a losing manifest, republishes the winner while the model's topic retains the loser."""

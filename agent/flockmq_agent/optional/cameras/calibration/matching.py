@@ -121,9 +121,9 @@ class Matcher:
         """Return for each box the squared distance to its best object, and that object's place and velocity."""
         places, velocities = self.objects(times - guess.delay_s)
         box, _ = placed = np.nonzero(np.isfinite(places[..., 0]))
-        misfits = (guess.boxes(places[placed]) - self.boxes[box]) / self.errors[box]
+        residuals = (guess.boxes(places[placed]) - self.boxes[box]) / self.errors[box]
         squares = np.full(places.shape[:2], np.inf)
-        squares[placed] = np.einsum("ij,ij->i", misfits, misfits)
+        squares[placed] = np.einsum("ij,ij->i", residuals, residuals)
         best = np.arange(len(times)), squares.argmin(axis=1)
         return squares[best], places[best], velocities[best]
 
@@ -145,7 +145,7 @@ class Matcher:
             repeats = np.bincount(self.cells[used])[self.cells[used]]
             weights = ((1 - squares[used] / gate**2) / repeats**0.25)[:, None] / self.errors[used]
             places, velocities, boxes = places[used], velocities[used], self.boxes[used]
-            misfits, *nudged = (
+            residuals, *nudged = (
                 (
                     (variant.boxes(places - (variant.delay_s - guess.delay_s) * velocities) - boxes)
                     * weights
@@ -155,10 +155,10 @@ class Matcher:
                     *(start.changed(change + step) for step in unit[free] * NUDGE),
                 )
             )
-            slopes = (np.array(nudged) - misfits) / NUDGE
+            slopes = (np.array(nudged) - residuals) / NUDGE
             information = slopes @ slopes.T + prior
             change[free] -= np.linalg.solve(
-                information + np.eye(len(free)), slopes @ misfits + prior @ change[free]
+                information + np.eye(len(free)), slopes @ residuals + prior @ change[free]
             )
             guess = start.changed(change)
         return guess, unit[:, free] @ np.linalg.inv(information) @ unit[free]

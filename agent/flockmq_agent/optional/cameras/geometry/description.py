@@ -8,7 +8,7 @@ import numpy as np
 
 from flockmq_agent.optional.cameras.geometry.fitting import fit_camera
 from flockmq_agent.optional.cameras.geometry.ground import floor_grid
-from flockmq_agent.optional.cameras.geometry.point_checks import calibration_warning, misfits_m
+from flockmq_agent.optional.cameras.geometry.point_checks import calibration_warning, residuals_m
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.images import Intrinsics
@@ -21,8 +21,10 @@ HEIGHT_ERROR_MAX: Final = 0.15
 def described(pairs: Pairs, lens: Intrinsics | None, aspect: float | None) -> dict[str, Any]:
     """Return the `grid` on the floor, and the `fit` in sentences, of pairs that have no flaw."""
     points, camera = np.array(pairs, np.float64), fit_camera(pairs, lens, aspect).camera
-    misfits = ", ".join(f"{misfit_m:.2f}" for misfit_m in misfits_m(points, camera))
-    sentences = [f"The floor points are off by {misfits} m, in the order in which they are listed."]
+    residuals = ", ".join(f"{residual_m:.2f}" for residual_m in residuals_m(points, camera))
+    sentences = [
+        f"The floor points are off by {residuals} m, in the order in which they are listed."
+    ]
     if camera.height_error <= HEIGHT_ERROR_MAX:
         x, y, height = camera.position
         sentences.append(f"The camera is at x = {x:z.1f}, y = {y:z.1f}, and {height:.1f} m high.")

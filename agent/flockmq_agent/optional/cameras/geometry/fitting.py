@@ -35,7 +35,7 @@ SQUEEZED_COST: Final = 4.0
 EXACT_PAIRS: Final = 12
 EXACT_GAIN: Final = 3.0
 """Computed pairs, as from a self-calibration, are more exact than clicks. With this many, a fit that divides the
-squared misfits by this factor is no chance, however small both are."""
+squared residuals by this factor is no chance, however small both are."""
 UNREAL_COST: Final = 12.0
 """How much better a plain homography must fit than a real camera. Chance rarely gains that much."""
 STEPS_MAX: Final = 40
@@ -48,7 +48,7 @@ class Fit(NamedTuple):
 
     camera: Camera
     cost: float
-    """The sum of the squared misfits and departures from the priors, in standard deviations."""
+    """The sum of the squared residuals and departures from the priors, in standard deviations."""
 
 
 @lru_cache(maxsize=32)  # the cameras of a device, each with and without its aspect
@@ -115,11 +115,11 @@ def real_camera(points: Array, lens: Intrinsics | None, aspect: float | None = N
         position = start.position + values[:3] * start.position[2]
         return Camera(lens_of(values[6:]), position, turned(start.axes, values[3:6]))
 
-    def misfits(values: Array) -> Array:
+    def residuals(values: Array) -> Array:
         off = camera_of(values).project(points[:, 2:]) - points[:, :2]
         return np.concatenate([(off * weights).ravel(), values[6:] / errors])
 
-    values, cost, covariance = _least_squares(misfits, np.r_[np.zeros(6), guess])
+    values, cost, covariance = _least_squares(residuals, np.r_[np.zeros(6), guess])
     height_error = math.sqrt(abs(covariance[2, 2])) / max(1 + values[2], 1e-3)
     return Fit(camera_of(values)._replace(height_error=height_error), cost)
 
@@ -155,15 +155,17 @@ def _cost(points: Array, camera: Camera) -> float:
     return float(((off * _weights(points, camera)) ** 2).sum())
 
 
-def _least_squares(misfits: Callable[[Array], Array], values: Array) -> tuple[Array, float, Array]:
-    """Return the values with the least squared misfits, that sum, and their covariance (Levenberg-Marquardt)."""
-    now, damping, unit = misfits(values), 1.0, np.eye(len(values))
+def _least_squares(
+    residuals: Callable[[Array], Array], values: Array
+) -> tuple[Array, float, Array]:
+    """Return the values with the least squared residuals, that sum, and their covariance (Levenberg-Marquardt)."""
+    now, damping, unit = residuals(values), 1.0, np.eye(len(values))
     for _ in range(STEPS_MAX):
-        slopes = np.array([misfits(values + step) - now for step in unit * 1e-6]) / 1e-6
+        slopes = np.array([residuals(values + step) - now for step in unit * 1e-6]) / 1e-6
         information, before = slopes @ slopes.T, now @ now
         while damping < 1e9:
             tried = values - np.linalg.lstsq(information + damping * unit, slopes @ now, None)[0]
-            if (then := misfits(tried)) @ then < before:
+            if (then := residuals(tried)) @ then < before:
                 values, now, damping = tried, then, damping / 5
                 break
             damping *= 8

@@ -31,14 +31,14 @@ PAIRS_MAX: Final = 32
 """Maximum point pairs. More than a dozen add little."""
 THIN: Final = 0.02
 """Three points are in a line if their triangle's height is less than this fraction of its longest side."""
-MISFIT: Final = 0.05
+RESIDUAL_MAX: Final = 0.05
 """The largest distance, as a fraction of the image, between a pair's point and where all pairs together put it."""
-MISFIT_M: Final = 0.5
+RESIDUAL_MAX_M: Final = 0.5
 """A point that is further than this from where the others put it matters: it is the width of a person."""
 TYPO_COST: Final = 14.0
 """By how much a fit must improve without one pair for that to be wrong. Chance does so once in a thousand times."""
 TYPO_FRACTION: Final = 0.8
-"""The fraction of all misfit that a wrong pair causes. Points that are all a little off share it more evenly."""
+"""The fraction of the squared residuals that a wrong pair causes. Small errors in all points spread more evenly."""
 GROSS: Final = 1.6
 """By this factor a typo exceeds the limits before it is refused, so that points which are merely sloppy still load."""
 SUSPECTS_MAX: Final = 8
@@ -92,7 +92,9 @@ def _fits_homography(pairs: Pairs) -> bool:
     ]
     matrix = np.linalg.svd(np.array(rows))[2][-1].reshape(3, 3)
     rays = places @ matrix.T * np.copysign(1, matrix[2, 2])
-    return bool((np.hypot(*(rays[:, :2] - image * rays[:, 2:]).T) <= MISFIT * rays[:, 2]).all())
+    return bool(
+        (np.hypot(*(rays[:, :2] - image * rays[:, 2:]).T) <= RESIDUAL_MAX * rays[:, 2]).all()
+    )
 
 
 def contradiction(pairs: Pairs, lens: Intrinsics | None) -> str:
@@ -102,13 +104,13 @@ def contradiction(pairs: Pairs, lens: Intrinsics | None) -> str:
         return typo
     camera = fit_camera(pairs, lens).camera
     off = np.hypot(*(camera.project(points[:, 2:]) - points[:, :2]).T)
-    if off.max() > MISFIT:
+    if off.max() > RESIDUAL_MAX:
         if (np.c_[points[:, 2:], np.ones(len(pairs))] @ homography(points)[2]).min() <= 0:
             return "has pairs that no camera can see like this; two of the floor's points are probably swapped"
         worst = int(off.argmax())
         return (
             f"has pairs that contradict each other{' or lens' if lens else ''}, the worst by "
-            f"{misfits_m(points, camera)[worst]:.1f} m: {list(pairs[worst])}; measure them again, on the floor itself"
+            f"{residuals_m(points, camera)[worst]:.1f} m: {list(pairs[worst])}; measure them again, on the floor itself"
         )
     return ""
 
@@ -120,13 +122,14 @@ def calibration_warning(pairs: Pairs, lens: Intrinsics | None, camera: Camera) -
         return MIRRORED
     if typo := _typo(pairs, lens, 1.0):
         return typo
-    misfits = misfits_m(points, camera)
-    if misfits.max() <= MISFIT_M:
+    residuals = residuals_m(points, camera)
+    if residuals.max() <= RESIDUAL_MAX_M:
         return ""
-    return f"misses its point {misfits.argmax() + 1} by {misfits.max():.1f} m; measure the points again, or add more"
+    worst = residuals.argmax()
+    return f"misses its point {worst + 1} by {residuals[worst]:.1f} m; measure the points again, or add more"
 
 
-def misfits_m(points: Array, camera: Camera) -> Array:
+def residuals_m(points: Array, camera: Camera) -> Array:
     """Return how far each pair's place is from where a camera puts its image point."""
     return np.asarray(np.hypot(*(camera.on_floor(points[:, :2]) - points[:, 2:]).T))
 
@@ -137,22 +140,22 @@ def _typo(pairs: Pairs, lens: Intrinsics | None, leniency: float) -> str:
     if cost <= TYPO_COST or len(pairs) == 4:
         return ""
     fits = {}
-    for index in np.argsort(-misfits_m(points, camera))[:SUSPECTS_MAX]:
+    for index in np.argsort(-residuals_m(points, camera))[:SUSPECTS_MAX]:
         others = np.delete(points, index, axis=0)
         if _has_quadrilateral(others[:, 2:].tolist()):
             fits[index] = real_camera(others, lens)
     index = min(fits, key=lambda left_out: fits[left_out].cost)
     camera, rest = fits[index]
-    misfit_m = misfits_m(points, camera)[index]
+    residual_m = residuals_m(points, camera)[index]
     if (
         cost - rest < max(leniency**2 * TYPO_COST, TYPO_FRACTION * cost)
-        or misfit_m <= leniency * MISFIT_M
+        or residual_m <= leniency * RESIDUAL_MAX_M
     ):
         return ""
     x, y = camera.on_floor(points[index, :2])
     return (
         f"has pairs that contradict each other: the others put point {index + 1}, {points[index].round(4).tolist()}, "
-        f"{misfit_m:.1f} m away at [{x:.1f}, {y:.1f}]; measure that one again first, on the floor itself"
+        f"{residual_m:.1f} m away at [{x:.1f}, {y:.1f}]; measure that one again first, on the floor itself"
     )
 
 

@@ -99,7 +99,7 @@ class CommandsPart(Part):
         """By `output`: the outputs of the model that gave the last result, and where the number is in them."""
         if self._of_model:
             model = context.parts.require(RunsModel)
-            model.require_outputs(self._describe_misfit)
+            model.require_outputs(self._describe_mismatch)
             model.check_meanwhile(self._check_ground)
 
     def listens(self) -> Listeners:
@@ -224,7 +224,7 @@ class CommandsPart(Part):
         for command in self._commands:
             command.on_observation()
 
-    def _describe_misfit(self, tensors: Sequence[TensorInfo]) -> str:
+    def _describe_mismatch(self, tensors: Sequence[TensorInfo]) -> str:
         """Return why a model with these outputs cannot give the commands; empty if it can."""
         for command in self._of_model:
             try:

@@ -25,7 +25,7 @@ PROBABILITY_TOLERANCE: Final = 0.01
 """Rounding error that a probability, or the sum of a float output's probabilities, may have. An estimate."""
 
 
-def describe_input_misfit(own: ModelInterface, other: ModelInterface, *, is_picture: bool) -> str:
+def describe_input_mismatch(own: ModelInterface, other: ModelInterface, *, is_picture: bool) -> str:
     """Say why the other model cannot take the own model's input, which may be known to be a picture, as it is."""
     if other.input.shape != own.input.shape:
         return f"it takes an input of shape {other.input.shape}, but this device's model takes {own.input.shape}"
@@ -37,7 +37,9 @@ def describe_input_misfit(own: ModelInterface, other: ModelInterface, *, is_pict
     return f"it takes pixels {_range_text(theirs)}, but this device's model takes them {_range_text(ours)}"
 
 
-def describe_output_misfit(own: ModelInterface, other: ModelInterface, *, is_teacher: bool) -> str:
+def describe_output_mismatch(
+    own: ModelInterface, other: ModelInterface, *, is_teacher: bool
+) -> str:
     """Say why the other model's scores cannot be published as a result of the own model."""
     if own.classes is None or other.classes is None:
         if other.output.shape == own.output.shape:
@@ -53,7 +55,7 @@ def describe_output_misfit(own: ModelInterface, other: ModelInterface, *, is_tea
     return ""
 
 
-def describe_gate_misfit(gate: ModelInterface, experts: Sequence[str]) -> str:
+def describe_gate_mismatch(gate: ModelInterface, experts: Sequence[str]) -> str:
     """Say why a gate's output is not a weight for each of the experts, in their order."""
     if gate.output.values != len(experts):
         return f"it gives {gate.output.values} weights, and experts in [ask] names {len(experts)}"

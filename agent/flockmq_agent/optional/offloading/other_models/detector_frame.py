@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
 from flockmq_agent.inference.engine.results import NoModel
-from flockmq_agent.optional.offloading.runner import JobAdapter, ModelMisfitError
+from flockmq_agent.optional.offloading.runner import JobAdapter, ModelMismatchError
 from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
 from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor
@@ -76,7 +76,7 @@ class DetectorFrame(JobAdapter):
             try:
                 self.packed = self._prepare(version)
             except NoModel as error:
-                raise ModelMisfitError(f"in version {version.version}, {error.reason}") from None
+                raise ModelMismatchError(f"in version {version.version}, {error.reason}") from None
             self._prepared_for = version
         return job._replace(packed=self.packed)
 

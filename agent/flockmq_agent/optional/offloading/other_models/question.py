@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.optional.offloading.other_models.comparison import (
-    describe_gate_misfit,
-    describe_input_misfit,
-    describe_output_misfit,
+    describe_gate_mismatch,
+    describe_input_mismatch,
+    describe_output_mismatch,
 )
-from flockmq_agent.optional.offloading.runner import JobAdapter, ModelMisfitError
+from flockmq_agent.optional.offloading.runner import JobAdapter, ModelMismatchError
 from flockmq_agent.optional.offloading.wire.jpeg import encode_jpeg, load_codec
 from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
@@ -70,7 +70,7 @@ class Question(JobAdapter):
         """See `JobAdapter.for_helper`."""
         other = await self._interfaces.of(worker, job.due_s)
         if other is None:
-            raise ModelMisfitError(
+            raise ModelMismatchError(
                 f"{worker.device} runs version {worker.offer.version}, which is not the published one, and does not "
                 "describe it; publish that version again, or upgrade flockmq there"
             )
@@ -79,7 +79,7 @@ class Question(JobAdapter):
         takes_jpeg = worker.offer.jpeg and not self._adds_noise
         adapted = await self._adapt(job, other, quality if takes_jpeg else None)
         if self._adds_noise and adapted.packed.form.dtype == "float32":
-            raise ModelMisfitError(
+            raise ModelMismatchError(
                 "its input would travel as float32, and [ask.privacy] needs 8-bit values"
             )
         return adapted
@@ -87,33 +87,33 @@ class Question(JobAdapter):
     async def for_this_device(self, job: InferenceJob, manifest: Manifest) -> InferenceJob:
         """See `JobAdapter.for_this_device`."""
         if not manifest.is_single_tensor:
-            raise ModelMisfitError(manifest.why_not_shared)
+            raise ModelMismatchError(manifest.why_not_shared)
         return await self._adapt(job, ModelInterface.of(manifest), None)
 
     async def _adapt(
         self, job: InferenceJob, other: ModelInterface, quality: int | None
     ) -> InferenceJob:
-        """Return the job for a version, with the picture as JPEG if it has a `quality`. Raises ModelMisfitError."""
+        """Return the job for a version, with the picture as JPEG if it has a `quality`. Raises ModelMismatchError."""
         if self.role == "gate":
-            misfit = describe_gate_misfit(other, self._experts)
+            mismatch = describe_gate_mismatch(other, self._experts)
         else:
-            misfit = describe_output_misfit(self._own, other, is_teacher=self.role == "teacher")
-        if misfit:
-            raise ModelMisfitError(misfit)
+            mismatch = describe_output_mismatch(self._own, other, is_teacher=self.role == "teacher")
+        if mismatch:
+            raise ModelMismatchError(mismatch)
         self.asked = other
         job = job._replace(version=other.version, output_shape=other.output.shape)
-        misfit = describe_input_misfit(self._own, other, is_picture=self._picture is not None)
-        if quality is None and not misfit:
+        mismatch = describe_input_mismatch(self._own, other, is_picture=self._picture is not None)
+        if quality is None and not mismatch:
             return job
         if self._picture is not None and other.layout is not None:
             try:
                 return await asyncio.to_thread(self._with_picture, job, other, quality)
             except InputRefused as refused:
-                misfit = refused.reason
-        elif misfit and self._picture is not None:
-            misfit += "; if it takes pictures, pack it with --mean and --deviation"
-        if misfit:
-            raise ModelMisfitError(misfit)
+                mismatch = refused.reason
+        elif mismatch and self._picture is not None:
+            mismatch += "; if it takes pictures, pack it with --mean and --deviation"
+        if mismatch:
+            raise ModelMismatchError(mismatch)
         return job
 
     def _with_picture(

@@ -69,7 +69,7 @@ class StageInputs:
             self._fields.hear([message], world)
             self._fields.feed_unused_windows([message], world, time.monotonic_ns())
 
-    def describe_misfit(self, tensors: Sequence[TensorInfo]) -> str:
+    def describe_mismatch(self, tensors: Sequence[TensorInfo]) -> str:
         """Return why the settings cannot fill these inputs; empty if they can."""
         try:
             self._fields.copy_for(tensors).fit(tensors)
@@ -109,10 +109,10 @@ class StageInputs:
             )  # fmt: skip
 
 
-def describe_misfit(inputs: StageInputs | None, stage: ModelInfo) -> str:
+def describe_mismatch(inputs: StageInputs | None, stage: ModelInfo) -> str:
     """Return why a device cannot fill the further inputs of a stage; empty if it can."""
     if not stage.joined:
         return ""
     if inputs is None:
         return f"the stage takes {', '.join(stage.joined)} from this device; add inputs.{stage.joined[0]} to [share]"
-    return inputs.describe_misfit(stage.inputs[1:])
+    return inputs.describe_mismatch(stage.inputs[1:])
