@@ -29,13 +29,17 @@ class LeasedTopics(Extension):
         turn: Turn,
         site_filter: SiteFilter,
     ) -> None:
-        self._publisher, self._leases, self._claims = publisher, publisher.leases, publisher.claims
+        self._publisher, self._leases, self._reservations = (
+            publisher,
+            publisher.leases,
+            publisher.reservations,
+        )
         self._broker, self._commits, self._turn = broker, commits, turn
         self._site_filter = site_filter
 
     def start(self) -> None:
-        """Load the stored claims, with which devices reserve the topics of their exclusive commands."""
-        self._claims.start(self._site_filter.site)
+        """Load the stored reservations, with which devices reserve the topics of their exclusive commands."""
+        self._reservations.start(self._site_filter.site)
 
     def own(self, topic: str, *, is_exclusive: bool) -> None:
         """Declare, before the start, that this device publishes leased messages on a topic (`ownership.py`).
@@ -45,7 +49,7 @@ class LeasedTopics(Extension):
         """
         self._leases.own(topic, is_exclusive=is_exclusive)
         if is_exclusive:
-            self._claims.reserve(topic)
+            self._reservations.reserve(topic)
             self._broker.router.drop_waiting(topic)
 
     def publish(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
@@ -63,7 +67,7 @@ class LeasedTopics(Extension):
         is_local, lifetime_ms = topic.startswith("local/"), timely_lifetime_ms(left_ms)
         self._publisher.publish_now(topic, payload, with_lease(lease), lifetime_ms, local=is_local)
         self._leases.hold_own(topic, payload, lease)
-        self._claims.on_own_lease(topic, fallback)
+        self._reservations.on_own_lease(topic, fallback)
         self._turn.let_clients_run()
 
     def other_writers(self, topic: str) -> list[str]:

@@ -28,8 +28,8 @@ from flockmq_broker.mesh.interest.sampler import PAUSE_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import Lease, read_lease, with_expiry, with_lease
-from flockmq_broker.node.claims import may_be_leased
 from flockmq_broker.node.ownership import SILENT_MS, Ownership, describe_writer
+from flockmq_broker.node.reservations import may_be_leased
 from flockmq_broker.node.untimed_leases import QuickestDelivery
 from flockmq_broker.topics.topic_names import topic_matcher
 
@@ -56,12 +56,13 @@ class _LeaseState:
         self.quickest = QuickestDelivery()
         self.payload = b""
         self.fallback: bytes | None = None
-        """The payload that subscribers get when the lease ends; None until a message or a claim has named one."""
+        """The payload that subscribers get when the lease ends; None until a message or a reservation has named one."""
         self.ends_ms = _now_ms()
         self.timer: asyncio.TimerHandle | None = None
         self.timer_ms = 0
-        self.claims_timer: asyncio.TimerHandle | None = None
-        """The timer that applies changed claims if the topic's current publisher turns out to have gone silent."""
+        self.reservations_timer: asyncio.TimerHandle | None = None
+        """The timer that applies changed reservations if the topic's current publisher turns out to have gone
+        silent."""
 
     def cancel_timer(self) -> None:
         """Stop waiting for the lease's end."""
@@ -70,10 +71,10 @@ class _LeaseState:
             self.timer = None
 
     def close(self) -> None:
-        """Cancel the timers for the lease's end and for changed claims."""
+        """Cancel the timers for the lease's end and for changed reservations."""
         self.cancel_timer()
-        if self.claims_timer is not None:
-            self.claims_timer.cancel()
+        if self.reservations_timer is not None:
+            self.reservations_timer.cancel()
 
 
 class Leases:
@@ -109,30 +110,34 @@ class Leases:
         ownership = self._state_of(topic).ownership
         ownership.is_own, ownership.holder = True, self._device
         if is_exclusive:
-            ownership.on_claim(self._device, b"")
+            ownership.on_reservation(self._device, b"")
             self.exclusive.add(topic)
 
-    def on_claim(self, topic: str, device: str, safest: bytes | None) -> None:
-        """Update a topic's ownership after another device has claimed it or, with None, withdrawn its claim."""
+    def on_reservation(self, topic: str, device: str, safest: bytes | None) -> None:
+        """Update a topic's ownership after another device has reserved it or, with None, withdrawn its reservation."""
         state = self._state_of(topic)
         ownership = state.ownership
-        ownership.on_claim(device, safest)
-        if ownership.claimants:
+        ownership.on_reservation(device, safest)
+        if ownership.reserved_by:
             self.exclusive.add(topic)
         else:
             self.exclusive.discard(topic)
-        if state.claims_timer is not None:
-            state.claims_timer.cancel()
+        if state.reservations_timer is not None:
+            state.reservations_timer.cancel()
         now_ms, silent_from_ms = _now_ms(), ownership.silent_from_ms
         if not ownership.is_live(now_ms):
-            self._follow_claims(topic, state, silent_from_ms)
-        elif ownership.holder not in ownership.claimants:
-            state.claims_timer = asyncio.get_running_loop().call_later(
-                (silent_from_ms - now_ms) / 1000, self._follow_claims, topic, state, silent_from_ms
+            self._follow_reservations(topic, state, silent_from_ms)
+        elif ownership.holder not in ownership.reserved_by:
+            state.reservations_timer = asyncio.get_running_loop().call_later(
+                (silent_from_ms - now_ms) / 1000,
+                self._follow_reservations,
+                topic,
+                state,
+                silent_from_ms,
             )
 
-    def _follow_claims(self, topic: str, state: _LeaseState, silent_from_ms: int) -> None:
-        """Hand a topic to the devices that claim it, or free it, unless its current publisher has published again."""
+    def _follow_reservations(self, topic: str, state: _LeaseState, silent_from_ms: int) -> None:
+        """Hand a topic to the devices that reserve it, or free it, unless its current publisher has published again."""
         ownership = state.ownership
         if ownership.is_own or ownership.silent_from_ms != silent_from_ms:
             return
@@ -140,7 +145,7 @@ class Leases:
         if state.timer is not None:
             self._end(topic, state)
         state.fallback = ownership.safest
-        if not ownership.claimants:
+        if not ownership.reserved_by:
             del self.by_topic[topic]
 
     def other_writers(self, topic: str) -> list[str]:
@@ -154,8 +159,8 @@ class Leases:
         """Record a leased message that this device publishes, and renew the topic's lease."""
         state = self._state_of(topic)
         state.ownership.on_lease(self._device, _now_ms())
-        if state.ownership.claimants.get(self._device) == b"":  # the first fallback is the safest
-            state.ownership.on_claim(self._device, lease.fallback)
+        if state.ownership.reserved_by.get(self._device) == b"":  # the first fallback is the safest
+            state.ownership.on_reservation(self._device, lease.fallback)
         self._renew(topic, state, payload, lease, lease.until_ms)
 
     def check_own(
@@ -172,10 +177,12 @@ class Leases:
         ownership = state.ownership
         writer = describe_writer(self._device, properties, via, is_will=is_will)
         ownership.on_other_writer(writer, _now_ms())
-        if ownership.claimants or read_lease(properties) is not None:
+        if ownership.reserved_by or read_lease(properties) is not None:
             owner = ownership.owner
-            if owner not in ownership.claimants:  # name the device whose claim causes the refusal
-                owner = min(ownership.claimants, default=owner)
+            if (
+                owner not in ownership.reserved_by
+            ):  # name the device whose reservation causes the refusal
+                owner = min(ownership.reserved_by, default=owner)
             raise NotBelieved(f"{topic} belongs to a command of {owner}; use another topic")
         return True
 
@@ -183,7 +190,7 @@ class Leases:
         """Return whether subscribers get a message that the mesh delivers, and record its lease if it has one."""
         topic, properties = message.topic, message.properties
         is_reliable = message.qos > 0 or message.retained
-        if event.origin == self._device:  # checked before, unless it is older than the claim
+        if event.origin == self._device:  # checked before, unless it is older than the reservation
             return not (is_reliable and topic in self.exclusive)
         lease = read_lease(properties) if event.published_ns and not is_reliable else None
         via = message.flags >> VIA_SHIFT
@@ -239,7 +246,7 @@ class Leases:
         """End all leases as if their owners were gone, since the device is about to stop running its timers."""
         for topic, state in list(self.by_topic.items()):
             if state.timer is not None:
-                state.fallback = state.ownership.claimants.get(
+                state.fallback = state.ownership.reserved_by.get(
                     state.ownership.owner, state.fallback
                 )
                 self._end(topic, state)
@@ -269,7 +276,7 @@ class Leases:
         else:
             state.quickest.reset((origin, event.incarnation), there_ms, wall_ms, sent_ms)
         ends_ms = sent_ms + lease.left_ms
-        if ownership.claimants:
+        if ownership.reserved_by:
             ends_ms = min(ends_ms, sent_ms + SILENT_MS)
         if ends_ms <= now_ms:
             return False
@@ -294,7 +301,7 @@ class Leases:
         state = self.by_topic.pop(topic, None)
         if state is None and len(self.by_topic) >= LEASES_MAX:
             for oldest, old_state in self.by_topic.items():
-                if not (old_state.ownership.is_own or old_state.ownership.claimants):
+                if not (old_state.ownership.is_own or old_state.ownership.reserved_by):
                     self.by_topic.pop(oldest).close()
                     break
         state = self.by_topic[topic] = state or _LeaseState()

@@ -1,10 +1,11 @@
 """Who may write the topic of a command, as one device sees it.
 
 A device always follows its own command. Any other device follows the first publisher that it hears, the *holder*, until
-that has been silent for SILENT_MS. A topic is *exclusive* while a device claims it (`claims.py`), and then only a
-claimant can become its holder. No change of claims takes a topic from a living holder. A claimant that has published
-beside the living holder is a *rival*: probably another robot with a copied configuration, whose speeds must not move
-this one when its device dies. It takes over only after its restart, or if the holder has no claim.
+that has been silent for SILENT_MS. A topic is *exclusive* while a device reserves it (`reservations.py`), and then only
+a reserving device can become its holder. No change of reservations takes a topic from a living holder. A reserving
+device that has published beside the living holder is a *rival*: probably another robot with a copied configuration,
+whose speeds must not move this one when its device dies. It takes over only after its restart, or if the holder has no
+reservation.
 
 This module does no I/O. Times are milliseconds on this device's monotonic clock.
 """
@@ -32,24 +33,24 @@ class Ownership:
         self.holder = ""
         self.silent_from_ms = 0
         """When the topic's current publisher counts as gone, unless it publishes again."""
-        self.claimants: dict[str, bytes] = {}
-        """The devices that claim the topic, with their safest payloads. If there are any, the topic is exclusive."""
+        self.reserved_by: dict[str, bytes] = {}
+        """The devices that reserve the topic, with their safest payloads. If there are any, the topic is exclusive."""
         self._challengers: dict[str, int] = {}
-        """The claiming devices refused since the current publisher's last message, with their incarnations."""
+        """The reserving devices refused since the current publisher's last message, with their incarnations."""
         self._rivals: dict[str, int] = {}
-        """The claiming devices that published while the current publisher was still alive, with their incarnations."""
+        """The reserving devices that published while the current publisher was still alive, with their incarnations."""
         self._others: dict[str, int] = {}
         """When each writer other than the owner last published on the topic, the oldest first."""
 
     @property
     def owner(self) -> str:
-        """The topic's current publisher or, if none has been heard, the claiming device with the smallest id."""
-        return self.holder or min(self.claimants, default="")
+        """The topic's current publisher or, if none has been heard, the reserving device with the smallest id."""
+        return self.holder or min(self.reserved_by, default="")
 
     @property
     def safest(self) -> bytes | None:
-        """The payload that subscribers get when the owner is gone; None unless it is another device with a claim."""
-        return None if self.is_own else self.claimants.get(self.owner)
+        """What subscribers get when the owner is gone; None unless it is another device with a reservation."""
+        return None if self.is_own else self.reserved_by.get(self.owner)
 
     def is_live(self, now_ms: int) -> bool:
         """Return whether the topic's holder is this device, or has published within SILENT_MS."""
@@ -59,11 +60,11 @@ class Ownership:
         """Return whether to accept another device's leased message on this topic."""
         if device == self.holder:
             return True
-        if self.is_own or (self.claimants and device not in self.claimants):
+        if self.is_own or (self.reserved_by and device not in self.reserved_by):
             return False
         if not self.is_live(now_ms):
-            return self.holder not in self.claimants or self._rivals.get(device) != incarnation
-        if self.claimants:
+            return self.holder not in self.reserved_by or self._rivals.get(device) != incarnation
+        if self.reserved_by:
             self._challengers[device] = incarnation
         return False
 
@@ -74,17 +75,17 @@ class Ownership:
         self._challengers.clear()
         self.holder, self.silent_from_ms = device, sent_ms + SILENT_MS
 
-    def on_claim(self, device: str, safest: bytes | None) -> None:
-        """Record that a device claims the topic with a safest payload or, with None, has withdrawn its claim."""
+    def on_reservation(self, device: str, safest: bytes | None) -> None:
+        """Record that a device reserves the topic with a safest payload or, with None, no longer does."""
         if safest is not None:
-            self.claimants[device] = safest
+            self.reserved_by[device] = safest
         else:
-            self.claimants.pop(device, None)
+            self.reserved_by.pop(device, None)
             self._rivals.pop(device, None)
 
     def forget_silent_holder(self) -> None:
-        """Forget the topic's publisher after it has gone silent, unless it still claims the topic."""
-        if self.holder not in self.claimants:
+        """Forget the topic's publisher after it has gone silent, unless it still reserves the topic."""
+        if self.holder not in self.reserved_by:
             self.holder, self.silent_from_ms = "", 0
             self._rivals.clear()
 
@@ -96,10 +97,10 @@ class Ownership:
             del self._others[next(iter(self._others))]
 
     def other_writers(self, now_ms: int) -> list[str]:
-        """Return who else has recently written the topic, and a device whose claim may block this device's command."""
+        """Return who else has recently written the topic, and a device whose reservation may block this one."""
         writers = {writer for writer, at_ms in self._others.items() if now_ms - at_ms < NAMED_MS}
-        if self.claimants and self.holder not in self.claimants:
-            writers.add(f"the command of {min(self.claimants)}")
+        if self.reserved_by and self.holder not in self.reserved_by:
+            writers.add(f"the command of {min(self.reserved_by)}")
         return sorted(writers)
 
 

@@ -13,7 +13,7 @@ from flockmq_broker.topics.contract import Writer, classify
 _MISSING: Final = msgspec.Raw()
 
 
-class _Claim(msgspec.Struct):
+class _Reservation(msgspec.Struct):
     exclusive: msgspec.Raw = _MISSING
 
 
@@ -22,7 +22,7 @@ class _Interest(msgspec.Struct):
     joins: msgspec.Raw = _MISSING
 
 
-_KEYS: Final[dict[str, type[msgspec.Struct]]] = {"commands": _Claim, "wanted": _Interest}
+_KEYS: Final[dict[str, type[msgspec.Struct]]] = {"commands": _Reservation, "wanted": _Interest}
 
 
 def has_records(topic: str) -> bool:

@@ -257,7 +257,7 @@ def bridge_topic(*, site: str, device: str, name: str) -> str:
 
 
 def commands_topic(*, site: str, device: str) -> str:
-    """Topic of a device's claim to the topics of its exclusive commands."""
+    """Topic of a device's reservation of the topics of its exclusive commands."""
     return _join(f"flock/v1/{_id(site)}/commands", device)
 
 

@@ -43,7 +43,9 @@ async def test_client_can_neither_write_nor_replace_nor_delete_a_record(topic, r
         node = fleet[at]._node
         with pytest.raises(NotBelieved):
             node.client_publish(topic, record, 1, retained=True)
-        fleet["r1"]._node._publisher.claims.close()  # it would withdraw a claim without a command
+        fleet[
+            "r1"
+        ]._node._publisher.reservations.close()  # it would withdraw a reservation without a command
         await fleet["r1"].publish(topic, record)
         await until(lambda: node.retained_value(topic) == record, "the record")
         got = heard(fleet["b"]._node, topic)

@@ -33,13 +33,13 @@ from tests.broker.server.clients.client5 import client5, publish5
 from tests.broker.server.clients.harness import client
 from tests.support.releases import environment, old_broker
 
-CLAIM = "flock/v1/home/commands/r1"
+RESERVATION = "flock/v1/home/commands/r1"
 FORGED = with_lease(Lease(100, 0, b"8"))
 on_virtual_time = pytest.mark.virtual_time
 of_both_kinds = pytest.mark.parametrize("is_exclusive", [True, False])
 
 
-def claim(node):
+def reservation(node):
     node._node.leased_topics.own(TOPIC, is_exclusive=True)
     node._node.leased_topics.publish(TOPIC, b"stop", 600_000, b"stop")
 
@@ -106,7 +106,7 @@ async def test_refused_rule_is_reported_and_does_the_rest_of_its_work():
     rule = {"name": "gas", "when": "sensor/+/+/ppm", "above": 1, "publish": publish}
     async with LocalFleet("r1") as fleet:
         desk = await fleet.add_device({"device": "desk", "rule": [rule]})
-        claim(fleet["r1"])
+        reservation(fleet["r1"])
         lamp = heard(fleet["r1"], "lamp")
         await asyncio.sleep(12)
         await desk.publish("flock/v1/home/sensor/desk/cellar", {"ppm": 2})
@@ -119,7 +119,7 @@ async def test_refused_rule_is_reported_and_does_the_rest_of_its_work():
 
 async def test_client_is_told_of_the_refusal():
     async with LocalFleet("r1") as fleet, client5(listening(fleet["r1"])) as raw:
-        claim(fleet["r1"])
+        reservation(fleet["r1"])
         await raw.subscribe((TOPIC, 1))
         await raw.messages()
         raw.send(publish5(TOPIC, b"9"), publish5(TOPIC, b"9", 1, packet_id=1))
@@ -131,7 +131,7 @@ async def test_client_is_told_of_the_refusal():
 @pytest.mark.slow
 @pytest.mark.parametrize("at", ["r1", "b"])
 @pytest.mark.parametrize("prefix", ["", "$share/drives/"])
-async def test_session_gets_nothing_that_has_waited_since_before_the_claim(at, prefix):
+async def test_session_gets_nothing_that_has_waited_since_before_the_reservation(at, prefix):
     async with LocalFleet("r1", "b") as fleet:
         device, node = listening(fleet[at]), fleet[at]._node
         async with client(device, "drive", clean=False) as away:
@@ -142,8 +142,8 @@ async def test_session_gets_nothing_that_has_waited_since_before_the_claim(at, p
         for _ in range(1 if prefix else 40):  # more than its queue holds
             await node.publish(TOPIC, bytes(250_000), qos=1)
         await node.publish("robot/name", b"last", qos=1)
-        claim(fleet["r1"])
-        await until(lambda: node.retained_value(CLAIM), "the claim")
+        reservation(fleet["r1"])
+        await until(lambda: node.retained_value(RESERVATION), "the claim")
         async with client(device, "drive", clean=False) as back:
             while (got := await back.take(1)) != [b"last"]:
                 assert got == [b"stop"]
@@ -220,7 +220,7 @@ async def test_each_device_follows_one_of_two_commands(is_exclusive):
 
 @pytest.mark.slow
 @on_virtual_time
-async def test_claim_takes_no_topic_from_a_live_command():
+async def test_reservation_takes_no_topic_from_a_live_command():
     async with LocalFleet("r1", "r2", "b") as fleet:
         await command(fleet, "r1", is_exclusive=False)
         got = heard(fleet["b"])
@@ -235,12 +235,12 @@ async def test_claim_takes_no_topic_from_a_live_command():
 
 @on_virtual_time
 @of_both_kinds
-async def test_live_owner_keeps_its_topic_when_its_claim_is_deleted(is_exclusive):
+async def test_live_owner_keeps_its_topic_when_its_reservation_is_deleted(is_exclusive):
     async with LocalFleet("r1", "r2", "b") as fleet:
         await command(fleet, "r1")
         got = heard(fleet["b"])
         await command(fleet, "r2", b"fast", is_exclusive=is_exclusive)
-        await fleet["b"].publish(CLAIM, b"")
+        await fleet["b"].publish(RESERVATION, b"")
         await asyncio.sleep(5)
         assert changes(got) == [b"go"]
         await fleet.kill("r1")
@@ -249,11 +249,11 @@ async def test_live_owner_keeps_its_topic_when_its_claim_is_deleted(is_exclusive
 
 
 @on_virtual_time
-async def test_claim_that_is_deleted_just_after_its_owner_died_frees_the_topic():
+async def test_reservation_that_is_deleted_just_after_its_owner_died_frees_the_topic():
     async with LocalFleet("r1", "b") as fleet:
         await command(fleet, "r1")
         await fleet.kill("r1")
-        await fleet["b"].publish(CLAIM, b"")
+        await fleet["b"].publish(RESERVATION, b"")
         await asyncio.sleep(3.1)
         assert not fleet["b"]._node.retained_matching(TOPIC)
 
@@ -294,13 +294,13 @@ async def test_second_robot_does_not_inherit_an_exclusive_topic_by_itself(is_exc
 
 
 @on_virtual_time
-async def test_claim_is_repaired_while_its_command_exists_and_withdrawn_afterwards():
+async def test_reservation_is_repaired_while_its_command_exists_and_withdrawn_afterwards():
     async with LocalFleet("r1", "b") as fleet:
-        claim(fleet["r1"])
+        reservation(fleet["r1"])
         await asyncio.sleep(1)
-        await fleet["b"].publish(CLAIM, b"")
+        await fleet["b"].publish(RESERVATION, b"")
         await asyncio.sleep(1)
-        assert json.loads(fleet["b"].retained_value(CLAIM)) == {"exclusive": {TOPIC: "stop"}}
+        assert json.loads(fleet["b"].retained_value(RESERVATION)) == {"exclusive": {TOPIC: "stop"}}
         await fleet.restart("r1")
         await asyncio.sleep(1)
         await fleet["b"].publish(TOPIC, "free", retain=True)
@@ -316,10 +316,10 @@ async def test_claim_is_repaired_while_its_command_exists_and_withdrawn_afterwar
         ("r1", {"exclusive": [TOPIC]}),
     ],
 )
-async def test_invalid_claim_claims_nothing(by, payload):
+async def test_invalid_reservation_reservations_nothing(by, payload):
     async with LocalFleet(by, "b") as fleet:
-        await fleet[by].publish(CLAIM, payload)
-        await until(lambda: fleet["b"].retained_value(CLAIM), "the claim")
+        await fleet[by].publish(RESERVATION, payload)
+        await until(lambda: fleet["b"].retained_value(RESERVATION), "the claim")
         assert not fleet["b"]._node._publisher.leases.exclusive
 
 
@@ -368,22 +368,24 @@ async def test_late_message_does_not_change_the_fallback():
 
 
 @pytest.mark.slow
-async def test_release_0_5_0_relays_the_claim_and_follows_the_lease(tmp_path):
+async def test_release_0_5_0_relays_the_reservation_and_follows_the_lease(tmp_path):
     with old_broker(environment("0.5.0", tmp_path / "code"), tmp_path / "old") as (_, port):
         old = listening(SimpleNamespace(port=port))
         async with (
             Node("r1", port=0, neighbours=[Neighbour("old", "127.0.0.1", port)]) as robot,
             client(old) as raw,
         ):
-            claim(robot)
-            await raw.subscribe(CLAIM)
+            reservation(robot)
+            await raw.subscribe(RESERVATION)
             await raw.take(1)
             got = heard(robot)
             raw.send(publish_frame(0, string_field(TOPIC), b"9"))
             await until(lambda: robot._node.leased_topics.other_writers(TOPIC), "the other writer")
             assert b"9" not in payloads(got)
             raw.send(encode_subscribe(1, [(TOPIC, 0)]))
-            while (await raw.next_packet())[0] != SUBACK:  # the claim may come again before it
+            while (await raw.next_packet())[
+                0
+            ] != SUBACK:  # the reservation may come again before it
                 pass
             robot._node.leased_topics.publish(TOPIC, b"go", 500, b"crawl")
             while await raw.take(1) != [b"crawl"]:

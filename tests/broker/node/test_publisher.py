@@ -286,13 +286,13 @@ def test_operation_on_a_local_topic_is_applied():
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("safest", "topics"), [(b"stop", ["speed"]), (None, [])])
-def test_claim_of_another_device_drops_the_waiting_commands_but_its_release_does_not(
+def test_reservation_of_another_device_drops_the_waiting_commands_but_its_release_does_not(
     safest, topics
 ):
     (sessions, local), dropped = publisher(), []
     sessions.router.drop_waiting = dropped.append
-    local.leases.on_claim = lambda *_: None
-    local._on_claim("speed", "b", safest)
+    local.leases.on_reservation = lambda *_: None
+    local._on_reservation("speed", "b", safest)
     assert dropped == topics
 
 

@@ -16,7 +16,7 @@ from flockmq_agent.device import Device
 from flockmq_agent.optional.sites.messages import SubscriptionInterest
 from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.bridge.election.claims import Claim
-from flockmq_broker.node.claims import CommandsClaim
+from flockmq_broker.node.reservations import TopicReservation
 from flockmq_broker.topics.contract import TABLE, Lifetime, TopicClass
 from tests.project.docs.pages import blocks, section, topic_heading, topic_page
 from tests.support.paths import ROOT
@@ -29,7 +29,7 @@ FOR_DEVICES = {
     *("bridge", "wanted", "certificate", "retired-certificate", "revocation", "fleet-key"),
 }
 """Programs neither write nor read these, so the protocol describes them."""
-OTHER_TYPES = {"bridge": Claim, "commands": CommandsClaim, "wanted": SubscriptionInterest}
+OTHER_TYPES = {"bridge": Claim, "commands": TopicReservation, "wanted": SubscriptionInterest}
 
 
 def _row(row: TopicClass) -> list[str]:

@@ -1,12 +1,12 @@
-"""Claims: the retained values with which devices reserve the topics of their exclusive commands.
+"""Reservations: the retained values with which devices reserve the topics of their exclusive commands.
 
-A device retains its exclusive topics on `flock/v1/{site}/commands/{device}`, each with its safest payload. So the claim
-outlives its device, and reaches devices that restart or join later. `leases.py` enforces the claims.
+A device retains its exclusive topics on `flock/v1/{site}/commands/{device}`, each with its safest payload. So the
+reservation outlives its device, and reaches devices that restart or join later. `leases.py` enforces the reservations.
 
-A device repairs its own claim whenever the retained one differs, and so withdraws it after a command was removed. It
-also deletes retained values on its exclusive topics, which a joining device could receive before the claim.
+A device repairs its own reservation whenever the retained one differs, and so withdraws it after a command was removed.
+It also deletes retained values on its exclusive topics, which a joining device could receive before the reservation.
 
-On failure: a claim that is unreadable, or that another device has written, claims nothing.
+On failure: a reservation that is unreadable, or that another device has written, reserves nothing.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
 TOPICS_MAX: Final = 8
-"""The maximum number of exclusive topics that one device can claim: as many as it may have commands."""
+"""The maximum number of exclusive topics that one device can reserve: as many as it may have commands."""
 REPAIR_S: Final = 0.25
-"""The delay before a device restores its overwritten claim. It limits the traffic if another writer keeps overwriting
-the claim. The value is an estimate."""
+"""The delay before a device restores its overwritten reservation. It limits the traffic if another writer keeps
+overwriting the reservation. The value is an estimate."""
 _RESERVED: Final = ("flock/", "mesh/", "local/", "$")
 
 
-class CommandsClaim(msgspec.Struct):
+class TopicReservation(msgspec.Struct):
     """The retained payload with which a device reserves the topics of its exclusive commands."""
 
     exclusive: Annotated[
         dict[str, Annotated[str, msgspec.Meta(max_length=FALLBACK_BYTES_MAX)]],
         msgspec.Meta(max_length=TOPICS_MAX),
     ]
-    """By reserved topic: the safest payload, which subscribers get when the claiming device is gone."""
+    """By reserved topic: the safest payload, which subscribers get when the reserving device is gone."""
 
 
 def may_be_leased(topic: str) -> bool:
@@ -52,14 +52,14 @@ def may_be_leased(topic: str) -> bool:
     return not topic.startswith(_RESERVED)
 
 
-class Claims:
-    """Tracks which command topics other devices have reserved ("claimed"), and publishes this device's claim.
+class Reservations:
+    """Tracks which command topics other devices have reserved, and publishes this device's reservation.
 
     Args:
         device: This device's id.
         values: The mesh's retained values.
         retain: Publishes a retained payload on a topic without any check, or raises `MeshFullError`.
-        on_claim: Called with a topic, another device, and the safest payload; None if the claim has ended.
+        on_reservation: Called with a topic, another device, and the safest payload; None if the reservation has ended.
     """
 
     def __init__(
@@ -67,72 +67,73 @@ class Claims:
         device: str,
         values: RetainedMap,
         retain: Callable[[str, bytes], None],
-        on_claim: Callable[[str, str, bytes | None], None],
+        on_reservation: Callable[[str, str, bytes | None], None],
     ) -> None:
         self._device, self._values = device, values
-        self._retain, self._on_claim = retain, on_claim
+        self._retain, self._on_reservation = retain, on_reservation
         self._topic = ""
-        """The topic of this device's claim; empty while the node does not run."""
+        """The topic of this device's reservation; empty while the node does not run."""
         self._own: dict[str, str] = {}
         self._pending: set[str] = set()
-        """Reserved topics whose safest payload is unknown. While there are any, the previous run's claim stays."""
-        self._known: dict[str, dict[str, str]] = {}
-        """The contents of the retained claims, by their topics. The quotas of the retained map bound them."""
+        """Reserved topics whose safest payload is unknown. While there are any, the previous run's reservation
+        stays."""
+        self._by_topic: dict[str, dict[str, str]] = {}
+        """The contents of the retained reservations, by their topics. The quotas of the retained map bound them."""
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, site: str) -> None:
-        """Read the stored claims. A node that knows no site uses the default one for its own claim."""
+        """Read the stored reservations. A node that knows no site uses the default one for its own reservation."""
         self._topic = commands_topic(site=site or "home", device=self._device)
         for topic, _ in self._values.beginning_with("flock/v1/"):
             self.on_retained(topic)
 
     def close(self) -> None:
-        """Stop repairing this device's claim, and cancel the timer."""
+        """Stop repairing this device's reservation, and cancel the timer."""
         self._topic = ""
         if self._timer is not None:
             self._timer.cancel()
 
     def reserve(self, topic: str) -> None:
-        """Reserve a command's topic, which is claimed with its first message. Local topics need no claim."""
+        """Reserve a command's topic, unless it is local. The reservation is published with the first message."""
         if may_be_leased(topic):
             self._pending.add(topic)
 
     def on_own_lease(self, topic: str, fallback: bytes) -> None:
-        """Claim a reserved topic at its first leased message, whose fallback becomes the safest payload."""
+        """Publish a topic's reservation at its first leased message, whose fallback becomes the safest payload."""
         if topic in self._pending:
             self._pending.remove(topic)
             self._own[topic] = fallback.decode()
             self._repair()
 
     def on_retained(self, topic: str) -> None:
-        """Handle a changed retained value: report other devices' claims, and repair this device's if needed."""
+        """Handle a changed retained value: report other devices' reservations, and repair this device's if needed."""
         if topic in self._own:
             self._repair_soon()
         if "/commands/" not in topic or classify(topic).name != "commands":
             return
         device = parse(topic)["device"]
-        before, claimed = self._known.pop(topic, {}), self._read(topic, device)
-        if claimed:
-            self._known[topic] = claimed
+        before, reserved = self._by_topic.pop(topic, {}), self._read(topic, device)
+        if reserved:
+            self._by_topic[topic] = reserved
         if device == self._device:
             self._repair_soon()
             return
-        for claimed_topic in before:
-            if claimed_topic not in claimed:
-                self._on_claim(claimed_topic, device, None)
-        for claimed_topic, safest in claimed.items():
-            self._on_claim(claimed_topic, device, safest.encode())
+        for reserved_topic in before:
+            if reserved_topic not in reserved:
+                self._on_reservation(reserved_topic, device, None)
+        for reserved_topic, safest in reserved.items():
+            self._on_reservation(reserved_topic, device, safest.encode())
 
     def _read(self, topic: str, device: str) -> dict[str, str]:
         entry = self._values.get(topic)
         if entry is None or entry.origin != device:
             return {}
         try:
-            claimed = msgspec.json.decode(entry.payload, type=CommandsClaim).exclusive
+            reserved = msgspec.json.decode(entry.payload, type=TopicReservation).exclusive
         except (ValueError, RecursionError):  # also a deletion
             return {}
         return {
-            t: safest for t, safest in claimed.items() if is_publishable(t) and may_be_leased(t)
+            t: safest for t, safest in reserved.items() if is_publishable(t) and may_be_leased(t)
         }
 
     def _repair_soon(self) -> None:
@@ -146,14 +147,16 @@ class Claims:
     def _repair(self) -> None:
         if self._pending or not self._topic:
             return
-        claims = [topic for topic in self._known if parse(topic)["device"] == self._device]
-        unwanted = [topic for topic in claims if topic != self._topic or not self._own]
+        reservations = [topic for topic in self._by_topic if parse(topic)["device"] == self._device]
+        unwanted = [topic for topic in reservations if topic != self._topic or not self._own]
         try:
             for topic in unwanted:
                 self._delete(topic)
             if self._own and self._read(self._topic, self._device) != self._own:
-                self._retain(self._topic, msgspec.json.encode(CommandsClaim(self._own)))
-            for topic in self._own:  # after the claim, which hides the deletion from subscribers
+                self._retain(self._topic, msgspec.json.encode(TopicReservation(self._own)))
+            for (
+                topic
+            ) in self._own:  # after the reservation, which hides the deletion from subscribers
                 self._delete(topic)
         except MeshFullError:
             self._repair_soon()
