@@ -58,7 +58,7 @@ class Departures:
         if origin not in self.activity:
             self._undated.add(origin)
 
-    def is_news(self, header: Header) -> bool:
+    def advances_activity(self, header: Header) -> bool:
         """Return whether a bundle advances its origin's recorded activity, so that `note` must be called."""
         activity = self.activity.get(header.origin)
         return (

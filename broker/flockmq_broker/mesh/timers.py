@@ -54,17 +54,17 @@ class DigestInterval:
     before a pause.
     """
 
-    __slots__ = ("_found", "fanout", "interval_ms")
+    __slots__ = ("_gap_count", "fanout", "interval_ms")
 
     def __init__(self) -> None:
         self.interval_ms = DIGEST_INTERVAL_MS
         self.fanout = 1
         """Neighbours that are sent a digest in each round."""
-        self._found = 0
+        self._gap_count = 0
 
     def adapt(self, gap_count: int, backlog_bytes: int) -> None:
         """Update interval and fan-out; `gap_count` counts all gaps found by digests so far."""
-        lost, self._found = gap_count > self._found, gap_count
+        lost, self._gap_count = gap_count > self._gap_count, gap_count
         if backlog_bytes > CONGESTED_BYTES // 4:
             self.interval_ms, self.fanout = DIGEST_INTERVAL_MAX_MS, 1
         elif lost:
@@ -194,7 +194,7 @@ class MeshTimers:
     def _schedule_digests(self, now_ns: int) -> None:
         """Choose random neighbours to send a digest to."""
         state = self._state
-        self._digest_interval.adapt(state.repair.found, state.backlog_bytes)
+        self._digest_interval.adapt(state.repair.gaps_from_digests, state.backlog_bytes)
         self.next_digest_ns = now_ns + self._digest_interval.interval_ms * MS
         names = sorted(name for name, peer in state.peers.items() if peer.established)
         for _ in range(min(self._digest_interval.fanout, len(names))):

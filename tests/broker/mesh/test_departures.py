@@ -99,7 +99,7 @@ def test_old_history_does_not_hide_that_an_origin_was_active_until_this_device_j
     known, joined = departures.Departures(RestoredState()), WALL_MS << LOGICAL_BITS
     old, recent = (Header("o", 5, 1, 1, 1, clock, 0, 1) for clock in (1, joined - 1))
     known.on_stream_started("o")
-    if known.is_news(old):
+    if known.advances_activity(old):
         known.note("o", old.clock, joined)
     known.choose({"o": 1}, 1, joined)
     known.forget(["o"], MeshChanges())

@@ -118,10 +118,10 @@ def test_requests_for_history_are_forgotten_when_it_ends():
     network = restart_device_ahead("abc", [("a", "b"), ("a", "c"), ("b", "c")])
     network.run(5_000)
     rebuild = network.devices["c"].running._state.rebuild
-    assert rebuild._wanted
+    assert rebuild._wanted_streams
     assert rebuild._requests
     network.run(REBUILD_MS)
-    assert not rebuild._wanted
+    assert not rebuild._wanted_streams
     assert not rebuild._requests
 
 

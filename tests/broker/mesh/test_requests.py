@@ -140,7 +140,7 @@ def test_gap_revealed_by_repeated_digests_is_counted_once():
     repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer}, {})
     for _ in range(2):
         repair.on_digest_rows(peer, [STREAM], 0, at_once=False)
-        assert repair.found == 1
+        assert repair.gaps_from_digests == 1
 
 
 def test_stream_moves_past_a_gap_about_which_nobody_could_be_asked():

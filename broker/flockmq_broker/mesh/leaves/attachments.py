@@ -227,10 +227,10 @@ def _tell(peer: Peer, plan: Plan, use: int, awaited: int, detours: tuple[str, ..
     """Update and send a neighbour's ATTACHMENT. A mere change of distance is frequent, and waits for the next PONG."""
     sent, root = peer.role.sent, plan.roots.get(peer.name, "")
     before = (sent.root, sent.hops, sent.use, sent.awaited, sent.distance_ms is None, sent.detours)
-    is_news = before != (root, plan.hops, use, awaited, plan.distance_ms is None, detours)
-    if is_news or sent.distance_ms != plan.distance_ms:
+    has_changed = before != (root, plan.hops, use, awaited, plan.distance_ms is None, detours)
+    if has_changed or sent.distance_ms != plan.distance_ms:
         peer.role.sent = Attachment(
             sent.number + 1, root, plan.hops, use, awaited, plan.distance_ms, detours
         )
-    if is_news:
+    if has_changed:
         peer.send(peer.role.sent)

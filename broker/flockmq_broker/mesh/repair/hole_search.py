@@ -105,7 +105,11 @@ class HoleSearch:
         self._pause_ms = min(2 * self._pause_ms, SEARCH_PAUSE_MAX_MS)
 
     def _missing_ranges(self) -> list[BundleRange]:
-        """Return the ranges of undelivered bundles, except logged ones such as pieces of a large message."""
+        """Return the ranges of bundles to search for: those that lie in a hole, and that the log lacks.
+
+        A hole can contain bundles that have already arrived. The pieces of a large message are logged one by one, but
+        their hole closes only when the message is complete, and they need not be requested again.
+        """
         return [
             (*stream, *after, *upto)
             for stream in self._holes.by_stream

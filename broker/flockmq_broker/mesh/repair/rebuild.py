@@ -45,12 +45,12 @@ class _Request(NamedTuple):
 class HistoryFetcher:
     """Finds the missing history of all streams."""
 
-    __slots__ = ("_log", "_progress_ns", "_requests", "_streams", "_wanted", "lanes")
+    __slots__ = ("_log", "_progress_ns", "_requests", "_streams", "_wanted_streams", "lanes")
 
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
-        self._wanted: dict[Stream, None] = {}
+        self._wanted_streams: dict[Stream, None] = {}
         self._requests: dict[Stream, _Request] = {}
         self._progress_ns = 0
         """When a requested bundle last arrived, or a stream's history was first requested."""
@@ -60,11 +60,11 @@ class HistoryFetcher:
     def note(self, stream: Stream) -> None:
         """Add a stream whose history is to be fetched."""
         if stream[1] in self.lanes:
-            self._wanted[stream] = None
+            self._wanted_streams[stream] = None
 
     def clear(self) -> None:
         """Forget all streams and requests, when no more history is fetched."""
-        self._wanted.clear()
+        self._wanted_streams.clear()
         self._requests.clear()
 
     def forget_peer(self, name: str) -> None:
@@ -74,7 +74,7 @@ class HistoryFetcher:
     def ranges(self, peer: Peer, now_ns: int) -> list[BundleRange]:
         """Return the history that this neighbour holds and that was not requested yet."""
         rows: list[BundleRange] = []
-        for stream in self._wanted:
+        for stream in self._wanted_streams:
             after, upto = self._offered(stream, peer)
             if after < upto:
                 gaps = self._gaps(stream, peer, after, upto, now_ns)
@@ -92,7 +92,7 @@ class HistoryFetcher:
         keep arriving. They may belong to any stream, since the answers queue behind each other on a slow link.
         """
         is_stalled = now_ns - self._progress_ns >= REBUILD_STALLED_MS * MS
-        if stream not in self._wanted or (is_stalled and stream in self._requests):
+        if stream not in self._wanted_streams or (is_stalled and stream in self._requests):
             return False
         after, upto = self._offered(stream, peer)
         return after < upto and bool(self._log.gaps(stream, after, upto))

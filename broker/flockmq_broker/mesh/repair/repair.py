@@ -81,7 +81,7 @@ class GapRepair:
         self._branch_ends = branch_ends
         self._gaps: dict[Stream, OpenGap] = {}
         self.wants = 0
-        self.found = 0
+        self.gaps_from_digests = 0
         """The number of gaps that were revealed by a digest rather than by a later bundle."""
 
     def note_waiting(self, stream: Stream, source: str, now_ns: int) -> None:
@@ -131,7 +131,7 @@ class GapRepair:
         for stream in streams:
             mine = self._streams.get(stream)
             if peer.progress.entries[stream][0] > (mine.position if mine else START):
-                self.found += stream not in self._gaps and shows_loss
+                self.gaps_from_digests += stream not in self._gaps and shows_loss
                 self._open_gap(stream, now_ns + delay_ns, graft=shows_loss)
 
     def note_announced(

@@ -89,7 +89,7 @@ class OldValues:
         "_send_after_ns",
         "_state",
         "_validator",
-        "_wanted",
+        "_wanted_topics",
     )
 
     def __init__(
@@ -99,7 +99,7 @@ class OldValues:
         self._merger = merger
         self._validator = validator
         self._questions: dict[str, None] = {}
-        self._wanted: set[str] = set()
+        self._wanted_topics: set[str] = set()
         """The queued topics for which the next inquiry also asks the origin to republish its value."""
         self._answers: dict[CompactedTombstone, None] = {}
         self._send_after_ns = self._answered_ns = 0
@@ -119,7 +119,7 @@ class OldValues:
             self._due.setdefault(topic, (entry.clock, now_ns + _WAIT_NS))
         else:
             if topic in self._questions:
-                self._wanted.add(topic)
+                self._wanted_topics.add(topic)
                 self._on_wanted(topic, now_ns)
             if now_ns >= exchange.lacks_since_ns(topic, entry.clock, now_ns) + _WAIT_NS:
                 # The origin may be gone. The value then stays only if all such devices have it at once.
@@ -172,8 +172,8 @@ class OldValues:
         topics = take(self._questions)
         for topic in filter(self._due.__contains__, topics):
             self._due[topic] = self._due[topic][0], now_ns + _WAIT_NS
-        wanted_hashes = [text_hash(topic) for topic in topics if topic in self._wanted]
-        self._wanted.difference_update(topics)
+        wanted_hashes = [text_hash(topic) for topic in topics if topic in self._wanted_topics]
+        self._wanted_topics.difference_update(topics)
         payload = _encode(
             _Inquiry("", list(map(text_hash, topics)), take(self._answers), wanted_hashes)
         )

@@ -317,8 +317,8 @@ class BundleValidator:
         seen_incarnation = self._incarnations_on_joining.get(header.origin, 0)
         if self._joined_ns is None or header.incarnation > seen_incarnation:
             return False
-        here_ms = (now_ns - self._joined_ns) // MS
-        return self._clocks.age_ms(header, now_ns) > here_ms + REPLAY_MARGIN_MS
+        since_joining_ms = (now_ns - self._joined_ns) // MS
+        return self._clocks.age_ms(header, now_ns) > since_joining_ms + REPLAY_MARGIN_MS
 
     def _is_old(self, header: Header, age_ms: int) -> bool:
         if age_ms <= header.lifetime_ms + REPLAY_MARGIN_MS:
