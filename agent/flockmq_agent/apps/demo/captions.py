@@ -28,7 +28,7 @@ class Captions:
 
     def __init__(self) -> None:
         self._caption = b""
-        self._has_news = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def show(self, time_s: float, text: str, port: int, *topics: str) -> None:
         """Show a caption, with the command that subscribes to the topics on which it can be seen."""
@@ -36,11 +36,11 @@ class Captions:
         command = f"mosquitto_sub -p {port} -v {filters}"
         write_line(f"{time_s:5.1f} s  {text}\n{INDENT}$ {command}")
         self._caption = orjson.dumps({"text": text, "command": command})
-        self._has_news.set()
+        self._changed.set()
 
     async def publish(self, client: aiomqtt.Client) -> None:
         """Publish the newest caption, and then each further one, until cancelled."""
         while True:
-            self._has_news.clear()
+            self._changed.clear()
             await client.publish(CAPTION_TOPIC, self._caption, qos=1, retain=True)
-            await self._has_news.wait()
+            await self._changed.wait()

@@ -45,7 +45,7 @@ class _ShadowInput(NamedTuple):
     at_s: float
     now: Sequence[float]
     """The measured values at the time of the forecast."""
-    given: Any
+    model_input: Any
     """The model's input array, or its named inputs."""
     others: tuple[str, ...]
     """The versions that must also run on this input."""
@@ -66,16 +66,16 @@ class VersionErrors:
         self._follower = follower
         self._versions: dict[str, _Version] = {}
         """Versions by name, ordered from least to most recently used."""
-        self._given: Any = None
+        self._model_input: Any = None
         self._next: _ShadowInput | None = None
         self._arrived = asyncio.Event()
 
     def save_input(self, model_input: Any) -> None:
         """Save a copy of the next input, if the previous version must also run on it."""
         if self._follower.compared is None:
-            self._given = None
+            self._model_input = None
         else:
-            self._given = copy_input(model_input)
+            self._model_input = copy_input(model_input)
 
     def add_forecast(
         self,
@@ -94,9 +94,9 @@ class VersionErrors:
         self._discard_if_files_changed(version)
         compared = self._follower.compared
         others: tuple[str, ...] = ()
-        if self._given is not None and compared is not None and compared.version == version:
+        if self._model_input is not None and compared is not None and compared.version == version:
             others = (compared.previous, version) if on_edge_tpu else (compared.previous,)
-            self._next = _ShadowInput(at_s, now, self._given, others)
+            self._next = _ShadowInput(at_s, now, self._model_input, others)
             self._arrived.set()
         if version not in others:
             self._add(version, at_s, now, forecast)
@@ -147,7 +147,7 @@ class VersionErrors:
                 if entry is not None and client.streams:
                     infer = partial(infer, stream=entry.stream)
                 try:
-                    _, result = await infer(partial(restore_input, pending.given))
+                    _, result = await infer(partial(restore_input, pending.model_input))
                 except InferenceError:
                     continue  # shadow results are only compared, so a failure is harmless
                 self._add(version, pending.at_s, pending.now, result.output.ravel().tolist())

@@ -43,14 +43,14 @@ class SaturationCheck:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._found = ""
+        self._finding = ""
         self.is_due = True
 
     def examine(
         self, model_input: Any, model: ModelInfo, own_distances: Mapping[str, Sequence[float]]
     ) -> None:
         """Check named inputs or a flat array for saturation. Raises ValueError or TypeError for non-numeric data."""
-        self.is_due, self._found = False, ""
+        self.is_due, self._finding = False, ""
         tensors = model.inputs if isinstance(model_input, dict) else (model.input,)
         named = (
             match_keras_name(model_input, tensors)
@@ -61,14 +61,14 @@ class SaturationCheck:
             if tensor.scale and tensor.name in named:
                 array = _without(np.asarray(named[tensor.name]), own_distances.get(tensor.name, ()))
                 if (saturation := describe_saturation(array, tensor)) and not (array % 1).any():
-                    self._found = f"inputs.{tensor.name} {saturation}"
+                    self._finding = f"inputs.{tensor.name} {saturation}"
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem if the last examined input has saturated, and have the next one examined."""
         self.is_due = True
-        if self._found:
+        if self._finding:
             yield ProblemFinding(
-                "model", f"the inputs of model {self._name} are far outside its range", self._found,
+                "model", f"the inputs of model {self._name} are far outside its range", self._finding,
                 "scale them as in its training, or limit them to that range", about="range", after_s=LASTING_S,
             )  # fmt: skip
 

@@ -66,7 +66,7 @@ class Scene:
         """The number of crossings since the start, by (line, direction)."""
         self._crossed_by_kind: Counter[Crossing] = Counter()
         """The number of crossings for each kind of object. The model's classes limit its size."""
-        self._wanted: tuple[str, ...] = ()
+        self._counted_kinds: tuple[str, ...] = ()
         """Kinds that readings always count."""
         self._kinds: EvictionPolicy = EvictionPolicy(KINDS_MAX)
         """The kinds that readings count, including kinds that were seen earlier."""
@@ -109,7 +109,7 @@ class Scene:
         if self._options.floor and (self.floor is None or self.floor.shape != (aspect, pixels)):
             self.floor = FloorView(self._options, aspect, pixels)
         self.newest = FrameBoxes(captured_ns, detections, aspect, self._options, self.floor)
-        scan = self.floor.scan(detections, tracks, self._wanted) if self.floor else None
+        scan = self.floor.scan(detections, tracks, self._counted_kinds) if self.floor else None
         sightings = tuple(self._sighting(track, lens) for track in tracks)
         self._approaches.track(self._tracker.tracks, lens, aspect)
         self._frames += 1
@@ -145,7 +145,7 @@ class Scene:
         for line, direction, kind in crossed:
             yield line, direction
             of_kind = shortened(f"{line}-{as_id(kind)}", ID_CHARACTERS_MAX)
-            if kind in self._wanted and as_id(kind) and of_kind not in self._options.lines:
+            if kind in self._counted_kinds and as_id(kind) and of_kind not in self._options.lines:
                 yield of_kind, direction
 
     def _sighting(self, track: Track, lens: Lens) -> Sighting:
@@ -175,7 +175,7 @@ class Scene:
     def _count(self, tracks: Iterable[Track], captured_ns: int) -> dict[str, Any]:
         """Return the reading with the number of objects of each kind."""
         counts = Counter(track.kind for track in tracks)
-        for kind in (*self._wanted, *counts):
+        for kind in (*self._counted_kinds, *counts):
             self._kinds.use(kind, captured_ns)
         reading: dict[str, Any] = {kind: counts[kind] for kind in self._kinds}
         if self._options.zones:
@@ -203,7 +203,7 @@ class Scene:
 
     def want(self, kinds: Iterable[str]) -> None:
         """Count these kinds even if none is in sight."""
-        self._wanted = tuple(sorted(kinds)[:KINDS_MAX])
+        self._counted_kinds = tuple(sorted(kinds)[:KINDS_MAX])
 
     def keep_field(self, reading: str, field: str) -> None:
         """Count the kind in a field such as `dog`, `zones.gate.dog` or `crossings.gate.dog.in` from now on."""

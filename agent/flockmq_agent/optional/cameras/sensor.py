@@ -143,7 +143,7 @@ class CameraSensor:
         """The number of frames that skipped the model."""
         self._newest: list[Observation] = []
         """The observations from the newest frame."""
-        self._counted: Counter[tuple[str, int]] = Counter()
+        self._crossings: Counter[tuple[str, int]] = Counter()
         """The number of crossings by (line, direction), accumulated over all frames since the last yielded observation.
         """
         self._decided_s = time.monotonic()
@@ -163,7 +163,7 @@ class CameraSensor:
                 if self._is_stalled:
                     observations.append(self._sight.stall(time.monotonic_ns()))
                 for observation in observations:
-                    counts, self._counted = self._counted, Counter()
+                    counts, self._crossings = self._crossings, Counter()
                     yield observation._replace(
                         counts=tuple((line, way * number) for (line, way), number in counts.items())
                     )
@@ -368,7 +368,7 @@ class CameraSensor:
         if self.watcher is not None:
             self.watcher(frame, self._scene.objects, options)
         for observation in self._newest:
-            self._counted.update(observation.counts)
+            self._crossings.update(observation.counts)
         self._decided_or_ended.set()
 
 

@@ -110,7 +110,7 @@ class ExampleFolder:
         about = _About(label, by, at_ms, len(examples), for_refits=True)
         return self._write(self._folder / f"{self._number:06}.npz", about, examples)
 
-    def narrow(self, lesson: StoredLesson, positions: Collection[int]) -> StoredLesson | None:
+    def keep_only(self, lesson: StoredLesson, positions: Collection[int]) -> StoredLesson | None:
         """Keep only some examples of a lesson. If none remains, delete it and return None."""
         examples = [example for at, example in enumerate(self.read(lesson)) if at in positions]
         if not examples:

@@ -212,7 +212,7 @@ class Learner:
                     return TeachingResult(label, 0)
                 readings = [reading for reading in recent if reading.lesson == corrected.path]
             seen = examples_among(readings)
-            model_inputs = [reading.given for reading in seen]
+            model_inputs = [reading.model_input for reading in seen]
             store = asyncio.to_thread(self._store, label, by, model_inputs)
             stored, evicted = await run_to_completion(store)
             for reading in readings:
@@ -455,7 +455,7 @@ class Learner:
         positions = [at for at, vector in enumerate(vectors) if id(vector) not in moved]
         try:
             rest = await run_to_completion(
-                asyncio.to_thread(self._examples.narrow, stored, positions)
+                asyncio.to_thread(self._examples.keep_only, stored, positions)
             )
         except (SecretUnusable, OSError) as error:
             raise NotTaught(
@@ -466,8 +466,8 @@ class Learner:
         )
         remaining = (rest if lesson == stored else lesson for lesson in self._stored)
         self._stored = [lesson for lesson in remaining if lesson is not None]
-        narrowed = None if rest is None else OwnLesson(rest, [vectors[at] for at in positions])
-        lessons = (narrowed if lesson.stored == stored else lesson for lesson in own_label.lessons)
+        reduced = None if rest is None else OwnLesson(rest, [vectors[at] for at in positions])
+        lessons = (reduced if lesson.stored == stored else lesson for lesson in own_label.lessons)
         self._own.change(stored.label, [lesson for lesson in lessons if lesson is not None])
 
     async def _teach_own(self) -> None:

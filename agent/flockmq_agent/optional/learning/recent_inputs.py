@@ -29,7 +29,7 @@ class RecentInput:
     """A buffered model input, with its label vector."""
 
     at_ns: int
-    given: Any
+    model_input: Any
     """The input: an array, or a dictionary of arrays."""
     vector: Vector
     size_bytes: int

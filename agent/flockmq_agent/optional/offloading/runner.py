@@ -114,10 +114,10 @@ class InferenceJob(NamedTuple):
     @property
     def stream_key(self) -> tuple[str, str]:
         """The model and the caller, which together identify a stream of requests to a streaming model."""
-        return self.wanted, self.caller
+        return self.target, self.caller
 
     @property
-    def wanted(self) -> str:
+    def target(self) -> str:
         """The id of the next stage, or the name of the model."""
         return self.stages[0] if self.stages else self.model
 
@@ -227,7 +227,7 @@ class JobRunner:
         steps: tuple[StageReport, ...] = ()
         kind: AnswerKind = "full"
         while True:
-            served = self.served(job.wanted, own=job.own)
+            served = self.served(job.target, own=job.own)
             if not job.local_stages:
                 if served is not None and not served.id:  # no version is loaded yet
                     served = None
@@ -238,7 +238,7 @@ class JobRunner:
                 where = (
                     f"{self._device} does not run" if job.local_stages else "no device answers for"
                 )
-                raise JobRefusedError("unknown", f"{where} {job.wanted[:32]}")
+                raise JobRefusedError("unknown", f"{where} {job.target[:32]}")
             try:
                 packed, step, cached = await self._run_here(served, job)
             except JobRefusedError as refusal:
@@ -287,7 +287,7 @@ class JobRunner:
         """
         remote = await self._try_remote_workers(job, None)
         if remote is None:
-            raise JobRefusedError("unknown", f"no other device runs {job.wanted[:32]}")
+            raise JobRefusedError("unknown", f"no other device runs {job.target[:32]}")
         return remote
 
     async def ask(
@@ -437,7 +437,7 @@ class JobRunner:
         if holder:
             return await self._continue_stream(holder, job)
         for _ in range(TRIES_MAX):
-            ranked = self.ranked(job.wanted, job.packed.size_bytes, tried)
+            ranked = self.ranked(job.target, job.packed.size_bytes, tried)
             if at:
                 ranked = [worker for worker in ranked if worker.device == at]
             worker = self._selector.choose(ranked)
@@ -466,7 +466,7 @@ class JobRunner:
 
     async def _continue_stream(self, holder: str, job: InferenceJob) -> JobResult:
         """Send a job to the device that has its stream's state, and to no other. Raises JobRefusedError."""
-        for worker in self.ranked(job.wanted, job.packed.size_bytes):
+        for worker in self.ranked(job.target, job.packed.size_bytes):
             if worker.device == holder:
                 return await self.ask(worker, job)
         self._streams.end(job.stream_key)
@@ -518,9 +518,9 @@ class JobRunner:
             caller=call.sender,
             stream=request.stream,
         )
-        served = self.served(job.wanted, own=False)
+        served = self.served(job.target, own=False)
         if served is None:
-            reason = f"{self._device} does not run {job.wanted[:32]}"
+            reason = f"{self._device} does not run {job.target[:32]}"
             return join(JobRefusedError("unknown", reason).answer())
         try:
             if request.jpeg:

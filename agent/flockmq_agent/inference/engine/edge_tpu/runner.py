@@ -116,7 +116,7 @@ class EdgeTpuRunner:
         self._nice = nice
         self._active: LoadedVersion | None = None
         """The model's active version."""
-        self._wanted: LoadedVersion | None = None
+        self._target_version: LoadedVersion | None = None
         """The active version, unless it cannot run on an Edge TPU."""
         self._client: InferenceClient | None = None
         self._is_checked = False
@@ -191,14 +191,14 @@ class EdgeTpuRunner:
             supervision.cancel()
             await asyncio.gather(supervision, return_exceptions=True)
         await self._close()
-        self._active = self._wanted = None
+        self._active = self._target_version = None
         Owners.of_running_loop().members.discard(self)
 
     def use(self, version: LoadedVersion | None) -> None:
         """Set the model's active version, which is then loaded on the Edge TPU if it has a compiled file."""
         if version == self._active:
             return
-        self._active = self._wanted = version
+        self._active = self._target_version = version
         self._is_checked, self._failures_in_row, self._retry_at_s = False, 0, 0.0
         if version is None or version.compiled is None:
             self._refuse(NO_FILE if self.is_available else "no Edge TPU is plugged in")
@@ -239,11 +239,11 @@ class EdgeTpuRunner:
         loop = asyncio.get_running_loop()
         while True:
             self._changed.clear()
-            if self._wanted is None or self._is_broken:
+            if self._target_version is None or self._is_broken:
                 await self._close()
-            if self._wanted is not None and not self._is_checked:
+            if self._target_version is not None and not self._is_checked:
                 if loop.time() >= self._retry_at_s:
-                    await self._attempt(self._wanted)
+                    await self._attempt(self._target_version)
                     continue
                 deadline = self._retry_at_s
             else:
@@ -259,7 +259,7 @@ class EdgeTpuRunner:
         try:
             if client is None:
                 async with Owners.of_running_loop().opening:
-                    if version is not self._wanted or not await self._acquire():
+                    if version is not self._target_version or not await self._acquire():
                         return
                     client = self._client = self._new_client()
                     await client.start()
@@ -268,12 +268,12 @@ class EdgeTpuRunner:
         except InterfaceMismatchError as mismatch:
             wrong = mismatch.reason
         except Exception as problem:  # noqa: BLE001 - the supervision must go on; unexpected ones are logged
-            if version is self._wanted:
+            if version is self._target_version:
                 self.note_failure(client, self._describe(problem))
             elif client is self._client:  # the next version starts afresh, without back-off
                 self._is_broken = True
             return
-        if version is not self._wanted or client is not self._client or self._is_broken:
+        if version is not self._target_version or client is not self._client or self._is_broken:
             return
         if wrong:
             self._refuse(wrong)
@@ -337,7 +337,7 @@ class EdgeTpuRunner:
 
     def _refuse(self, reason: str) -> None:
         """Leave the active version on the CPU, since another attempt would fail too."""
-        self._wanted = None
+        self._target_version = None
         has_file = self._active is not None and self._active.compiled is not None
         self._set_reason(reason, logging.WARNING if has_file else logging.DEBUG)
 

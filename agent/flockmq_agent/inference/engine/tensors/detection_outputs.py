@@ -31,14 +31,17 @@ class DetectionOutputs(NamedTuple):
     boxes: int
     kinds: int
     scores: int
-    found: int
+    detection_count: int
 
 
 def outputs_of(shapes: Sequence[tuple[int, ...]]) -> DetectionOutputs | None:
     """Identify the outputs of a detection model by their shapes; None for any other model."""
     if len(shapes) != len(DetectionOutputs._fields):
         return None
-    orders = (DetectionOutputs(0, 1, 2, 3), DetectionOutputs(boxes=1, kinds=3, scores=0, found=2))
+    orders = (
+        DetectionOutputs(0, 1, 2, 3),
+        DetectionOutputs(boxes=1, kinds=3, scores=0, detection_count=2),
+    )
     return next((order for order in orders if _fit(order, shapes)), None)
 
 
@@ -47,7 +50,9 @@ def _fit(order: DetectionOutputs, shapes: Sequence[tuple[int, ...]]) -> bool:
     if len(boxes) != 3 or boxes[0] != 1 or boxes[2] != SIDES:
         return False
     rows = boxes[:2]
-    return shapes[order.kinds] == shapes[order.scores] == rows and shapes[order.found] in {(1,), ()}
+    return shapes[order.kinds] == shapes[order.scores] == rows and shapes[
+        order.detection_count
+    ] in {(1,), ()}
 
 
 def join(

@@ -47,7 +47,7 @@ class ChunkSource:
         "have_sent",
         "have_sent_ns",
         "in_transit",
-        "known",
+        "knows_file",
         "paused_until_ns",
         "window",
     )
@@ -55,7 +55,7 @@ class ChunkSource:
     def __init__(self, now_ns: int) -> None:
         self.have = 0
         """The chunks that the neighbour claims to have, as a bitmap."""
-        self.known = False
+        self.knows_file = False
         """Whether the neighbour knows this file."""
         self.have_sent = 0
         """The bitmap of this device's chunks that was last announced to the neighbour."""
@@ -95,7 +95,7 @@ class ChunkSource:
         """When to poll the neighbour's bitmap, unless chunks are requested earlier."""
         if not self._asked_times:
             return self._asked_ns
-        if self.known:
+        if self.knows_file:
             return self._asked_ns + REASK_NS
         return self._asked_ns + min(REASK_FIRST_NS << min(self._asked_times - 1, 16), REASK_NS)
 

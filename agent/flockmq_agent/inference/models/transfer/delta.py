@@ -197,21 +197,21 @@ class _Stream:
     def __init__(self, packed: bytes) -> None:
         self._unpack = zlib.decompressobj()
         self._packed = memoryview(packed)
-        self._given = b""
+        self._unconsumed = b""
 
     def read(self, size_bytes: int) -> bytes:
         """Return this many bytes, or fewer at the end."""
         unpacked = b""
         while len(unpacked) < size_bytes and not self._unpack.eof:
-            if not self._given:
-                self._given = bytes(self._packed[:DELTA_STEP_BYTES])
+            if not self._unconsumed:
+                self._unconsumed = bytes(self._packed[:DELTA_STEP_BYTES])
                 self._packed = self._packed[DELTA_STEP_BYTES:]
             last = not self._packed
             try:
-                more = self._unpack.decompress(self._given, size_bytes - len(unpacked))
+                more = self._unpack.decompress(self._unconsumed, size_bytes - len(unpacked))
             except zlib.error as error:
                 raise DeltaRefusedError(f"it cannot be decompressed: {error}") from None
-            self._given = self._unpack.unconsumed_tail
+            self._unconsumed = self._unpack.unconsumed_tail
             if not more and last:
                 break
             unpacked += more

@@ -85,7 +85,7 @@ class ObjectPictures:
         """By the object's id."""
         self._version: object = None
         """The manifest under which the model got these objects."""
-        self._told_ns = 0
+        self._reported_ns = 0
         """The time of the last frame that gave a result or found a new version."""
         if self._camera.model.names and (missing := self.describe_missing_kind()):
             raise SensorError(missing)
@@ -111,8 +111,8 @@ class ObjectPictures:
         has_left = len(self._in_sight) < len(before)
         is_new_version = self._model.follower.active is not self._version
         if is_new_version:
-            self._version, self._told_ns = self._model.follower.active, now_ns
-        repeats = now_ns - self._told_ns >= REPEAT_NS
+            self._version, self._reported_ns = self._model.follower.active, now_ns
+        repeats = now_ns - self._reported_ns >= REPEAT_NS
         pictured = [track for track in tracks if track.id in self._in_sight]
         again = pictured if is_new_version else self._outdated(pictured, now_ns)
         if pictured and not again and (has_left or repeats):
@@ -124,7 +124,7 @@ class ObjectPictures:
         self._in_sight |= new
         due = dict.fromkeys([*(track.id for track in again), *new])
         if due or has_left or repeats:
-            self._told_ns = now_ns
+            self._reported_ns = now_ns
         for object_id in due:
             self._submit(self._in_sight[object_id].image)
         in_sight = frozenset(prefixed(self._name, track_id) for track_id in self._in_sight)

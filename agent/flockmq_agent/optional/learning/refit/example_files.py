@@ -34,9 +34,9 @@ NAMES_SHOWN: Final = 5
 class Example(NamedTuple):
     """An input of the model, with what it should answer."""
 
-    given: Any
+    model_input: Any
     """An array, or a dictionary of arrays."""
-    wanted: int | Array
+    target: int | Array
     """The position of the class that a person has named, or a teacher's probabilities."""
 
 

@@ -54,7 +54,7 @@ class _Usable(NamedTuple):
     position: int
     """Its position in its file."""
     features: Array
-    wanted: Array
+    target: Array
 
 
 class Fitter:
@@ -94,7 +94,7 @@ class Fitter:
         if fitted := [example for at, example in enumerate(usable) if at not in held_back]:
             self._training = TrainingSet(
                 np.array([example.features for example in fitted]),
-                np.array([example.wanted for example in fitted]),
+                np.array([example.target for example in fitted]),
                 layer.matrix(),
                 has_bias=layer.bias is not None,
             )
@@ -182,7 +182,7 @@ class Fitter:
 
     def _arrays(self, example: Example) -> list[Array]:
         """Return an example's inputs as the model takes them. Raises InputRefused."""
-        model_input = example.given
+        model_input = example.model_input
         named = (
             model_input if isinstance(model_input, dict) else {self._inputs[0].name: model_input}
         )
@@ -190,9 +190,9 @@ class Fitter:
 
     def _probabilities(self, example: Example) -> Array:
         """Return the wanted probability of each class."""
-        if not isinstance(example.wanted, int):
-            return example.wanted
-        return np.eye(1, self._layer.classes, example.wanted, dtype=np.float32).ravel()
+        if not isinstance(example.target, int):
+            return example.target
+        return np.eye(1, self._layer.classes, example.target, dtype=np.float32).ravel()
 
 
 def _read_again(files: Sequence[ExampleFile], chosen: Sequence[_Usable]) -> Iterator[Example]:

@@ -42,7 +42,7 @@ class TrainingSet:
     def __init__(self, features: Array, targets: Array, weights: Array, *, has_bias: bool) -> None:
         self._rows = np.c_[features, np.ones(len(features))]
         self._logits = self._rows @ weights.T
-        self._wanted = targets
+        self._all_targets = targets
         self._mean_square = float(np.mean(np.sum(np.square(self._rows[:, :-1]), axis=1))) or 1.0
         scales = np.ones(self._rows.shape[1])
         scales[-1] = BIAS_FRACTION * self._mean_square**0.5 if has_bias else 0.0
@@ -61,7 +61,7 @@ class TrainingSet:
         logits = self._logits[:, classes] + self._rows @ change.T
         # All other classes form one last column.
         others = np.logaddexp.reduce(np.delete(self._logits, classes, axis=1), axis=1)
-        logits, targets = np.c_[logits, others], self._wanted[:, classes]
+        logits, targets = np.c_[logits, others], self._all_targets[:, classes]
         targets = np.c_[targets, 1 - targets.sum(axis=1)]
         pull = STIFFNESS * self._mean_square * ROUNDS / devices
         step_sizes = 1 / (CURVATURE_MAX * self._singular[:, None] ** 2 + pull)

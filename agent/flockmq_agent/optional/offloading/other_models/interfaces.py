@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.offloading.scheduling.worker_selection import RemoteWorker
     from flockmq_broker.api.node import RpcEndpoint
 
-KNOWN_MAX: Final = 256
+INTERFACES_MAX: Final = 256
 """Maximum number of remembered versions: four for each of the 64 experts that `[ask]` may name."""
 FETCH_S: Final = 10.0
 """Time-out for fetching an interface. The names of 6,500 classes take 3 s at 250 kbit/s."""
@@ -38,7 +38,7 @@ class HelperInterfaces:
     def __init__(self, published: PublishedModels, calls: RpcEndpoint) -> None:
         self._published = published
         self._calls = calls
-        self._known: dict[_Key, ModelInterface] = {}
+        self._interfaces: dict[_Key, ModelInterface] = {}
         self._fetching: dict[tuple[str, str], asyncio.Task[None]] = {}
         """The running fetches, by device and model. One may outlast its request, and then serves the next."""
 
@@ -54,7 +54,7 @@ class HelperInterfaces:
             published = offer.name, manifest.version, manifest.variants[0].content.sha256
             self._remember(published, ModelInterface.of(manifest))
         key, source = (offer.name, offer.version, offer.id), (worker.device, offer.name)
-        if key not in self._known:
+        if key not in self._interfaces:
             if source not in self._fetching:
                 fetch = self._fetch(worker.device, key)
                 self._fetching[source] = start_task(fetch, f"the interface of {offer.name}")
@@ -62,7 +62,7 @@ class HelperInterfaces:
             done, _ = await asyncio.wait({self._fetching[source]}, timeout=left_s)
             if not done:
                 raise JobRefusedError("late", f"{worker.device} has not described its version yet")
-        return self._known.get(key)
+        return self._interfaces.get(key)
 
     async def _fetch(self, device: str, key: _Key) -> None:
         name, version, _ = key
@@ -79,7 +79,7 @@ class HelperInterfaces:
             self._remember(key, interface)
 
     def _remember(self, key: _Key, interface: ModelInterface) -> None:
-        self._known.pop(key, None)
-        self._known[key] = interface
-        if len(self._known) > KNOWN_MAX:
-            del self._known[next(iter(self._known))]
+        self._interfaces.pop(key, None)
+        self._interfaces[key] = interface
+        if len(self._interfaces) > INTERFACES_MAX:
+            del self._interfaces[next(iter(self._interfaces))]

@@ -101,7 +101,7 @@ class RemoteWorkerSelector:
 
     def __init__(self, penalties: SelectionPenalties) -> None:
         self._penalties = penalties
-        self._known: dict[str, _WorkerStats] = {}
+        self._worker_stats: dict[str, _WorkerStats] = {}
         self._offers: dict[str, dict[str, tuple[Offer, float]]] = {}
         """Offer and penalty, keyed by model id or name and then by device. A device appears once, so it votes once."""
         self.misses = MissedAnswers()
@@ -136,7 +136,7 @@ class RemoteWorkerSelector:
         """
         candidates = []
         for device, (offer, penalty_ms) in self._offers.get(id_or_name, {}).items():
-            stats = self._known.get(device)
+            stats = self._worker_stats.get(device)
             if device in without or (stats is not None and now_s < stats.banned_until_s):
                 continue
             overhead = stats.overhead.get(offer.name) if stats is not None else None
@@ -170,16 +170,16 @@ class RemoteWorkerSelector:
 
     def on_request_sent(self, device: str) -> None:
         """Record that a request was sent to a device."""
-        if device not in self._known and len(self._known) >= REMOTE_WORKERS_MAX:
-            idle = (name for name, stats in self._known.items() if not stats.in_flight)
-            self._known.pop(next(idle, next(iter(self._known))))
-        self._known.setdefault(device, _WorkerStats()).in_flight += 1
+        if device not in self._worker_stats and len(self._worker_stats) >= REMOTE_WORKERS_MAX:
+            idle = (name for name, stats in self._worker_stats.items() if not stats.in_flight)
+            self._worker_stats.pop(next(idle, next(iter(self._worker_stats))))
+        self._worker_stats.setdefault(device, _WorkerStats()).in_flight += 1
 
     def on_answer(
         self, device: str, name: str, overhead_ms: float, waiting: int, now_s: float
     ) -> None:
         """Record an answer: update the worker's overhead and queue length, and reset its failure count."""
-        stats = self._known.setdefault(device, _WorkerStats())
+        stats = self._worker_stats.setdefault(device, _WorkerStats())
         stats.in_flight = max(0, stats.in_flight - 1)
         stats.waiting, stats.waiting_s = waiting, now_s
         stats.answered += 1
@@ -192,18 +192,18 @@ class RemoteWorkerSelector:
 
     def on_refusal(self, device: str, waiting: int, now_s: float) -> None:
         """Record a refusal by a device that is too busy or has just changed its version."""
-        stats = self._known.setdefault(device, _WorkerStats())
+        stats = self._worker_stats.setdefault(device, _WorkerStats())
         stats.in_flight = max(0, stats.in_flight - 1)
         stats.waiting, stats.waiting_s = max(1, waiting), now_s
 
     def on_cancelled(self, device: str) -> None:
         """Record the end of a request whose answer is no longer needed."""
-        stats = self._known.setdefault(device, _WorkerStats())
+        stats = self._worker_stats.setdefault(device, _WorkerStats())
         stats.in_flight = max(0, stats.in_flight - 1)
 
     def on_failure(self, device: str, reason: str, now_s: float) -> None:
         """Suspend a device that failed or did not answer, with exponential back-off."""
-        stats = self._known.setdefault(device, _WorkerStats())
+        stats = self._worker_stats.setdefault(device, _WorkerStats())
         stats.in_flight = max(0, stats.in_flight - 1)
         if now_s < stats.banned_until_s:
             return  # failures of concurrent requests count as one
@@ -225,7 +225,7 @@ class RemoteWorkerSelector:
 
     def on_wrong_answer(self, device: str, now_s: float) -> None:
         """Suspend a device that gave a wrong answer, with exponential back-off."""
-        stats = self._known.setdefault(device, _WorkerStats())
+        stats = self._worker_stats.setdefault(device, _WorkerStats())
         stats.wrong += 1
         pause_s = min(SUSPECT_MAX_S, SUSPECT_FIRST_S * 2.0 ** min(stats.wrong - 1, 16))
         stats.banned_until_s = max(stats.banned_until_s, now_s + pause_s)
@@ -243,7 +243,7 @@ class RemoteWorkerSelector:
                 left_alone_s=max(0, math.ceil(stats.banned_until_s - now_s)),
                 reason=stats.reason if now_s < stats.banned_until_s else "",
             )
-            for device, stats in self._known.items()
+            for device, stats in self._worker_stats.items()
         }
 
     def _penalty_ms(self, resources: Resources) -> float:

@@ -62,7 +62,7 @@ class _LocalSubscriber:
     """A local device that subscribes to remote sites."""
 
     def __init__(self) -> None:
-        self.wanted = SubscriptionInterest(())
+        self.interest = SubscriptionInterest(())
         self.matchers: list[Callable[[str], object]] = []
         self.outbox = ConflatingOutbox()
         self.is_busy = False
@@ -127,12 +127,12 @@ class SiteImporter:
             del self._devices[name]
         for name, interest in interests.items():
             known_device = self._devices.get(name)
-            if known_device is None or known_device.wanted != interest:
+            if known_device is None or known_device.interest != interest:
                 self._set_interest(name, interest, now_ns)
         every = (
             topic_filter
             for device in self._devices.values()
-            for topic_filter in device.wanted.filters
+            for topic_filter in device.interest.filters
         )
         filters = tuple(dict.fromkeys(every))
         before = needed = self._subscribed
@@ -152,14 +152,14 @@ class SiteImporter:
 
     def _set_interest(self, name: str, interest: SubscriptionInterest, now_ns: int) -> None:
         device = self._devices.setdefault(name, _LocalSubscriber())
-        device.wanted = interest
+        device.interest = interest
         device.matchers = [topic_matcher(topic_filter) for topic_filter in interest.filters]
         self._receivers.clear()
         self._queue_full_state(device, now_ns)
 
     def _queue_full_state(self, device: _LocalSubscriber, now_ns: int) -> None:
         """Queue the full cached state for a device. The device discards values that it already has."""
-        for topic_filter in device.wanted.filters:
+        for topic_filter in device.interest.filters:
             for message in self._cache.matching(topic_filter, now_ns):
                 device.outbox.put(message, now_ns)
 
