@@ -39,6 +39,7 @@ MESSAGE_PATH: Final = (
     "node/subscribers.py",
     "node/turn.py",
     "node/turn_schedule.py",
+    "server/clients/acknowledgements.py",
     "server/clients/connection.py",
     "server/clients/queues/in_flight.py",
     "server/clients/queues/queued_message.py",

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
@@ -13,7 +14,7 @@ from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.mqtt.reason_codes import SUCCESS
 from flockmq_broker.server.admission.topic_access import PluginFailedError
-from flockmq_broker.server.clients.sessions.topic_rights import narrow_session
+from flockmq_broker.server.clients.sessions.topic_rights import narrow_session, review_refusals
 from flockmq_broker.server.links.link import claimed_device
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, SlotKind
 from flockmq_broker.server.transport.sockets import is_local, peer_address
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mqtt.client_packets import Connect, ConnectOptions
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.transport.byte_stream import ConnectionTable
 
 
@@ -105,6 +107,17 @@ class Arrival:
         self._connections.counters.wills_refused += 1
         return False
 
+    def apply_identity(self, session: Session) -> None:
+        """Give the opened session this client's identity and rights, in place of those of its last connection."""
+        client = self.client
+        session.client, session.sent_id = client, self.client_id
+        self._router.records.on_admitted(session, has_amqtt=self._router.crossing is not None)
+        session.writable_topics.clear()
+        if client.access is not None:
+            client.access.on_decided = partial(_write_allowed, self._router, session)
+            client.access.all_clients = self._router.all_access
+            review_refusals(self._router, session, client.access)
+
     def connack(self, options: ConnectOptions, *, session_present: bool = False) -> bytes:
         """Encode an MQTT 5 CONNACK with the broker's limits and the session's properties.
 
@@ -124,3 +137,10 @@ class Arrival:
             topic = f"response/{self._router.device}/{digest}"
             values.append((properties.RESPONSE_INFORMATION, topic))
         return packets.encode_connack(SUCCESS, values, session_present=session_present)
+
+
+def _write_allowed(router: Router, session: Session) -> None:
+    """Write messages that waited for the topic-access plugins."""
+    router.shares.hand_out()
+    router.writes.touch(session)
+    router.ingress.request_flush()
