@@ -429,7 +429,7 @@ class SimulatedGateway:
             self._act()
 
     def on_announcement(self, sender: str, payload: bytes) -> None:
-        """Handle a claim from another gateway."""
+        """Handle an announcement from another gateway."""
         if self.is_alive and not self._waits(partial(self.on_announcement, sender, payload)):
             self.gateway.on_announcement(sender, payload, self._clock.now_ns)
             self._act()
@@ -445,7 +445,7 @@ class SimulatedGateway:
         broker, after = self._broker, self._clock.after
         match command:
             case PublishAnnouncement(payload):
-                self._claim(payload)
+                self._announce_role(payload)
             case DeviceDelivery(device, messages):
                 self._hand(device, messages)
             case _ if not self.has_path:
@@ -461,8 +461,8 @@ class SimulatedGateway:
                 # The broker's answer follows everything that it has sent before.
                 after(broker.delay_ms, lambda: after(broker.delay_ms, self._synchronised))
 
-    def _claim(self, payload: bytes) -> None:
-        """Publish a claim in the mesh."""
+    def _announce_role(self, payload: bytes) -> None:
+        """Publish an announcement in the mesh."""
         for other in self.site.members.values():
             self._clock.after(MESH_MS, partial(other.on_announcement, self.name, payload))
 

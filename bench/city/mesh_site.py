@@ -16,7 +16,7 @@ from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
 from flockmq_agent.optional.sites.messages import SiteSummary, SubscriptionInterest, decode_interest
 from flockmq_agent.optional.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.base.multipart import divide
-from flockmq_broker.bridge.election.claim_topics import ClaimTopics
+from flockmq_broker.bridge.election.announcement_topics import AnnouncementTopics
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED
 from flockmq_broker.mesh.wire.frame import DIRECT, encode_link_message
@@ -63,7 +63,7 @@ class MeshMember(SimulatedGateway):
     ) -> None:
         self._network = network
         self._devices = devices
-        self._claims = ClaimTopics(site.name, name, "backbone")
+        self._announcements = AnnouncementTopics(site.name, name, "backbone")
         self._heard = heard
         self._calls = count(1)
         self._wanted_prefix = wanted_topic(site=site.name, device="x")[:-1]
@@ -112,20 +112,20 @@ class MeshMember(SimulatedGateway):
         if event.rebuild:
             return
         for message in event.messages:
-            if not self._claims.include(message.topic):
+            if not self._announcements.include(message.topic):
                 clock = message.clock if message.flags & FLAG_RETAINED else 0
                 now_ns = self._network.now_ns
                 self.gateway.on_mesh(message.topic, message.payload, now_ns, clock)
             elif event.origin != self.name:
-                self.gateway.on_claim(event.origin, message.payload, self._network.now_ns)
+                self.gateway.on_announcement(event.origin, message.payload, self._network.now_ns)
         self._act()
 
     def on_reply(self, device: str) -> None:
         """Record that a device has confirmed a delivery."""
         self._handed(device)
 
-    def _claim(self, payload: bytes) -> None:
-        publish(self._network, self.name, [(self._claims.own, payload)])
+    def _announce_role(self, payload: bytes) -> None:
+        publish(self._network, self.name, [(self._announcements.own, payload)])
 
     def _hand(self, device: str, messages: list[SiteMessage]) -> None:
         body = msgspec.msgpack.encode(messages)

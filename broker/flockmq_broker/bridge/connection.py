@@ -11,7 +11,7 @@ subscribers.
 
 Loop prevention: an inbound message carries the bridge's mark through the mesh, and no device with a bridge of the same
 name sends it out again. These devices are the bridge's gateways. One of them is active
-(flockmq_broker/bridge/election/claims.py); the others stay connected on standby.
+(flockmq_broker/bridge/election/announcements.py); the others stay connected on standby.
 
 An inbound QoS 1 message is acknowledged once it is stored on this device, and not while the mesh is full. An outbound
 QoS 1 message stays on disk until its PUBACK (flockmq_broker/bridge/outbound/backlog.py). Delivery over a bridge is
@@ -42,8 +42,13 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.client.mqtt_client import reconnect_forever
 from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
-from flockmq_broker.bridge.election.claim_topics import ClaimTopics
-from flockmq_broker.bridge.election.claims import CLAIM_MS, CLAIMS_MAX, RETURN_MS, GatewayElection
+from flockmq_broker.bridge.election.announcement_topics import AnnouncementTopics
+from flockmq_broker.bridge.election.announcements import (
+    ANNOUNCEMENT_MS,
+    GATEWAYS_MAX,
+    RETURN_MS,
+    GatewayElection,
+)
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.inbound.handover import SessionHandover
 from flockmq_broker.bridge.inbound.receiver import InwardForwarder, InwardOwner, InwardRole
@@ -71,7 +76,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from flockmq_broker.bridge.client.mqtt_client import BrokerAddress, Client
-    from flockmq_broker.bridge.election.claims import Claim
+    from flockmq_broker.bridge.election.announcements import GatewayAnnouncement
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
@@ -183,14 +188,14 @@ class Bridge(Extension):
         via = _mark(at.name)
         self._lookup = HostLookup(at.address.host, at.address.port)
         self._election = GatewayElection(device, time.monotonic_ns())
-        self._claim_topics = ClaimTopics(at.site, device, at.name)
+        self._announcement_topics = AnnouncementTopics(at.site, device, at.name)
         self._counters: Counter[str] = Counter()
         # Clients of the foreign broker may publish what a program on this device may.
         may_publish = partial(client_may_publish, device=device, client=None, secured=secured)
         inward, outward = (
             _in_mesh(direction, at.prefixes) for direction in (at.inward, at.outward)
         )
-        filters = BridgeFilters(inward, outward, self._claim_topics.include, at.prefixes)
+        filters = BridgeFilters(inward, outward, self._announcement_topics.include, at.prefixes)
         self._filters = filters
         for inward_filter in inward:
             if matched_filter(inward_filter.topic_filter).startswith("$"):
@@ -249,9 +254,9 @@ class Bridge(Extension):
         self._keeps_role_until_ns = 0
         """Until when this device stays active while it reconnects, because the broker has hung up on a message."""
         self._terms: dict[str, tuple[str, tuple[int, int] | None]] = {}
-        """The state and the term in the last claim of each other gateway."""
+        """The state and the term in the last announcement of each other gateway."""
         self._last_failure = "not tried yet"
-        owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
+        owner.subscribe(self._on_announcements, prefixes=(self._announcement_topics.prefix,))
         owner.subscribe(self._on_delivered, takes_samples=True)
         owner.add_reader(lambda topic: self._filters.outward_qos(topic) is not None)
 
@@ -274,7 +279,9 @@ class Bridge(Extension):
     def leave(self) -> None:
         """Let another device take over, and disconnect. Call it before the node's last flush."""
         self._outward.settle()
-        self._publish_claim(self._election.resign(self._progress.next_report(everything=False)))
+        self._publish_announcement(
+            self._election.resign(self._progress.next_report(everything=False))
+        )
         self._pending.value = self._outward.unsent_topics()
         self._sent.value = self._progress.ranges()
         self._pending.try_write()
@@ -380,7 +387,7 @@ class Bridge(Extension):
             self._subscribed = None
         text = "%s: bridge %s is connected to %s with MQTT %s"
         logger.info(text, self._device, self._at.name, self._lookup, version.value)
-        self._claim()
+        self._announce_role()
 
     def _log_failure(self, reason: str) -> None:
         if reason != self._last_failure:
@@ -431,7 +438,7 @@ class Bridge(Extension):
         if not self._outward.queue.is_nearly_full:
             self._outward.send()
         if self._progress.is_due:
-            self._claim()
+            self._announce_role()
 
     def writable(self) -> None:
         """Resume sending, since the connection is writable again."""
@@ -467,26 +474,26 @@ class Bridge(Extension):
                 self._inward.subscriptions.retry(self._client, now_ns)
             asks = self._is_stuck(now_ns) or len(self._outward.queue) > 0 or self._warning != ""
             if self._election.is_due(now_ns, asks=asks or self._is_awaited(now_ns)):
-                self._claim()
+                self._announce_role()
             await asyncio.sleep(ROLE_S)
 
     def _is_stuck(self, now_ns: int) -> bool:
-        """Return whether a backlog's position has not advanced for a claim's lifetime."""
+        """Return whether a backlog's position has not advanced for an announcement's lifetime."""
         positions = [backlog.cursor.position for backlog in self._backlogs if backlog.waiting]
         if not set(positions) & set(self._last_positions[0]):
             self._last_positions = positions, now_ns
-        return now_ns - self._last_positions[1] > CLAIM_MS * MS
+        return now_ns - self._last_positions[1] > ANNOUNCEMENT_MS * MS
 
     def _is_awaited(self, now_ns: int) -> bool:
         """Return whether another gateway waits to hear that this one has ended its session."""
-        sessions = (claim.session for claim in self._election.others(now_ns).values())
+        sessions = (announcement.session for announcement in self._election.others(now_ns).values())
         return any(
             session and self._device in {session.awaits, *session.relieved} for session in sessions
         )
 
-    def _claim(self) -> None:
+    def _announce_role(self) -> None:
         has_all = bool(self._election.others(time.monotonic_ns()))
-        claim = self._election.claim(
+        announcement = self._election.announcement(
             connected=self._client is not None,
             behind_ms=self._outward.behind_ms(),
             sent=self._progress.next_report(everything=has_all),
@@ -494,12 +501,12 @@ class Bridge(Extension):
             filters=self._filters.both if has_all else None,
             prefixes=self._at.prefixes if has_all else NO_PREFIXES,
             term=(self._owner.incarnation, self._role_changes) if has_all else None,
-            session=self._handover.claim(time.monotonic_ns()),
+            session=self._handover.announcement(time.monotonic_ns()),
         )
-        self._publish_claim(claim)
+        self._publish_announcement(announcement)
 
     def _update_role(self) -> None:
-        """Start or stop exchanging messages, depending on the claims."""
+        """Start or stop exchanging messages, depending on the announcements."""
         now_ns = time.monotonic_ns()
         client = self._client
         is_attached = client is not None or now_ns < self._keeps_role_until_ns
@@ -550,9 +557,9 @@ class Bridge(Extension):
         self._handover.on_disconnected()
         self._outward.close()
 
-    def _publish_claim(self, claim: bytes) -> None:
+    def _publish_announcement(self, announcement: bytes) -> None:
         try:
-            self._owner.publish_nowait(self._claim_topics.own, claim)
+            self._owner.publish_nowait(self._announcement_topics.own, announcement)
         except Refused:
             self._counters["claims_refused"] += 1
 
@@ -579,41 +586,41 @@ class Bridge(Extension):
         self._outward.on_delivered(batch)
         self._inward.on_delivered(batch, device=self._device)
 
-    def _on_claims(self, batch: list[Delivered]) -> None:
+    def _on_announcements(self, batch: list[Delivered]) -> None:
         for message in batch:
-            is_live = self._claim_topics.include(message.topic) and not message.rebuild
+            is_live = self._announcement_topics.include(message.topic) and not message.rebuild
             if is_live and message.origin == message.topic.split("/")[4]:
-                self._on_claim(message.origin, message.payload)
+                self._on_announcement(message.origin, message.payload)
 
-    def _on_claim(self, device: str, payload: bytes) -> None:
-        claim = self._election.on_claim(device, payload, time.monotonic_ns())
-        if claim is not None:
-            self._note_term(device, claim)
-            self._handover.on_claim(device, claim, self._client, time.monotonic_ns())
-            self._progress.on_claim(device, claim.sent, self._log.entries.end)
-            if claim.filters is not None:
-                differ = claim.filters != self._filters.both
-                self._progress.on_filters(device, claim.filters[1], differ=differ)
+    def _on_announcement(self, device: str, payload: bytes) -> None:
+        announcement = self._election.on_announcement(device, payload, time.monotonic_ns())
+        if announcement is not None:
+            self._note_term(device, announcement)
+            self._handover.on_announcement(device, announcement, self._client, time.monotonic_ns())
+            self._progress.on_announcement(device, announcement.sent, self._log.entries.end)
+            if announcement.filters is not None:
+                differ = announcement.filters != self._filters.both
+                self._progress.on_filters(device, announcement.filters[1], differ=differ)
         self._update_role()
         self._outward.flush()
 
-    def _note_term(self, device: str, claim: Claim) -> None:
+    def _note_term(self, device: str, announcement: GatewayAnnouncement) -> None:
         """Compare the retained values if a gateway may have been active unseen, in another part of a split mesh."""
-        if self._terms.get(device) != (claim.state, claim.term):
-            if len(self._terms) >= CLAIMS_MAX:
+        if self._terms.get(device) != (announcement.state, announcement.term):
+            if len(self._terms) >= GATEWAYS_MAX:
                 self._terms.clear()
-            self._terms[device] = claim.state, claim.term
+            self._terms[device] = announcement.state, announcement.term
             self._sync.on_other_gateway()
 
     @property
     def _warning(self) -> str:
-        """A warning if another gateway has other filters or prefixes. Both then keep claiming, so both report it."""
-        for device, claim in self._election.others(time.monotonic_ns()).items():
-            if claim.filters is None:
+        """A warning if another gateway has other filters or prefixes. Both then keep announcing, so both report it."""
+        for device, announcement in self._election.others(time.monotonic_ns()).items():
+            if announcement.filters is None:
                 continue
-            if claim.prefixes != self._at.prefixes:
+            if announcement.prefixes != self._at.prefixes:
                 return f"{device} has other prefixes for this bridge, so a takeover changes topics; make them equal"
-            if claim.filters != self._filters.both:
+            if announcement.filters != self._filters.both:
                 return f"{device} has other filters for this bridge, so messages may be late or lost; make them equal"
         return ""
 

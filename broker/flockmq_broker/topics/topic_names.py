@@ -252,7 +252,7 @@ def lesson_topic(*, site: str, device: str, name: str) -> str:
 
 
 def bridge_topic(*, site: str, device: str, name: str) -> str:
-    """Topic on which a device claims to be active, or on standby, at a foreign broker."""
+    """Topic on which a device announces that it is active, or on standby, at a foreign broker."""
     return _join(f"flock/v1/{_id(site)}/bridge", device, name)
 
 

@@ -39,8 +39,8 @@ class Site:
         await node.stop()
 
     async def crash(self, name):
-        """Stop a gateway without a last claim, so that the others wait until its claim expires."""
-        self.nodes[name]._bridges[0]._publish_claim = lambda claim: None
+        """Stop a gateway without a last announcement, so that the others wait until its announcement expires."""
+        self.nodes[name]._bridges[0]._publish_announcement = lambda announcement: None
         await self.stop(name)
 
     def split(self):

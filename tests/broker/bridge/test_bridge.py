@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt, Filter
-from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.election import announcements
 from flockmq_broker.bridge.retained import sync as retained_sync
 from tests.broker.bridge.brokers import KINDS, MOSQUITTOS, OLD_MOSQUITTO, Cable, foreign
 from tests.broker.bridge.outside_client import expected, outside_client
@@ -30,7 +30,7 @@ VERSIONS = {
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
-    monkeypatch.setattr(bridge_claims, "LISTEN_MS", 300)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 300)
     monkeypatch.setattr(retained_sync, "TOPICS_S", 0.2)
 
 
@@ -265,7 +265,7 @@ async def test_messages_wait_at_the_broker_while_no_device_reaches_it(tmp_path, 
 async def crash(node):
     """Stop a node as `kill -9` appears to others: it falls silent and its sockets close."""
     for bridge in node._bridges:
-        bridge._publish_claim = lambda claim: None
+        bridge._publish_announcement = lambda announcement: None
         bridge._on_delivered = lambda batch: None
     await node.stop()
 

@@ -8,7 +8,7 @@ import pytest
 from flockmq_broker.bridge.client import mqtt_client
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt
-from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.election import announcements
 from flockmq_broker.bridge.filters import Filter
 from flockmq_broker.bridge.retained import sync as retained_sync
 from tests.broker.bridge.brokers import Cable, VersionGate
@@ -20,8 +20,8 @@ BOTH = (Filter("both/#", 1),)
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
-    monkeypatch.setattr(bridge_claims, "LISTEN_MS", 50)
-    monkeypatch.setattr(bridge_claims, "SETTLE_MS", 20)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 50)
+    monkeypatch.setattr(announcements, "SETTLE_MS", 20)
     monkeypatch.setattr(retained_sync, "TOPICS_S", 0.1)
     monkeypatch.setattr(retained_sync, "ALL_S", 0.0)
     monkeypatch.setattr(mqtt_client, "BACKOFF_S_MAX", 0.1)

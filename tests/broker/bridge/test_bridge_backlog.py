@@ -10,7 +10,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_broker.bridge.client import mqtt_client
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt, Filter
-from flockmq_broker.bridge.election import claims
+from flockmq_broker.bridge.election import announcements
 from flockmq_broker.bridge.outbound import sender as outward
 from flockmq_broker.bridge.outbound.progress import UNREPORTED_MAX
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
@@ -28,10 +28,10 @@ KEPT = (Filter("out/#", 1), Filter("out/kept/#", 1, keep_s=7 * DAY_S))
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
-    monkeypatch.setattr(claims, "LISTEN_MS", 300)
-    monkeypatch.setattr(claims, "CLAIM_EVERY_MS", 200)
-    monkeypatch.setattr(claims, "SETTLE_MS", 50)
-    monkeypatch.setattr(claims, "RETURN_MS", 200)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 300)
+    monkeypatch.setattr(announcements, "ANNOUNCE_EVERY_MS", 200)
+    monkeypatch.setattr(announcements, "SETTLE_MS", 50)
+    monkeypatch.setattr(announcements, "RETURN_MS", 200)
     monkeypatch.setattr(mqtt_client, "BACKOFF_S_MAX", 0.1)
 
 
@@ -202,7 +202,7 @@ async def test_other_gateway_goes_on_where_the_killed_one_was(tmp_path):
         def kill_half_way(batch):
             if len(site.at_hub.received) >= count and not killed:
                 killed.append(gateways[0])
-                killed[0]._bridges[0]._publish_claim = lambda claim: None
+                killed[0]._bridges[0]._publish_announcement = lambda announcement: None
                 killed[0]._bridges[0]._client.write = lambda data: None
 
         killed = []

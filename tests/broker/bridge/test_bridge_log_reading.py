@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.bridge.election.claims import Claim, GatewayElection
+from flockmq_broker.bridge.election.announcements import GatewayAnnouncement, GatewayElection
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.outbound import backlog
 from flockmq_broker.bridge.outbound import sender as outward
@@ -32,7 +32,7 @@ OUT = (
     Filter("both/#", 1),
     Filter("kept/#", 1, retain=True, keep_s=HOUR_S),
 )
-CAUGHT_UP = Claim("active", connected=True, behind_ms=0, has_all=True)
+CAUGHT_UP = GatewayAnnouncement("active", connected=True, behind_ms=0, has_all=True)
 
 
 class Gateway:
@@ -136,7 +136,7 @@ async def test_gateway_of_an_earlier_release_makes_another_drop_nothing_that_it_
         gateway.publish("kept/x", b"from the outage")
         gateway.publish("plain/x", b"the other has it, too")
         await asyncio.sleep(0.01)
-        gateway.outward.update_role(Claim("active", connected=True))
+        gateway.outward.update_role(GatewayAnnouncement("active", connected=True))
         gateway.outward.open(gateway)
         await asyncio.sleep(0.01)
         gateway.publish("kept/x", b"the other sends it")
@@ -165,12 +165,12 @@ async def test_late_messages_of_a_standby_gateway_replace_no_value_at_the_broker
 async def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it():
     async with running() as gateway:
         gateway.publish("both/lamp", b"on", retained=True)
-        gateway.outward.update_role(Claim("active", connected=True, behind_ms=10**9))
+        gateway.outward.update_role(GatewayAnnouncement("active", connected=True, behind_ms=10**9))
         await gateway.work()
         assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
         other = GatewayProgress({})
         other.on_sent([gateway.plain.peek(needs_witnesses=False)[0].entry], has_keep=False)
-        gateway.progress.on_claim("b", other.ranges(), gateway.log.entries.end)
+        gateway.progress.on_announcement("b", other.ranges(), gateway.log.entries.end)
         gateway.progress.on_filters("b", OUT, differ=False)
         await gateway.work()
         assert not gateway.outward.has_newer("both/lamp")
@@ -272,10 +272,13 @@ async def test_messages_of_a_damaged_block_are_named_and_do_not_wait_for_ever(da
     ],
     ids=["negative", "long name", "half a range", "no filter"],
 )
-def test_absurd_claim_is_counted(fields):
-    claims = GatewayElection("a", 0)
-    assert claims.on_claim("b", b'{"state":"active","connected":true,%s}' % fields, 0) is None
-    assert claims.invalid == 1
+def test_absurd_announcement_is_counted(fields):
+    announcements = GatewayElection("a", 0)
+    assert (
+        announcements.on_announcement("b", b'{"state":"active","connected":true,%s}' % fields, 0)
+        is None
+    )
+    assert announcements.invalid == 1
 
 
 async def test_broker_that_is_away_slows_nobody_when_messages_are_dropped():
@@ -304,7 +307,7 @@ async def test_retained_value_is_sent_once_while_the_log_takes_nothing(monkeypat
 async def test_reported_messages_without_a_position_are_left_out_behind_a_new_one(monkeypatch):
     async with running() as gateway:
         await gateway.work()
-        gateway.progress.on_claim("b", {"x 1 17": [(2, 31)]}, gateway.log.entries.end)
+        gateway.progress.on_announcement("b", {"x 1 17": [(2, 31)]}, gateway.log.entries.end)
         gateway.progress.on_filters("b", OUT, differ=False)
         gateway.publish("plain/x", b"new")
         monkeypatch.setattr(entries, "MEMORY_BYTES_MAX", 0)

@@ -14,7 +14,7 @@ from flockmq_broker.bridge.client import mqtt_client
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt
 from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion
-from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.election import announcements
 from flockmq_broker.bridge.filters import Filter
 from flockmq_broker.bridge.outbound import sender as outward
 from flockmq_broker.bridge.retained import sync as retained_sync
@@ -74,8 +74,8 @@ def for_paho(expiry_s):
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
-    monkeypatch.setattr(bridge_claims, "LISTEN_MS", 100)
-    monkeypatch.setattr(bridge_claims, "SETTLE_MS", 50)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 100)
+    monkeypatch.setattr(announcements, "SETTLE_MS", 50)
     monkeypatch.setattr(mqtt_client, "BACKOFF_S_MAX", 0.2)
     monkeypatch.setattr(retained_sync, "TOPICS_S", 0.1)
     monkeypatch.setattr(retained_sync, "ALL_S", 0.0)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_broker.bridge.election.claims import Claim
+from flockmq_broker.bridge.election.announcements import GatewayAnnouncement
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.outbound import pace
 from flockmq_broker.bridge.outbound import sender as bridge_outward
@@ -173,11 +173,11 @@ def test_standby_device_sends_the_latest_changes_when_it_takes_over(monkeypatch)
     monkeypatch.setattr("time.monotonic", lambda: now_s[0])
     values = {"old": b"1", "new": b"1"}
     outward = outward_of(values)
-    outward.update_role(Claim("active", connected=True))
+    outward.update_role(GatewayAnnouncement("active", connected=True))
     outward.on_delivered([delivered("old", b"1")])
     now_s[0] += RECENT_S
     outward.on_delivered([delivered("new", b"1")])
-    outward.update_role(Claim("active", connected=True))
+    outward.update_role(GatewayAnnouncement("active", connected=True))
     outward.update_role(None)
     broker = Broker()
     outward.open(broker)

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from flockmq_broker.bridge.echo import ECHO_MS, ECHOES_MAX, EchoFilter
-from flockmq_broker.bridge.election.claims import (
-    CLAIM_MS,
+from flockmq_broker.bridge.election.announcements import (
+    ANNOUNCEMENT_MS,
     LISTEN_MS,
     MS,
     RETURN_MS,
@@ -30,11 +30,11 @@ TICK_MS = 100
 
 
 class Attached:
-    """Devices attached to one broker, on virtual time. Claims reach the devices in the same one of `parts`."""
+    """Devices attached to one broker, on virtual time. Announcements reach the devices in the same one of `parts`."""
 
     def __init__(self, *names):
         self.now_ms = 0
-        self.claims = {name: GatewayElection(name, 0) for name in names}
+        self.elections = {name: GatewayElection(name, 0) for name in names}
         self.connected = dict.fromkeys(names, True)
         self.alive = set(names)
         self.parts = [set(names)]
@@ -46,21 +46,21 @@ class Attached:
         for part in self.parts:
             if sender in part:
                 for name in part & self.alive:
-                    self.claims[name].on_claim(sender, payload, self.now_ms * MS)
+                    self.elections[name].on_announcement(sender, payload, self.now_ms * MS)
 
     def run(self, ms):
         for _ in range(ms // TICK_MS):
             self.now_ms += TICK_MS
             for name in sorted(self.alive):
-                claims, connected = self.claims[name], self.connected[name]
-                claims.update(self.now_ms * MS, connected=connected)
-                if claims.is_due(self.now_ms * MS):
-                    self.publish(name, claims.claim(connected=connected))
+                election, connected = self.elections[name], self.connected[name]
+                election.update(self.now_ms * MS, connected=connected)
+                if election.is_due(self.now_ms * MS):
+                    self.publish(name, election.announcement(connected=connected))
             self.history.append(self.active())
         return self.active()
 
     def active(self):
-        return {name for name in self.alive if self.claims[name].active}
+        return {name for name in self.alive if self.elections[name].active}
 
 
 def test_no_device_is_active_before_it_has_listened():
@@ -101,18 +101,18 @@ def test_another_device_takes_over_if_the_last_one_stays_disconnected():
     assert fleet.run(RETURN_MS + SETTLE_MS + 2 * TICK_MS) == {"b"}
 
 
-def test_another_device_takes_over_when_a_claim_expires():
+def test_another_device_takes_over_when_an_announcement_expires():
     fleet = Attached("a", "b")
     fleet.run(6_000)
     fleet.alive.remove("a")
-    assert fleet.run(CLAIM_MS - 1_500) == set()
+    assert fleet.run(ANNOUNCEMENT_MS - 1_500) == set()
     assert fleet.run(1_500 + SETTLE_MS + 2 * TICK_MS) == {"b"}
 
 
 def test_another_device_takes_over_at_once_when_the_active_one_resigns():
     fleet = Attached("a", "b")
     fleet.run(6_000)
-    fleet.publish("a", fleet.claims["a"].resign())
+    fleet.publish("a", fleet.elections["a"].resign())
     fleet.alive.remove("a")
     assert fleet.run(SETTLE_MS + 2 * TICK_MS) == {"b"}
 
@@ -134,14 +134,14 @@ def test_device_that_stands_by_alone_is_silent_until_it_is_needed():
     assert fleet.published["b"] == before["b"]
     assert fleet.published["a"] > before["a"] + 30
     fleet.alive.remove("a")
-    assert fleet.run(CLAIM_MS + SETTLE_MS + 2 * TICK_MS) == {"b"}
+    assert fleet.run(ANNOUNCEMENT_MS + SETTLE_MS + 2 * TICK_MS) == {"b"}
 
 
 def test_devices_that_stand_by_together_agree_on_the_next_one():
     fleet = Attached("a", "b")
     fleet.run(60_000)
     fleet.alive.add("c")
-    fleet.claims["c"], fleet.connected["c"] = GatewayElection("c", fleet.now_ms * MS), True
+    fleet.elections["c"], fleet.connected["c"] = GatewayElection("c", fleet.now_ms * MS), True
     fleet.published["c"] = 0
     fleet.parts[0].add("c")
     fleet.run(60_000)
@@ -169,7 +169,7 @@ def test_one_connected_device_is_active_after_random_faults(seed):
             case 3:
                 name = chance.choice(names)
                 fleet.alive ^= {name}
-                fleet.claims[name] = GatewayElection(name, fleet.now_ms * MS)
+                fleet.elections[name] = GatewayElection(name, fleet.now_ms * MS)
         fleet.run(chance.choice([200, 1_000, 5_000]))
     fleet.parts = [set(names)]
     fleet.alive.add("c")
@@ -179,12 +179,12 @@ def test_one_connected_device_is_active_after_random_faults(seed):
     assert fleet.connected[fleet.active().pop()]
 
 
-def test_invalid_claims_are_counted():
-    claims = GatewayElection("a", 0)
+def test_invalid_announcements_are_counted():
+    election = GatewayElection("a", 0)
     for payload in (b"", b"{}", b'{"state":"king","connected":true}', b"[" * 5_000, b"\xff"):
-        claims.on_claim("b", payload, 1)
-    assert claims.invalid == 5
-    assert claims.others(1) == {}
+        election.on_announcement("b", payload, 1)
+    assert election.invalid == 5
+    assert election.others(1) == {}
 
 
 def parsed(data):

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.base.runtime.read_delay import ReadDelay
-from flockmq_broker.bridge.election.claims import Claim
+from flockmq_broker.bridge.election.announcements import GatewayAnnouncement
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.inbound import receiver as bridge_inward
 from flockmq_broker.bridge.inbound.receiver import InwardForwarder
@@ -157,13 +157,13 @@ def test_expired_value_is_deleted_at_an_older_broker_only_if_that_still_has_it(m
     )
     outward.on_delivered([value("old", b"2", 2, expiry_s=9, rebuild=True)])
     outward.on_delivered([value("old", b"1", 1, rebuild=True)])  # history in another order
-    outward.update_role(Claim("active", connected=True))
+    outward.update_role(GatewayAnnouncement("active", connected=True))
     for topic in ("sent", "changed", "replaced"):
         outward.on_delivered([value(topic, b"1", 3, expiry_s=9)])
     outward.on_delivered([value("replaced", b"2", 4)])
     now_ns[0] += 12 * 10**9
     # The active device may have stopped before it deleted them.
-    outward.update_role(Claim("active", connected=True))
+    outward.update_role(GatewayAnnouncement("active", connected=True))
     outward._recent_s.clear()
     outward.update_role(None)
     assert outward.unsent_topics() == ["changed", "old", "sent"]

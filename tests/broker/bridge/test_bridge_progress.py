@@ -22,7 +22,7 @@ class Gateway:
 
     def __init__(self, name):
         self.name, self.progress, self.runs = name, GatewayProgress({}), RunTracker(name, lambda: 1)
-        self.progress.on_claim("someone", {}, 1)
+        self.progress.on_announcement("someone", {}, 1)
         self.entries = []
 
     def get(self, *numbers, qos=1, incarnation=1, ahead_ms=0, retained=False, in_bundle=1):
@@ -44,7 +44,7 @@ class Gateway:
 
     def hear(self, other):
         ranges = other.progress.next_report(everything=True)
-        self.progress.on_claim(other.name, ranges, len(self.entries) + 1)
+        self.progress.on_announcement(other.name, ranges, len(self.entries) + 1)
         self.progress.on_filters(other.name, (), differ=False)
         return ranges
 
@@ -95,7 +95,7 @@ def test_own_large_message_that_is_not_joined_is_left_to_the_other_gateway():
         (Filter("(/#/+[\0", -1, keep_s=-1), [1]),
     ],
 )
-def test_claim_counts_only_for_what_its_gateway_logs_in_that_backlog(pair, theirs, unsent):
+def test_announcement_counts_only_for_what_its_gateway_logs_in_that_backlog(pair, theirs, unsent):
     active, standby = pair
     for gateway in pair:
         gateway.get(1)
@@ -116,13 +116,13 @@ def test_nothing_is_repeated_if_only_one_gateway_has_keep(pair, active_keeps):
     assert standby.progress.skip_reported(iter(standby.entries), has_keep=not active_keeps) == 2
 
 
-def test_claim_counts_only_once_the_filters_of_its_gateway_are_known(pair):
+def test_announcement_counts_only_once_the_filters_of_its_gateway_are_known(pair):
     """A gateway that has just started may hear the active one before that hears it, and so names its filters."""
     active, standby = pair
     for gateway in pair:
         gateway.get(1)
     active.send()
-    standby.progress.on_claim("a", active.progress.next_report(everything=False), 2)
+    standby.progress.on_announcement("a", active.progress.next_report(everything=False), 2)
     assert standby.unsent() == [1]
     standby.progress.on_filters("a", (), differ=False)
     assert standby.unsent() == []
@@ -184,11 +184,11 @@ def test_value_with_a_stamp_from_the_future_covers_no_later_one(pair):
     assert standby.unsent() == [3]
 
 
-def test_false_claim_takes_nothing_from_the_future_and_is_named_with_what_it_takes(pair):
+def test_false_announcement_takes_nothing_from_the_future_and_is_named_with_what_it_takes(pair):
     gateway, honest = pair
     gateway.get(1, 2)
     stream = "x 1 21"
-    gateway.progress.on_claim("liar", {stream: [(0, 2**63)]}, len(gateway.entries) + 1)
+    gateway.progress.on_announcement("liar", {stream: [(0, 2**63)]}, len(gateway.entries) + 1)
     gateway.progress.on_filters("liar", (), differ=False)
     gateway.get(3, 4)
     honest.get(3)
@@ -230,11 +230,11 @@ def test_groups_of_messages_count_like_single_ones(seed):
     for entry in sent:
         singly.on_sent([entry], has_keep=True)
     for active in (together, singly):
-        active.on_claim("b", {}, 1)
+        active.on_announcement("b", {}, 1)
     ranges = together.next_report(everything=True)
     assert ranges == singly.next_report(everything=True) and len(ranges) > 4
 
-    standby.on_claim("a", ranges, 400)
+    standby.on_announcement("a", ranges, 400)
     standby.on_filters("a", (), differ=False)
     is_left = [standby.skip_reported(iter([each]), has_keep=True) for each in entries]
     assert is_left == [each in sent and each.position < 400 for each in entries]
@@ -243,11 +243,11 @@ def test_groups_of_messages_count_like_single_ones(seed):
     assert all(all(is_left[at : at + count]) for at, count in enumerate(counts))
 
 
-def test_claims_take_bounded_memory(monkeypatch):
+def test_announcements_take_bounded_memory(monkeypatch):
     monkeypatch.setattr(sent_clocks, "ALL_RANGES_MAX", 100)
     sent, progress = SentClocks(), GatewayProgress({})
     for number in range(20):
         sent.merge({f"x {number} 1": [(n, n) for n in range(10)]})
-        progress.on_claim(f"device-{number}", {}, 1)
+        progress.on_announcement(f"device-{number}", {}, 1)
     assert [number for number in range(20) if f"x {number} 1" in sent] == [*range(10, 20)]
     assert len(progress._others) == OTHERS_MAX

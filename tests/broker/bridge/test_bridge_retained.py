@@ -13,7 +13,7 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.bridge.client import mqtt_client
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt
-from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.election import announcements
 from flockmq_broker.bridge.filters import Filter
 from flockmq_broker.bridge.inbound.receiver import INCOMING_MAX
 from flockmq_broker.bridge.retained import query as retained_query
@@ -46,8 +46,8 @@ NO_PERSISTENCE = "persistence false\n"
 
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
-    monkeypatch.setattr(bridge_claims, "LISTEN_MS", 100)
-    monkeypatch.setattr(bridge_claims, "SETTLE_MS", 50)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 100)
+    monkeypatch.setattr(announcements, "SETTLE_MS", 50)
     monkeypatch.setattr(mqtt_client, "BACKOFF_S_MAX", 0.2)
     monkeypatch.setattr(retained_sync, "TOPICS_S", 0.1)
     monkeypatch.setattr(retained_sync, "ALL_S", 0.0)

@@ -137,11 +137,11 @@ async def test_messages_that_only_the_failed_gateway_has_are_named_and_enter_at_
 
 @pytest.mark.slow
 async def test_gateway_drains_its_session_if_an_earlier_release_has_taken_over(tmp_path):
-    """Such a standby does not subscribe, and its claims say nothing about its session."""
+    """Such a standby does not subscribe, and its announcements say nothing about its session."""
     async with bridged(tmp_path, QUEUEING) as (broker, site, _):
         standby = await site.start("b")
         earlier = standby._bridges[0]._handover
-        earlier.claim = earlier.stand_by = lambda *_, **__: None
+        earlier.announcement = earlier.stand_by = lambda *_, **__: None
         await site.heal()
         await asyncio.sleep(10)
         received = Listener(standby)

@@ -9,7 +9,7 @@ import pytest
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
-from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.election import announcements
 from flockmq_broker.bridge.outbound.pace import NO_LIMITS, RateLimits
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.broker.node.fleet import Listener, established
@@ -52,7 +52,7 @@ async def test_example_of_a_hub_works(tmp_path):
 @pytest.mark.slow
 @needs_mosquitto
 async def test_example_of_a_bridge_works(tmp_path, monkeypatch):
-    monkeypatch.setattr(bridge_claims, "LISTEN_MS", 300)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 300)
 
     async with foreign("mosquitto", tmp_path) as broker:
         path = tmp_path / "device.toml"

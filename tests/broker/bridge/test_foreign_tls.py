@@ -17,7 +17,7 @@ from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.bridge.client.mqtt_client import connect
 from flockmq_broker.bridge.client.tls import foreign_context
-from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.election import announcements
 from flockmq_broker.mqtt import packets
 from tests.broker.bridge.brokers import free_port, needs_mosquitto
 from tests.broker.bridge.certificates import DAY, Authority
@@ -210,7 +210,7 @@ def test_default_port_depends_on_tls(tmp_path, text, port):
 @pytest.mark.slow
 @needs_mosquitto
 async def test_hub_and_bridge_work_over_tls(plant, tmp_path, monkeypatch):
-    monkeypatch.setattr(bridge_claims, "LISTEN_MS", 100)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 100)
     authority, ports = plant
     certificate, key = authority.issue("devices")
     text = f"""

@@ -15,7 +15,7 @@ from flockmq_agent.contract.messages import CLASSES, decode
 from flockmq_agent.device import Device
 from flockmq_agent.optional.sites.messages import SubscriptionInterest
 from flockmq_agent.world.kinds.registry import read_operation
-from flockmq_broker.bridge.election.claims import Claim
+from flockmq_broker.bridge.election.announcements import GatewayAnnouncement
 from flockmq_broker.node.reservations import TopicReservation
 from flockmq_broker.topics.contract import TABLE, Lifetime, TopicClass
 from tests.project.docs.pages import blocks, section, topic_heading, topic_page
@@ -29,7 +29,11 @@ FOR_DEVICES = {
     *("bridge", "wanted", "certificate", "retired-certificate", "revocation", "fleet-key"),
 }
 """Programs neither write nor read these, so the protocol describes them."""
-OTHER_TYPES = {"bridge": Claim, "commands": TopicReservation, "wanted": SubscriptionInterest}
+OTHER_TYPES = {
+    "bridge": GatewayAnnouncement,
+    "commands": TopicReservation,
+    "wanted": SubscriptionInterest,
+}
 
 
 def _row(row: TopicClass) -> list[str]:

@@ -48,7 +48,7 @@ from flockmq_broker.api.mqtt import (
     packets,
     reconnect_forever,
 )
-from flockmq_broker.api.node import BridgeStatistics, ClaimTopics
+from flockmq_broker.api.node import AnnouncementTopics, BridgeStatistics
 from flockmq_broker.api.runtime import HostLookup, error_text, get_logger, start_task
 from flockmq_broker.api.security import needs_signature, validity_of
 from flockmq_broker.api.topics import classify, delivery_policy, is_publishable
@@ -114,7 +114,7 @@ class BackboneConnection:
         self._random = random
         self._address = at.address
         self._lookup = HostLookup(at.address.host, at.address.port)
-        self._election_topics = ClaimTopics(local_device.site, node.device, at.name)
+        self._election_topics = AnnouncementTopics(local_device.site, node.device, at.name)
         self._gateway = Gateway(
             node.device,
             local_device.site,

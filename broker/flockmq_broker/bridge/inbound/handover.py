@@ -7,7 +7,7 @@ subscribes anew, and holds in memory what it has not seen entering the mesh (`ma
 A gateway gives up its responsibility in one of two ways:
 
 - A standby that held everything at its takeover *relieves* it, once these messages are stored in the mesh. The relief
-  is part of the successor's claims, and names a term, so that it does not apply to a later activation. Further
+  is part of the successor's announcements, and names a term, so that it does not apply to a later activation. Further
   gateways remember it, and pass it on when they are active.
 - Otherwise it *drains* its session while the other gateway is active: what it does not see in the mesh enters late.
 
@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from flockmq_broker.bridge.election.claims import CLAIMS_MAX, SessionClaim
+from flockmq_broker.bridge.election.announcements import GATEWAYS_MAX, SessionAnnouncement
 from flockmq_broker.bridge.inbound.receiver import InwardRole
 from flockmq_broker.mesh.limits import MS
 
@@ -35,18 +35,18 @@ if TYPE_CHECKING:
 
     from flockmq_broker.base.files.stored_value import StoredValue
     from flockmq_broker.bridge.client.mqtt_client import Client
-    from flockmq_broker.bridge.election.claims import Claim
+    from flockmq_broker.bridge.election.announcements import GatewayAnnouncement
     from flockmq_broker.bridge.inbound.receiver import InwardForwarder
     from flockmq_broker.bridge.state_files import Responsibility
 
 CAUGHT_UP_MS: Final = 1_000
 """A gateway has caught up if no message has waited longer than this for the mesh and its disk. An estimate."""
 HANDLED_MS: Final = 2_000
-"""A gateway that has caught up has dealt with what another received this long before its claim: CAUGHT_UP_MS, and as
-much again for the paths from the broker and through the mesh."""
+"""A gateway that has caught up has dealt with what another received this long before its announcement: CAUGHT_UP_MS,
+and as much again for the paths from the broker and through the mesh."""
 HELD_MS: Final = 6_000
-"""A standby holds a message for this long before it trusts such a claim. The margin is large, since an error could lose
-the message."""
+"""A standby holds a message for this long before it trusts such an announcement. The margin is large, since an error
+could lose the message."""
 DRAINED_MS: Final = 5_000
 """A session counts as drained if it has had no message that the mesh lacks for this long. The value is an estimate."""
 DRAINED_LATE_MS: Final = 40_000
@@ -92,17 +92,21 @@ class SessionHandover:
         self._cover: _Cover | None = None
         self._takeover: _Takeover | None = None
 
-    def may_end_session(self, others: Mapping[str, Claim]) -> bool:
-        """Return whether the session has nothing that is needed, and accept a relief from the others' claims."""
-        for device, claim in others.items():
-            if self._is_relieved_by(claim):
+    def may_end_session(self, others: Mapping[str, GatewayAnnouncement]) -> bool:
+        """Return whether the session has nothing that is needed, and accept a relief from the others' announcements."""
+        for device, announcement in others.items():
+            if self._is_relieved_by(announcement):
                 self._leave_to(device)
         return bool(self._file.value.left_to)
 
-    def stand_by(self, client: Client, active: str, claim: Claim, *, omits_own: bool) -> None:
-        """Begin to hold or to drain the messages of a connection, because the gateway `active` claims to be active."""
+    def stand_by(
+        self, client: Client, active: str, announcement: GatewayAnnouncement, *, omits_own: bool
+    ) -> None:
+        """Begin to hold or to drain the messages of a connection, because another gateway is `active`."""
         if not client.session_present:
-            is_awaited = claim.session is not None and claim.session.awaits == self._device
+            is_awaited = (
+                announcement.session is not None and announcement.session.awaits == self._device
+            )
             if is_awaited and not self._file.value.left_to:
                 self._inward.counters["in_gaps_lost"] += 1
             self._leave_to(active)
@@ -139,12 +143,14 @@ class SessionHandover:
                 self._remember_reliefs({takeover.predecessor: takeover.cover.term})
             self._set_takeover(None)
 
-    def on_claim(self, device: str, claim: Claim, client: Client | None, now_ns: int) -> None:
-        """Act on another gateway's claim. `client` is the present connection, closed once its session can end."""
-        session, is_active = claim.session, claim.state == "active"
+    def on_announcement(
+        self, device: str, announcement: GatewayAnnouncement, client: Client | None, now_ns: int
+    ) -> None:
+        """Act on another gateway's announcement. The present connection, `client`, closes once its session can end."""
+        session, is_active = announcement.session, announcement.state == "active"
         if session is not None and session.relieved:
             self._remember_reliefs(session.relieved)
-        is_needed = self._inward.role is InwardRole.ACTIVE or not self._is_relieved_by(claim)
+        is_needed = self._inward.role is InwardRole.ACTIVE or not self._is_relieved_by(announcement)
         if client is not None and not is_needed and not self._file.value.left_to:
             client.close("another gateway has taken over, so this device reconnects as a standby")
             return
@@ -175,12 +181,12 @@ class SessionHandover:
                     "this device has received the rest of its session's messages, and reconnects as a standby"
                 )
 
-    def claim(self, now_ns: int) -> SessionClaim:
+    def announcement(self, now_ns: int) -> SessionAnnouncement:
         """Return what this gateway tells the others. It promises only what a restart would not undo."""
         state, stored, inward = self._file.value, self._file.stored, self._inward
         is_stored = state.term == stored.term and not (state.left_to or stored.left_to)
         is_current = inward.is_live and inward.has_stored(now_ns - CAUGHT_UP_MS * MS)
-        return SessionClaim(
+        return SessionAnnouncement(
             term=state.term,
             is_responsible=not state.left_to,
             has_caught_up=is_stored and is_current,
@@ -201,15 +207,15 @@ class SessionHandover:
         if was_gap != bool(self.awaited):
             self._inward.counters["in_gaps_ended" if was_gap else "in_gaps"] += 1
 
-    def _is_relieved_by(self, claim: Claim) -> bool:
-        relieved = claim.session.relieved if claim.session else {}
+    def _is_relieved_by(self, announcement: GatewayAnnouncement) -> bool:
+        relieved = announcement.session.relieved if announcement.session else {}
         return relieved.get(self._device) == self._file.value.term
 
     def _remember_reliefs(self, reliefs: Mapping[str, int]) -> None:
-        """Keep the reliefs of other gateways until these are heard again. Beyond CLAIMS_MAX, the oldest is dropped."""
+        """Keep the reliefs of other gateways until these return. Beyond GATEWAYS_MAX, the oldest is dropped."""
         all_reliefs = {**self._file.value.relieved, **reliefs}
         others = [(device, term) for device, term in all_reliefs.items() if device != self._device]
-        self._file.value = replace(self._file.value, relieved=dict(others[-CLAIMS_MAX:]))
+        self._file.value = replace(self._file.value, relieved=dict(others[-GATEWAYS_MAX:]))
 
     def _stop_waiting_for(self, device: str, *, keeps_note: bool) -> None:
         """Forget a predecessor that reads its session again, or has ended it. An earlier release may have lost it."""

@@ -73,7 +73,7 @@ QUERIES_MAX: Final = 500
 RUN_MAX: Final = 500
 """After a drained message has waited in vain for its copy, this many more may enter without waiting, as long as the
 stream has not reached the first message of the active gateway. Otherwise only one in-flight window would enter for each
-claim. If the broker has dropped that gateway's messages from the queue, this many may be repeated."""
+announcement. If the broker has dropped that gateway's messages from the queue, this many may be repeated."""
 HASHES_MAX: Final = 20_000
 """Maximum topics whose last retained value is remembered, at 100 bytes each: as many as the mesh retains. Beyond that,
 the least recently changed topic is evicted."""

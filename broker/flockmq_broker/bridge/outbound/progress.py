@@ -1,8 +1,9 @@
 """Progress reports between the gateways of one bridge, so that a message is normally sent by only one of them.
 
-Reports travel in claims (`election/claims.py`). They list the streams that have advanced recently, or all streams while
-another gateway is claiming. A standby gateway claims when it starts, and when it is stuck at a message that nobody has
-reported. A gateway that has never received another's claim reports nothing, so a single gateway costs the mesh nothing.
+Reports travel in announcements (`election/announcements.py`). They list the streams that have advanced recently, or all
+streams while another gateway is announcing. A standby gateway announces itself when it starts, and when it is stuck at
+a message that nobody has reported. A gateway that has never received another's announcement reports nothing, so a
+single gateway costs the mesh nothing.
 
 In doubt, a message is repeated. A range never extends beyond a run (`delivery_log/continuity.py`), so it covers no
 message that its gateway has missed. A gateway reports only what it has sent itself. A report applies only to messages
@@ -61,7 +62,8 @@ class _OtherGateway:
     def __init__(self) -> None:
         self.sent = SentClocks()
         self.has_named_filters = False
-        """A gateway states its filters only while it receives claims, so its first claims may lack them."""
+        """A gateway states its filters only while it receives announcements, so its first announcements may lack
+        them."""
         self.filters: BridgeFilters | None = None
         """The gateway's filters; None unless they differ from this gateway's."""
         self.reported_at: dict[str, int] = {}
@@ -79,8 +81,8 @@ class GatewayProgress:
         self._others: dict[str, _OtherGateway] = {}
         """Only other gateways' reports can make a message superfluous: own progress is known exactly from the log."""
         self._advanced: tuple[dict[str, int], dict[str, int]] = {}, {}
-        """By stream: the first clock sent since the last claim, and likewise for the interval before, since one claim
-        may be lost."""
+        """By stream: the first clock sent since the last announcement, and likewise for the interval before, since one
+        announcement may be lost."""
         self._unreported = 0
         self.reported_to = 0
         """No report covers a message at or after this log position."""
@@ -89,7 +91,7 @@ class GatewayProgress:
 
     @property
     def has_others(self) -> bool:
-        """Whether a claim of another gateway has arrived since the start."""
+        """Whether an announcement of another gateway has arrived since the start."""
         return bool(self._others)
 
     def on_sent(self, entries: list[LogEntry], *, has_keep: bool) -> None:
@@ -115,7 +117,7 @@ class GatewayProgress:
         self._open[stream] = run, first, last
         self._own.add(stream, first, last)
 
-    def on_claim(self, device: str, ranges: ClockRanges, log_end: int) -> None:
+    def on_announcement(self, device: str, ranges: ClockRanges, log_end: int) -> None:
         """Record another gateway's report. `log_end` is the current end of the local log."""
         other = self._others.pop(device) if device in self._others else _OtherGateway()
         self._others[device] = other
@@ -132,7 +134,7 @@ class GatewayProgress:
             }
 
     def on_filters(self, device: str, outward: Iterable[Filter], *, differ: bool) -> None:
-        """Record the `out` filters of the claim that was just passed to `on_claim`."""
+        """Record the `out` filters of the announcement that was just passed to `on_announcement`."""
         other = self._others[device]
         other.has_named_filters = True
         other.filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
@@ -168,11 +170,11 @@ class GatewayProgress:
 
     @property
     def is_due(self) -> bool:
-        """Whether to report before the next regular claim. The margin allows for PUBACKs arriving in groups."""
+        """Whether to report before the next regular announcement. The margin allows for PUBACKs arriving in groups."""
         return self._unreported > UNREPORTED_MAX - IN_FLIGHT_MAX and self.has_others
 
     def next_report(self, *, everything: bool) -> ClockRanges:
-        """Return the ranges for the next claim, and start a new reporting interval."""
+        """Return the ranges for the next announcement, and start a new reporting interval."""
         latest, before = self._advanced
         self._advanced, self._unreported = ({}, latest), 0
         return self._own.ranges(latest | before, everything=everything) if self._others else {}

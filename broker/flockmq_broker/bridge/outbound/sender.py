@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from flockmq_broker.bridge.client.mqtt_client import Client
-    from flockmq_broker.bridge.election.claims import Claim
+    from flockmq_broker.bridge.election.announcements import GatewayAnnouncement
     from flockmq_broker.bridge.filters import BridgeFilters
     from flockmq_broker.bridge.outbound.backlog import Backlog
     from flockmq_broker.bridge.outbound.messages import SendTicket
@@ -82,7 +82,8 @@ UPGRADED_BYTES_MAX: Final = 8 * 1024 * 1024
 """While messages are upgraded, a QoS 0 message is dropped if this much is queued in memory. Both are estimates."""
 SKIPPED_MS: Final = 10_000
 """An unreported message has not reached the active gateway if it is older by this much than all messages that are
-pending there. This is three claim lifetimes, so that a standby gateway has had time to ask. The value is an estimate.
+pending there. This is three announcement lifetimes, so that a standby gateway has had time to ask. The value is an
+estimate.
 """
 EXPIRED_MS: Final = 2_000
 """How long after its expiry a retained value is deleted at the broker. The mesh deletes it within a second."""
@@ -173,8 +174,8 @@ class OutwardForwarder:
         self._stalled_turn = 0
         self._pinging: asyncio.Task[None] | None = None
         """The task that acknowledges messages by pings, if the broker does not support QoS 1."""
-        self._other_active: Claim | None = None
-        """The claim of the other gateway that is active; None if there is none."""
+        self._other_active: GatewayAnnouncement | None = None
+        """The announcement of the other gateway that is active; None if there is none."""
         self._other_active_ms = 0
         """Since when the other gateway has been active, on the monotonic clock."""
         self._pending: dict[str, int] = {}
@@ -286,8 +287,8 @@ class OutwardForwarder:
         else:
             self._defer(packet_id, Refusal.HANG_UP, reason_text(code))
 
-    def update_role(self, active: Claim | None) -> None:
-        """Send messages, or leave them to the gateway with the claim `active`. Called ten times a second."""
+    def update_role(self, active: GatewayAnnouncement | None) -> None:
+        """Send messages, or leave them to the gateway with the announcement `active`. Called ten times a second."""
         other_active = active is not None
         if other_active and not self._other_active:
             self.queue.clear()
@@ -572,7 +573,9 @@ class OutwardForwarder:
             self.send_retained(topic)  # the broker's value is outdated
         return True
 
-    def _is_left_to(self, active: Claim, ticket: SendTicket, backlog: Backlog) -> bool:
+    def _is_left_to(
+        self, active: GatewayAnnouncement, ticket: SendTicket, backlog: Backlog
+    ) -> bool:
         """Return whether this standby must not send a message, although the active gateway has not reported it."""
         entry = ticket.entry
         # Earlier releases do not report progress, so assume that they have sent the message. But they have no `keep`,
@@ -751,7 +754,7 @@ class OutwardForwarder:
             logger.warning(text, size_bytes, message.topic, reason)
 
 
-def _was_missed_by(ticket: SendTicket, active: Claim) -> bool:
+def _was_missed_by(ticket: SendTicket, active: GatewayAnnouncement) -> bool:
     """Return whether the active gateway has missed a message, and so will never report it."""
     if active.behind_ms is None:
         return True

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 RANGES_MAX: Final = 512
-"""Maximum ranges per stream: one for each message of two claims. Beyond that, the narrowest range of the older half is
-evicted."""
+"""Maximum ranges per stream: one for each message of two announcements. Beyond that, the narrowest range of the older
+half is evicted."""
 WIDEST: Final = 8
 """Number of widest ranges per stream that are repeated in every report, and stored. The value is an estimate."""
 STREAMS_MAX: Final = 2_000

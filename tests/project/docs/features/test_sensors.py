@@ -12,7 +12,7 @@ import pytest
 
 from flockmq_agent.core.config.device_config import BrokerConfig, load
 from flockmq_agent.device import Device
-from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.election import announcements
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.project.docs.pages import blocks
 from tests.support.paths import ROOT
@@ -64,7 +64,7 @@ async def test_each_payload_of_the_page_gives_its_reading(tmp_path):
 @pytest.mark.slow
 @needs_mosquitto
 async def test_hourly_counts_cross_the_bridge_and_readings_stay_inside(tmp_path, monkeypatch):
-    monkeypatch.setattr(bridge_claims, "LISTEN_MS", 300)
+    monkeypatch.setattr(announcements, "LISTEN_MS", 300)
     monkeypatch.setattr("flockmq_agent.optional.hourly_counts.part.HOUR_MS", 1_000)
 
     async with foreign("mosquitto", tmp_path) as broker:

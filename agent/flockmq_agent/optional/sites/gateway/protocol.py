@@ -1,7 +1,7 @@
 """The state machine of a gateway between a site and the backbone. This module does no I/O.
 
-One of a site's gateways is active (`flockmq_broker/bridge/election/claims.py`). It subscribes at the backbone, and
-starts exchanging messages once the broker has answered: it publishes the site's summary, exports what remote sites
+One of a site's gateways is active (`flockmq_broker/bridge/election/announcements.py`). It subscribes at the backbone,
+and starts exchanging messages once the broker has answered: it publishes the site's summary, exports what remote sites
 subscribe to (`exporter.py`), and imports what local devices subscribe to (`importer.py`). All state is rebuilt on each
 new connection, so it does not matter what the broker or the previous gateway has lost.
 
@@ -44,7 +44,7 @@ from flockmq_agent.optional.sites.messages import (
     summary_topic,
     wanted_by_topic,
 )
-from flockmq_broker.api.node import CLAIM_MS, MS, GatewayElection
+from flockmq_broker.api.node import ANNOUNCEMENT_MS, MS, GatewayElection
 from flockmq_broker.api.topics import classify, is_id, wanted_topic
 
 if TYPE_CHECKING:
@@ -235,7 +235,7 @@ class Gateway:
 
         The caller must then close the connection, because the messages buffered in it are stale.
         """
-        return now_ns - self._ticked_ns > CLAIM_MS * MS
+        return now_ns - self._ticked_ns > ANNOUNCEMENT_MS * MS
 
     def disconnected(self, now_ns: int) -> None:
         """Handle the end of the connection."""
@@ -252,7 +252,7 @@ class Gateway:
         ):
             # The announcing gateway has just started, or a network partition has ended.
             self._resend_ns = now_ns + JOIN_MS * MS
-        self.election.on_claim(device, payload, now_ns)
+        self.election.on_announcement(device, payload, now_ns)
         self._update_role(now_ns)
 
     def tick(self, now_ns: int) -> None:
@@ -261,7 +261,7 @@ class Gateway:
         self._update_role(now_ns)
         if self.election.is_due(now_ns):
             self._commands.append(
-                PublishAnnouncement(self.election.claim(connected=self._is_connected))
+                PublishAnnouncement(self.election.announcement(connected=self._is_connected))
             )
         if self.conflicting_gateway and (
             now_ns >= self._duplicate_until_ns or self._is_ours(self.conflicting_gateway)
