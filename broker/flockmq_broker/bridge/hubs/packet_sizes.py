@@ -11,15 +11,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from flockmq_broker.bridge.hubs.session import ENVELOPE_BYTES, PARTS_MAX
+from flockmq_broker.bridge.hubs.session import ENVELOPE_BYTES, FRAGMENTS_MAX
 from flockmq_broker.mesh.limits import FRAME_BYTES_MAX
 
 HANG_UPS: Final = 2
 """Disconnections before the packet size is halved. A single disconnection may be a restart."""
 OVERHEAD_BYTES: Final = ENVELOPE_BYTES + 2 + 100
-"""Overhead of a part: the envelope, its index and count, and the packet's header with a topic of two device ids."""
-BODY_BYTES_MIN: Final = FRAME_BYTES_MAX // PARTS_MAX + 1
-"""A frame has at most PARTS_MAX parts."""
+"""Overhead of a fragment: the envelope, its index and count, and the packet's header with a topic of two device ids."""
+BODY_BYTES_MIN: Final = FRAME_BYTES_MAX // FRAGMENTS_MAX + 1
+"""A frame has at most FRAGMENTS_MAX fragments."""
 
 
 class HubSizes:

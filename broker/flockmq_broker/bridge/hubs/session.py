@@ -14,9 +14,9 @@ read them, and it does not report that a peer has failed. So each frame is wrapp
   missing then are lost, and the mesh repairs the loss by digest. A number that was received before is a duplicate and
   is dropped.
 
-A hub may not accept packets as large as a frame. The frame is then split into parts, each in an envelope of its own,
-with its index and the number of parts. Each offer states whether its sender can reassemble parts. For an older device
-that cannot, an oversized frame is dropped and counted.
+A hub may not accept packets as large as a frame. The frame is then split into fragments, each in an envelope of its
+own, with its index and the number of fragments. Each offer states whether its sender can reassemble fragments. For an
+older device that cannot, an oversized frame is dropped and counted.
 
 Keep-alive is the mesh's ping, twice a second. If none arrives for LINK_TIMEOUT_MS, the mesh closes the link, and `Hub`
 closes the session.
@@ -45,11 +45,11 @@ FRAME: Final = 3
 BYE: Final = 4
 ANNOUNCEMENT: Final = 5
 """Announces the sender to all devices at the hub."""
-PART: Final = 6
-"""A part of a frame: u8 index, u8 number of parts, and the bytes."""
-PARTS_MAX: Final = 255
-_JOINS_PARTS: Final = b"\1"
-"""Body of an OFFER or READY whose sender can join parts. Older devices send an empty body, and ignore this one."""
+FRAGMENT: Final = 6
+"""A fragment of a frame: u8 index, u8 number of fragments, and the bytes."""
+FRAGMENTS_MAX: Final = 255
+_JOINS_FRAGMENTS: Final = b"\1"
+"""Body of an OFFER or READY whose sender can join fragments. Older devices send an empty body, and ignore this one."""
 
 _HEAD: Final = struct.Struct(">BBQQQ")
 _TAG_BYTES: Final = 16
@@ -165,16 +165,16 @@ class HubSession:
         self._short_sessions = 0
         """How many sessions in a row ended within LASTING_MS_MIN."""
         self._last_sent = 0
-        """Number of the last frame or part that was sent."""
+        """Number of the last frame or fragment that was sent."""
         self._last_received = 0
         """Number up to which everything was received, or counted as lost."""
         self._held: dict[int, HubEnvelope] = {}
         """Envelopes that wait for an earlier one, by number."""
         self._held_bytes = 0
         self._hold_until_ns: int | None = None
-        self._parts: list[bytes] = []
-        """Parts received so far of the current frame."""
-        self._peer_joins_parts = False
+        self._fragments: list[bytes] = []
+        """Fragments received so far of the current frame."""
+        self._peer_joins_fragments = False
 
     @property
     def is_up(self) -> bool:
@@ -210,7 +210,7 @@ class HubSession:
         if not self.is_up or ids != (self._remote_id, self._local_id):
             self.counters["stale"] += 1
             return SessionOutcome()
-        if envelope.kind in {FRAME, PART}:
+        if envelope.kind in {FRAME, FRAGMENT}:
             return SessionOutcome(frames=self._on_frame(envelope, now_ns))
         if envelope.kind == BYE:
             self._end(now_ns)
@@ -239,11 +239,13 @@ class HubSession:
         for frame in frames:
             if len(frame) <= bytes_max:
                 envelopes.append(self._envelope(FRAME, self._local_id, self._remote_id, frame))
-            elif self._peer_joins_parts:
-                parts = [frame[at : at + bytes_max] for at in range(0, len(frame), bytes_max)]
-                for index, part in enumerate(parts):
-                    body = bytes((index, len(parts))) + part
-                    envelopes.append(self._envelope(PART, self._local_id, self._remote_id, body))
+            elif self._peer_joins_fragments:
+                fragments = [frame[at : at + bytes_max] for at in range(0, len(frame), bytes_max)]
+                for index, fragment in enumerate(fragments):
+                    body = bytes((index, len(fragments))) + fragment
+                    envelopes.append(
+                        self._envelope(FRAGMENT, self._local_id, self._remote_id, body)
+                    )
             else:
                 self.counters["too_large"] += 1
         return envelopes
@@ -263,7 +265,9 @@ class HubSession:
             wait_ms = min(OFFER_MS_MAX, OFFER_MS_MIN << min(self._offers, 8))
             self._next_offer_ns = now_ns + wait_ms * MS
             self._offers += 1
-            return SessionOutcome(send=(self._envelope(OFFER, self._offered_id, 0, _JOINS_PARTS),))
+            return SessionOutcome(
+                send=(self._envelope(OFFER, self._offered_id, 0, _JOINS_FRAGMENTS),)
+            )
         return SessionOutcome()
 
     # Establishing and ending.
@@ -294,19 +298,19 @@ class HubSession:
         if offer.kind == READY or now_ns < self._next_answer_ns:
             return ()
         self._next_answer_ns = now_ns + ANSWER_MS * MS
-        return (self._envelope(kind, local_id, offer.sender_id, _JOINS_PARTS),)
+        return (self._envelope(kind, local_id, offer.sender_id, _JOINS_FRAGMENTS),)
 
     def _establish(self, offer: HubEnvelope, now_ns: int) -> SessionOutcome:
         """Start a session, replacing any other. By naming the offered id, the peer has proved that it is live."""
         was_up = self.is_up
-        self._peer_joins_parts = offer.body.startswith(_JOINS_PARTS)
+        self._peer_joins_fragments = offer.body.startswith(_JOINS_FRAGMENTS)
         self._local_id, self._remote_id = self._offered_id, offer.sender_id
         self._offered_id = self._draw()
         self._established_ns = now_ns
         self._offers = 0
         self._last_sent = self._last_received = 0
         self._clear_received()
-        ready = self._envelope(READY, self._local_id, self._remote_id, _JOINS_PARTS)
+        ready = self._envelope(READY, self._local_id, self._remote_id, _JOINS_FRAGMENTS)
         return SessionOutcome(was_up, up=True, send=(ready,) if offer.kind == OFFER else ())
 
     def _end(self, now_ns: int) -> None:
@@ -319,7 +323,7 @@ class HubSession:
         self._clear_received()
 
     def _envelope(self, kind: int, local_id: int, remote_id: int, body: bytes) -> bytes:
-        if kind in {FRAME, PART}:
+        if kind in {FRAME, FRAGMENT}:
             self._last_sent += 1
         head = _HEAD.pack(VERSION, kind, local_id, remote_id, self._last_sent)
         return _with_tag(self._key, self._device, self.peer, head, body)
@@ -358,24 +362,24 @@ class HubSession:
         return frames
 
     def _join(self, envelope: HubEnvelope) -> tuple[bytes, ...]:
-        """Return the frame that this envelope completes; none if parts are missing."""
+        """Return the frame that this envelope completes; none if fragments are missing."""
         if envelope.kind == FRAME:
             return (envelope.body,)
-        parts = self._parts
-        if len(envelope.body) < 3 or sum(map(len, parts)) > FRAME_BYTES_MAX:
+        fragments = self._fragments
+        if len(envelope.body) < 3 or sum(map(len, fragments)) > FRAME_BYTES_MAX:
             self.counters["refused"] += 1
-            parts.clear()
+            fragments.clear()
             return ()
         index, count = envelope.body[:2]
         if index == 0:
-            parts.clear()
-        if index != len(parts):
+            fragments.clear()
+        if index != len(fragments):
             return ()
-        parts.append(envelope.body[2:])
-        if len(parts) != count:
+        fragments.append(envelope.body[2:])
+        if len(fragments) != count:
             return ()
-        frame = b"".join(parts)
-        parts.clear()
+        frame = b"".join(fragments)
+        fragments.clear()
         return (frame,)
 
     def _skip_missing(self, now_ns: int) -> list[bytes]:
@@ -383,11 +387,11 @@ class HubSession:
         first = min(self._held)
         self.counters["lost"] += first - self._last_received - 1
         self._last_received = first - 1
-        self._parts.clear()  # later parts may belong to another frame
+        self._fragments.clear()  # later fragments may belong to another frame
         return self._release_held(now_ns)
 
     def _clear_received(self) -> None:
         self._held.clear()
-        self._parts.clear()
+        self._fragments.clear()
         self._held_bytes = 0
         self._hold_until_ns = None
