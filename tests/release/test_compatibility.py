@@ -43,7 +43,7 @@ from flockmq_agent.world.values.paths import walk
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.security.authority import certificate_authority
 from flockmq_broker.security.authority.certificate_authority import Authority
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users
@@ -372,7 +372,9 @@ def test_authority_and_identities_of_the_release_still_work(folders):
         authority.revoke("lot-2", MADE_MS)
         revoked = authority.revocation_list(MADE_MS)
     for name, role in (("lot-1", Role.DEVICE), ("desk", Role.OPERATOR)):
-        trust = Trust(folders / f"identity-{name}", lambda: Moment(MADE_MS, synchronised=True))
+        trust = Trust(
+            folders / f"identity-{name}", lambda: WallClockReading(MADE_MS, synchronised=True)
+        )
         assert (trust.identity.name, trust.identity.role) == (name, role)
         assert trust.adopt_revocations(revoked)
 
@@ -390,7 +392,7 @@ def test_backbone_warns_of_a_member_of_the_release_that_has_the_name_of_a_site(
 
 
 def test_program_with_its_own_listener_can_refuse_plain_links(folders):
-    trust = Trust(folders / "identity-lot-1", lambda: Moment(MADE_MS, synchronised=True))
+    trust = Trust(folders / "identity-lot-1", lambda: WallClockReading(MADE_MS, synchronised=True))
     assert "without TLS" in str(trust.refuse_plain_link("192.0.2.1"))
     assert trust.statistics().refused == {"a link without TLS": 1}
 

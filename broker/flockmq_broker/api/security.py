@@ -48,8 +48,8 @@ if TYPE_CHECKING:
         Certificate,
         CertificateStatus,
         InvalidCertificateError,
-        Moment,
         Role,
+        WallClockReading,
     )
     from flockmq_broker.security.identity.pem import read_authority, read_pem
     from flockmq_broker.security.identity.revocations import split_lists
@@ -93,7 +93,7 @@ if TYPE_CHECKING:
         CredentialUpdater,
         pem_in,
         pem_payload,
-        system_moment,
+        read_system_clock,
     )
     from flockmq_broker.services.device_identity import check_device_identity, load_device_identity
 else:

@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from flockmq_broker.security.identity.member import Certificate, Moment
+    from flockmq_broker.security.identity.member import Certificate, WallClockReading
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
     from flockmq_broker.security.signing.strength import TagStrength
 
@@ -125,7 +125,7 @@ class Trust:
         SecretUnusable: Other users may read the key.
     """
 
-    def __init__(self, directory: Path, moment: Callable[[], Moment]) -> None:
+    def __init__(self, directory: Path, moment: Callable[[], WallClockReading]) -> None:
         self._directory = directory
         self.clock = moment
         self.neighbours_ms: Callable[[], int] = lambda: 0
@@ -166,7 +166,7 @@ class Trust:
             self._host_names = dns_names(self._own_pem)
         return self._host_names
 
-    def moment(self) -> Moment:
+    def moment(self) -> WallClockReading:
         """Return the time by which certificates are checked."""
         return certificate_time(self.clock(), self.signed_ms, self.neighbours_ms())
 

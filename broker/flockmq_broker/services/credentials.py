@@ -30,7 +30,7 @@ from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import InvalidCertificateError, Moment
+from flockmq_broker.security.identity.member import InvalidCertificateError, WallClockReading
 from flockmq_broker.topics.contract import TABLE, delivery_policy
 from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic, revocation_topic
 
@@ -87,9 +87,9 @@ def _read(payload: bytes) -> _Payload:
         raise InvalidCertificateError(str(error)) from None
 
 
-def system_moment() -> Moment:
+def read_system_clock() -> WallClockReading:
     """Return the time of the system clock, for programs without a node."""
-    return Moment(wall_ms(), is_synchronised())
+    return WallClockReading(wall_ms(), is_synchronised())
 
 
 class CredentialUpdater:

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import aiomqtt
 import pytest
 
-from flockmq_broker.security.identity.member import Moment
+from flockmq_broker.security.identity.member import WallClockReading
 from tests.broker.bridge.brokers import Cable, foreign, needs_mosquitto
 from tests.broker.bridge.outside_client import outside_client
 from tests.broker.node.fleet import Listener
@@ -25,7 +25,7 @@ CONF = ROOT / "deploy" / "mosquitto" / "mosquitto.conf"
 async def bridged(tmp_path):
     """Start a device, and a Mosquitto with the shipped bridge to it; yields both and the cable between them."""
     fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
-    tls = fleet.tls("j-1-1", lambda: Moment(fleet.now_ms, synchronised=True))
+    tls = fleet.tls("j-1-1", lambda: WallClockReading(fleet.now_ms, synchronised=True))
     identity = fleet.join("mosquitto")
     me = getpass.getuser()  # started by root, Mosquitto would become a user who cannot read the key
     async with (

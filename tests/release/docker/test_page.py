@@ -20,7 +20,7 @@ from flockmq_agent.optional.junctions.city_map import PLAN
 from flockmq_agent.optional.junctions.demo.plan import DEVICES, LINKS, SITE, fleet_plan
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.trust import Trust
 from tests.support.paths import ROOT
 
@@ -114,7 +114,7 @@ def test_missing_identities_are_issued_and_others_kept(tmp_path, made):
     shutil.rmtree(members / DEVICES[1] / "identity")
     second = made()
     assert {name for name in first if second[name] != first[name]} == {DEVICES[1]}
-    clock = Moment(time.time_ns() // 1_000_000, synchronised=True)
+    clock = WallClockReading(time.time_ns() // 1_000_000, synchronised=True)
     for name in second:
         found = Trust(members / name / "identity", lambda: clock).identity
         assert found == ("city", name, "operator" if name == "operator" else "device")

@@ -13,7 +13,7 @@ import msgspec
 from flockmq_broker.base.errors import AuthorityUnusable
 from flockmq_broker.base.runtime.wall_clock import is_synchronised
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS, is_due
-from flockmq_broker.security.identity.member import RESERVED_SITE_NAMES, Moment, Role
+from flockmq_broker.security.identity.member import RESERVED_SITE_NAMES, Role, WallClockReading
 from flockmq_broker.security.signing.fleet_key import FleetKey  # noqa: TC001 - msgspec reads the annotations
 from flockmq_broker.topics.topic_names import is_id
 
@@ -137,7 +137,9 @@ def check_clock(directory: Path, book: AuthorityRecord, now_ms: int) -> None:
     changed_ms = book.changed_ms or max((key.from_ms for key in book.keys), default=now_ms)
     elapsed_ms = now_ms - changed_ms
     if elapsed_ms < -BEHIND_MS or (elapsed_ms > PAUSE_DAYS * DAY_MS and not is_synchronised()):
-        shown, changed = (Moment(each_ms, synchronised=False) for each_ms in (now_ms, changed_ms))
+        shown, changed = (
+            WallClockReading(each_ms, synchronised=False) for each_ms in (now_ms, changed_ms)
+        )
         raise AuthorityUnusable(
             f"the clock shows {shown}, but the authority in {directory} was last changed on {changed}; set the clock "
             f"of this machine, or run `flockmq fleet confirm-clock --directory {quote(str(directory))}` if it is right"

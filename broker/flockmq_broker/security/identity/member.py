@@ -106,7 +106,7 @@ class Holder(NamedTuple):
     certificate: Certificate
 
 
-class Moment(NamedTuple):
+class WallClockReading(NamedTuple):
     """A wall-clock time, and whether it can be trusted."""
 
     now_ms: int
@@ -180,7 +180,7 @@ def read_certificate(fields: Mapping[str, Any] | None) -> Certificate:
     return Certificate(Identity(fleet, name, role), serial, not_before, not_after, site)
 
 
-def certificate_time(own: Moment, signed_ms: int, neighbours_ms: int) -> Moment:
+def certificate_time(own: WallClockReading, signed_ms: int, neighbours_ms: int) -> WallClockReading:
     """Return the time against which certificates are checked.
 
     The authority never signs a future date. So if this device's clock is behind the newest signed date, it is wrong,
@@ -197,11 +197,11 @@ def certificate_time(own: Moment, signed_ms: int, neighbours_ms: int) -> Moment:
         return own
     now_ms = neighbours_ms if is_behind else own.now_ms
     latest_ms = signed_ms + GRACE_DAYS * DAY_MS
-    return Moment(max(signed_ms, min(now_ms, latest_ms)), synchronised=False)
+    return WallClockReading(max(signed_ms, min(now_ms, latest_ms)), synchronised=False)
 
 
 def certificate_status(
-    certificate: Certificate, revoked: Collection[int], moment: Moment
+    certificate: Certificate, revoked: Collection[int], moment: WallClockReading
 ) -> CertificateStatus:
     """Return whether a certificate is valid at a moment.
 

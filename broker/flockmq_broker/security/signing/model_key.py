@@ -32,7 +32,7 @@ from flockmq_broker.security.identity.folder import (
     KEY_FILE,
     MODEL_KEY_FILE,
 )
-from flockmq_broker.security.identity.member import InvalidCertificateError, Moment, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role, WallClockReading
 from flockmq_broker.security.identity.pem import CERTIFICATE, read_authority, read_pem
 from flockmq_broker.security.signing.model_envelope import (
     KEYS_MAX,
@@ -207,6 +207,6 @@ def read_operator(directory: Path, now_ms: int) -> tuple[Certificate, bytes, Key
         raise IdentityUnusable(
             f"the certificate of {name} in {directory} is not valid now; "
             f"`flockmq fleet renew {name} --out {quote(str(directory))}` renews it, unless this machine's clock is "
-            f"wrong: it shows {Moment(now_ms, synchronised=False)}"
+            f"wrong: it shows {WallClockReading(now_ms, synchronised=False)}"
         )
     return certificate, der, key

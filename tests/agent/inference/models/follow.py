@@ -33,7 +33,7 @@ from flockmq_agent.inference.models.rollout.follower import ModelFollower
 from flockmq_agent.inference.models.rollout.follower_context import FleetStatus, FollowerContext
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.signing.model_envelope import write_envelope
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.model_trust import ModelTrust
@@ -197,7 +197,7 @@ class FollowerHarness:
             TOPIC,
             trust,
             self.memory,
-            lambda: Moment(now_ms or time.time_ns() // 1_000_000, synchronised=True),
+            lambda: WallClockReading(now_ms or time.time_ns() // 1_000_000, synchronised=True),
             SOURCE_KINDS,
             unsigned=trust is None,
         )

@@ -24,7 +24,7 @@ from flockmq_agent.inference.models.rollout.acceptance import (
     manifest_digest,
 )
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.signing.model_envelope import ENVELOPE_BYTES_MAX, write_envelope
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.model_trust import ModelTrust
@@ -59,7 +59,7 @@ def device(fleet, tmp_path):
             TOPIC.replace("town", site),
             trust,
             memory,
-            lambda: Moment(it.now_ms, synchronised=True),
+            lambda: WallClockReading(it.now_ms, synchronised=True),
             (Kind.EDGETPU, Kind.TFLITE),
             unsigned=unsigned,
         )

@@ -29,7 +29,7 @@ from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import status_reporter, trial_runner, version_fetcher
 from flockmq_agent.inference.models.rollout.canaries import selection as canary_selection
 from flockmq_agent.inference.models.transfer.partial_file import PartialFile
-from flockmq_broker.security.identity.member import Moment
+from flockmq_broker.security.identity.member import WallClockReading
 from tests.agent.inference.models.follow import (
     DENSE,
     OTHER,
@@ -178,7 +178,7 @@ async def test_manifest_that_only_a_wrong_clock_made_expired_is_checked_again(
 
     def wrong():
         asked.append(1)
-        return Moment(time.time_ns() // 1_000_000 + 700_000, synchronised=False)
+        return WallClockReading(time.time_ns() // 1_000_000 + 700_000, synchronised=False)
 
     async with running_follower(tmp_path, models) as it:
         await begin(it, good(models))

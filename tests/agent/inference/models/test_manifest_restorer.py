@@ -27,7 +27,7 @@ from flockmq_agent.inference.models.rollout.acceptance import (
 )
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import Moment
+from flockmq_broker.security.identity.member import WallClockReading
 from flockmq_broker.security.signing.model_envelope import write_envelope
 from flockmq_broker.server.links.link import Neighbour
 from tests.agent.inference.models.devices import one, running, state
@@ -51,7 +51,7 @@ class Device:
 
     def boot(self):
         memory = ManifestHistory(self._path, lambda _: False)
-        moment = Moment(MADE_MS, synchronised=True)
+        moment = WallClockReading(MADE_MS, synchronised=True)
         kinds = (Kind.TFLITE,)
         self._acceptance = ManifestValidator(
             TOPIC, None, memory, lambda: moment, kinds, unsigned=True

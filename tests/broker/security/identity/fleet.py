@@ -2,7 +2,7 @@
 
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import LIFE_DAYS
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
 from flockmq_broker.security.trust import TlsAt, Trust
 
@@ -41,7 +41,7 @@ class FleetIdentities:
 
     def trust(self, name, clock=None):
         """Return the `Trust` of a member, which is added if it does not exist."""
-        clock = clock or (lambda: Moment(self.now_ms, synchronised=True))
+        clock = clock or (lambda: WallClockReading(self.now_ms, synchronised=True))
         return Trust(self._folder(name), clock)
 
     def seals(self, name, strength):

@@ -27,7 +27,7 @@ from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.optional.sites.gateway.protocol import AdmitSigned, Command
 from flockmq_broker.base.errors import AuthorityUnusable
 from flockmq_broker.security.authority.certificate_authority import Authority
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.identity.revoked import RANDOM_BITS
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.strength import TagStrength
@@ -134,7 +134,7 @@ class Device(SimulatedGateway):
 
     def __init__(self, site: Site, name: str, broker: Backbone, folder: Path, time: _Time) -> None:
         self.time = time
-        self.trust = _Trust(folder, lambda: Moment(time.now_ms, synchronised=True))
+        self.trust = _Trust(folder, lambda: WallClockReading(time.now_ms, synchronised=True))
         self.seals = self.trust.seals(TagStrength.MAC)
         super().__init__(site, name, broker)
         self._node = _Node(self)
@@ -242,7 +242,9 @@ class _RevocationRun:
         any_device = next(iter(self.running.values()), None)
         trust = any_device.trust if any_device else None
         if trust is None:
-            trust = _Trust(self.directory / holder.name, lambda: Moment(0, synchronised=False))
+            trust = _Trust(
+                self.directory / holder.name, lambda: WallClockReading(0, synchronised=False)
+            )
         holder.certificates.append(trust.verify_member(pem))
 
     async def publish(self, via: Device) -> None:

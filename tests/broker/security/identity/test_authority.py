@@ -19,7 +19,7 @@ from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.security.authority.certificate_authority import LISTED_MAX, Authority
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS
-from flockmq_broker.security.identity.member import InvalidCertificateError, Moment, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role, WallClockReading
 from flockmq_broker.security.signing.signers import Signers
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import pem_payload
@@ -221,7 +221,7 @@ def test_authority_outlives_its_members_and_keeps_its_key(fleet):
         issued = issue(authority, "lot-2", later_ms)
         renewed = x509.load_pem_x509_certificate(authority.pem)
         assert renewed.not_valid_after_utc.timestamp() * 1000 > issued.not_after_ms
-    trust = Trust(folder, lambda: Moment(T_MS, synchronised=True))
+    trust = Trust(folder, lambda: WallClockReading(T_MS, synchronised=True))
     assert trust.verify_member(issued.pem.encode()).identity.name == "lot-2"
     assert trust.adopt_authority((fleet.authority / "ca.pem").read_bytes())
     assert not trust.adopt_authority(before)

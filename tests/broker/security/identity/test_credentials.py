@@ -11,7 +11,7 @@ import pytest
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.identity.limits import DAY_MS, LIFE_DAYS
-from flockmq_broker.security.identity.member import Moment
+from flockmq_broker.security.identity.member import WallClockReading
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.credentials import CredentialUpdater, pem_payload
 from flockmq_broker.storage.store.state_store import Store
@@ -36,7 +36,7 @@ class Member:
         store = Store(self.directory / f"{self.name}.state")
         self.node = BrokerNode(self.name, store, port=0, tls=self.tls, seed=1)
         self.credentials = CredentialUpdater(self.node, self.trust, "home")
-        self.trust.clock = lambda: Moment(self.fleet.now_ms, synchronised=True)
+        self.trust.clock = lambda: WallClockReading(self.fleet.now_ms, synchronised=True)
         await self.node.start()
         self.task = asyncio.ensure_future(self.credentials.run())
 
@@ -292,7 +292,7 @@ async def test_neighbours_clocks_count_only_if_the_own_is_behind_the_newest_cert
     a = Member(fleet, "a", tmp_path)
     signed_ms = a.trust.certificate.not_before_ms
     for wall_ms, expected_ms in ((0, signed_ms), (T_MS + DAY_MS, T_MS + DAY_MS)):
-        a.trust.clock = lambda wall_ms=wall_ms: Moment(wall_ms, synchronised=True)
+        a.trust.clock = lambda wall_ms=wall_ms: WallClockReading(wall_ms, synchronised=True)
         assert a.trust.moment() == (expected_ms, wall_ms > 0)
 
     async def story():
@@ -300,7 +300,9 @@ async def test_neighbours_clocks_count_only_if_the_own_is_behind_the_newest_cert
             a.node.clock = lambda: (T_MS + 20 * DAY_MS) << 16
             times = []
             for wall_ms in (0, signed_ms - 1, signed_ms, T_MS + DAY_MS):
-                a.trust.clock = lambda wall_ms=wall_ms: Moment(wall_ms, synchronised=False)
+                a.trust.clock = lambda wall_ms=wall_ms: WallClockReading(
+                    wall_ms, synchronised=False
+                )
                 times.append(a.trust.moment().now_ms)
             return times
 

@@ -28,7 +28,7 @@ from flockmq_broker.security.authority.enrolment import (
     read_code,
 )
 from flockmq_broker.security.identity import certificates
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.trust import Trust
 from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.support.ports import closed_port
@@ -293,7 +293,7 @@ def test_device_joins_with_one_command(here, call):
     assert (config.amqtt.port, config.amqtt.guarded, config.broker.port) == (1883, True, 1884)
     assert (config.device, config.site) == ("lot-3", "town")
     assert config.discovery.seeds == ("192.0.2.7:8883",)
-    clock = Moment(0, synchronised=False)
+    clock = WallClockReading(0, synchronised=False)
     assert Trust(here.directory / "identity", lambda: clock).identity.name == "lot-3"
     assert config.tls.identity == str(here.directory / "identity")
     result = call("enroll", code, "--at", f"127.0.0.1:{port}")

@@ -9,7 +9,7 @@ import pytest
 from flockmq_agent.http.metrics.node_metrics import identity_metrics
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import AUTHORITY_DAYS, DAY_MS
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.credentials import CredentialUpdater
 from tests.broker.node.fleet import Listener, established
@@ -26,7 +26,7 @@ def fleet(tmp_path):
 
 
 def clock_after(days):
-    return lambda: Moment(T_MS + int(days * DAY_MS), synchronised=True)
+    return lambda: WallClockReading(T_MS + int(days * DAY_MS), synchronised=True)
 
 
 @pytest.mark.slow_cases
@@ -66,7 +66,9 @@ def test_short_certificate_is_announced_from_a_tenth_of_its_life_before(fleet):
 def test_device_without_time_synchronisation_warns_by_its_own_clock(fleet):
     """It would go on itself, but others refuse it."""
     fleet.join("a", days=60)
-    (notice,) = fleet.trust("a", lambda: Moment(T_MS + 57 * DAY_MS, synchronised=False)).expiring()
+    (notice,) = fleet.trust(
+        "a", lambda: WallClockReading(T_MS + 57 * DAY_MS, synchronised=False)
+    ).expiring()
     assert "device a expires in 3 days" in notice
 
 
@@ -90,7 +92,7 @@ def test_member_that_stays_connected_is_announced_until_it_is_revoked_or_gone(fl
     for name in ("screen", "chip", "guest"):
         fleet.join(name, Role.DEVICE if name == "chip" else Role.VIEWER, days=60)
     now = [1]
-    own = fleet.trust("a", lambda: Moment(T_MS + int(now[0] * DAY_MS), synchronised=True))
+    own = fleet.trust("a", lambda: WallClockReading(T_MS + int(now[0] * DAY_MS), synchronised=True))
     connected = [fleet.trust(name).certificate for name in ("screen", "chip", "guest")]
     for certificate in connected:
         own.admit_member(certificate, "x")
@@ -144,7 +146,7 @@ async def test_log_names_what_expires_at_once_and_then_once_a_day(
     monkeypatch.setattr("flockmq_broker.services.credentials.CHECK_S", 0.01)
     fleet.join("a", days=60)
     now = [53.99]
-    tls = fleet.tls("a", lambda: Moment(T_MS + int(now[0] * DAY_MS), synchronised=True))
+    tls = fleet.tls("a", lambda: WallClockReading(T_MS + int(now[0] * DAY_MS), synchronised=True))
 
     def said():
         return caplog.text.count("a: the certificate of device a expires")

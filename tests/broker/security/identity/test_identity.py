@@ -10,8 +10,8 @@ from flockmq_broker.security.identity.member import (
     CertificateStatus,
     Identity,
     InvalidCertificateError,
-    Moment,
     Role,
+    WallClockReading,
     certificate_status,
     certificate_time,
     read_certificate,
@@ -27,7 +27,9 @@ def certificate(role=Role.DEVICE):
 
 
 def standing(now_ms, *, role=Role.DEVICE, synchronised=True, revoked=()):
-    return certificate_status(certificate(role), frozenset(revoked), Moment(now_ms, synchronised))
+    return certificate_status(
+        certificate(role), frozenset(revoked), WallClockReading(now_ms, synchronised)
+    )
 
 
 @pytest.mark.parametrize(
@@ -77,7 +79,7 @@ any_time = st.integers(FROM_MS - 10 * DAY_MS, LAST_MS + 10 * DAY_MS)
 def test_wrong_clock_of_a_neighbour_changes_no_decision_of_a_device_with_the_right_time(
     now_ms, signed_ago_ms, wrong_ms, synchronised, role
 ):
-    own = Moment(now_ms, synchronised)
+    own = WallClockReading(now_ms, synchronised)
     known = certificate_time(own, now_ms - signed_ago_ms, now_ms + wrong_ms)
     assert certificate_status(certificate(role), (), known) is certificate_status(
         certificate(role), (), own
@@ -89,10 +91,10 @@ def test_wrong_clock_of_a_neighbour_changes_no_decision_of_a_device_with_the_rig
 def test_certificate_that_expired_before_a_date_of_the_authority_is_refused_whatever_clocks_show(
     signed_ms, own_wrong_ms, wrong_ms, synchronised, role
 ):
-    own = Moment(signed_ms + own_wrong_ms, synchronised)
+    own = WallClockReading(signed_ms + own_wrong_ms, synchronised)
     known = certificate_time(own, signed_ms, signed_ms + wrong_ms)
     if (
-        certificate_status(certificate(role), (), Moment(signed_ms, synchronised=False))
+        certificate_status(certificate(role), (), WallClockReading(signed_ms, synchronised=False))
         is CertificateStatus.EXPIRED
     ):
         assert certificate_status(certificate(role), (), known) is CertificateStatus.EXPIRED

@@ -11,7 +11,7 @@ from flockmq_broker.mesh.wire.tags import UntrustedCertificateError
 from flockmq_broker.security.authority import certificate_authority as authority_module
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import InvalidCertificateError, Moment, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role, WallClockReading
 from flockmq_broker.security.signing.signers import Signers
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import CredentialUpdater, pem_payload
@@ -56,7 +56,7 @@ def test_site_cannot_have_the_name_of_a_device_without_a_site(fleet):
 
 
 def trust(folder):
-    return Trust(folder, lambda: Moment(T_MS, synchronised=True))
+    return Trust(folder, lambda: WallClockReading(T_MS, synchronised=True))
 
 
 def fields_of(folder):

@@ -13,7 +13,7 @@ from flockmq_agent.device import Device
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS
-from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.identity.member import Role, WallClockReading
 from flockmq_broker.security.identity.tls import serve_tls_1_2
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.discovery.introduction import IntroductionError, identify_device
@@ -45,7 +45,7 @@ def fleet(tmp_path):
 
 
 def clock_at(now_ms, *, synchronised=True):
-    return lambda: Moment(now_ms, synchronised)
+    return lambda: WallClockReading(now_ms, synchronised)
 
 
 @pytest.mark.slow

@@ -44,7 +44,13 @@ from flockmq_broker.api.errors import (
 )
 from flockmq_broker.api.mqtt import foreign_context
 from flockmq_broker.api.node import needs_ipv6, own_addresses
-from flockmq_broker.api.security import DAY_MS, CertificateStatus, Trust, read_users, system_moment
+from flockmq_broker.api.security import (
+    DAY_MS,
+    CertificateStatus,
+    Trust,
+    read_system_clock,
+    read_users,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -182,7 +188,7 @@ def _check_offloading(together: OffloadingStatus) -> Iterator[Finding]:
 
 def _check_identity(device: str, folder: Path) -> Finding:
     try:
-        identity = Trust(folder, system_moment).statistics()
+        identity = Trust(folder, read_system_clock).statistics()
     except (IdentityUnusable, SecretUnusable) as error:
         return Finding("missing", f"identity: {error}")
     what = (
@@ -207,7 +213,7 @@ def _check_operator(folder: Path, device_folder: Path) -> Finding:
     """Check the operator identity that the web page uses to roll back models. The device also runs without it."""
     advice = "until this is fixed, the device's page cannot roll models back"
     try:
-        trust = Trust(device_folder, system_moment)
+        trust = Trust(device_folder, read_system_clock)
         certificate = OperatorIdentity(folder, device_folder, trust).check()
     except (IdentityUnusable, SecretUnusable) as error:
         return Finding("warn", f"operator in [http]: {error}", advice)

@@ -45,15 +45,15 @@ from flockmq_broker.api.security import (
     Authority,
     InvalidCertificateError,
     IssuedCertificate,
-    Moment,
     Role,
     Trust,
+    WallClockReading,
     expires_soon,
     hide_from_git,
     is_due,
     pem_in,
     pem_payload,
-    system_moment,
+    read_system_clock,
     write_identity,
 )
 from flockmq_broker.api.topics import certificate_topic, fleet_key_topic, revocation_topic
@@ -98,7 +98,7 @@ def confirm_clock(directory: Path) -> None:
     with Authority.at(directory, now_ms, confirmed=True) as authority:
         authority.save(now_ms)
     print_line(
-        f"this machine's time, {Moment(now_ms, synchronised=False)}, is accepted from now on"
+        f"this machine's time, {WallClockReading(now_ms, synchronised=False)}, is accepted from now on"
     )
 
 
@@ -107,7 +107,7 @@ def warn_if_clock_unsynchronised() -> None:
 
     Devices rely on this date. In a network without time synchronisation, only a person can check it.
     """
-    now = system_moment()
+    now = read_system_clock()
     if not now.synchronised:
         print_line(f"the date {now} comes from an unsynchronised clock: check that it is right")
 
@@ -238,7 +238,7 @@ def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, d
     if names:
         name = names[0]
     else:
-        own = Trust(out, system_moment).certificate
+        own = Trust(out, read_system_clock).certificate
         if not is_due(own.not_after_ms - now_ms, own.not_after_ms - own.not_before_ms):
             print_line("no renewal is due")
             return
@@ -371,7 +371,7 @@ async def _as_operator(
             write_identity(
                 folder, authority.pem, *authority.operator_credentials(now_ms, OPERATOR_LIFE)
             )
-        trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
+        trust = Trust(folder, lambda: WallClockReading(now_ms, synchronised=True))
         trust.adopt_revocations(revocations)
         try:
             identified = await identify_device_of_any_site(HostLookup(host, port), trust)

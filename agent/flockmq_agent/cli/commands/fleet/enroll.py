@@ -34,8 +34,8 @@ from flockmq_broker.api.security import (
     LINE_BYTES_MAX,
     EnrolmentAnswer,
     EnrolmentRequest,
-    Moment,
     Trust,
+    WallClockReading,
     certificates,
     fingerprint,
     proof,
@@ -171,7 +171,7 @@ def store_answer(
     with temporary_folder() as folder:
         write_identity(folder, authority, certificate, key)
         try:
-            own = Trust(folder, lambda: Moment(0, synchronised=False)).identity
+            own = Trust(folder, lambda: WallClockReading(0, synchronised=False)).identity
         except IdentityUnusable as error:
             raise EnrolmentFailed(f"the authority sent an unusable identity: {error}") from None
     is_device = own.role == "device"

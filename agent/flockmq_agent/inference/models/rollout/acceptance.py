@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.history import ManifestHistory
     from flockmq_agent.core.signed_documents.selection import Document
-    from flockmq_broker.api.security import ModelTrust, Moment
+    from flockmq_broker.api.security import ModelTrust, WallClockReading
 
 KINDS: Final = (Kind.TFLITE, Kind.ONNX)
 """For programs of release 0.9.0: the kinds that run on any CPU, in order of preference."""
@@ -145,7 +145,7 @@ class ManifestValidator:
         topic: str,
         trust: ModelTrust | None,
         history: ManifestHistory,
-        moment: Callable[[], Moment],
+        moment: Callable[[], WallClockReading],
         kinds: tuple[Kind, ...],
         *,
         unsigned: bool,

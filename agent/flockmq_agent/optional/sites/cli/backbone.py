@@ -43,9 +43,9 @@ from flockmq_broker.api.security import (
     DAY_MS,
     LIFE_DAYS,
     Authority,
-    Moment,
     Role,
     Trust,
+    WallClockReading,
     common_name,
     hide_from_git,
     write_identity,
@@ -268,7 +268,7 @@ async def _publish(directory: Path, host: str, port: int, published: BackbonePub
             write_identity(
                 folder, authority.pem, *authority.operator_credentials(now_ms, OPERATOR_LIFE)
             )
-        trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
+        trust = Trust(folder, lambda: WallClockReading(now_ms, synchronised=True))
         async with connect(Target(host, port, BackboneTls(trust, host))) as client:
             markers = await retained_at_backbone(client, PUBLISHED_MARKER_TOPIC)
             await catch_up(directory, partial(retained_at_backbone, client), "+", now_ms)
