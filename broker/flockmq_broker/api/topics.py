@@ -15,11 +15,11 @@ if TYPE_CHECKING:
         RESULT_MS,
         TABLE,
         TTL_MS_MAX,
-        Placement,
+        DeliveryPolicy,
         Priority,
         classify,
+        delivery_policy,
         parse,
-        place,
     )
     from flockmq_broker.topics.delivered import Delivered
     from flockmq_broker.topics.device_records import has_records

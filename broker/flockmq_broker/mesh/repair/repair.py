@@ -66,7 +66,7 @@ class GapRepair:
         "_gaps",
         "_peers",
         "_streams",
-        "found",
+        "gaps_from_digests",
         "wants",
     )
 

@@ -44,7 +44,7 @@ PIECES_MAX: Final = 1 - (-LARGE_MESSAGE_BYTES_MAX // PIECE_BYTES)
 class Piece(NamedTuple):
     """One fragment of a message that is too large for a bundle."""
 
-    delivery_policy: int
+    number: int
     """The piece's index, from 0. Piece 0 holds the message without its payload."""
     total: int
     data: memoryview
@@ -102,18 +102,18 @@ def pieces_of(message: Message) -> int:
     return 1 - (-len(message.payload) // PIECE_BYTES)
 
 
-def cut_piece(message: Message, delivery_policy: int) -> bytes:
+def cut_piece(message: Message, number: int) -> bytes:
     """Return the payload of one piece: index 0 holds the message's other fields, later ones slices of its payload."""
-    head = _HEAD.pack(delivery_policy, pieces_of(message))
-    if not delivery_policy:
+    head = _HEAD.pack(number, pieces_of(message))
+    if not number:
         return head + _encode(msgspec.structs.replace(message, payload=b""))
-    end = delivery_policy * PIECE_BYTES
+    end = number * PIECE_BYTES
     return b"".join([head, memoryview(message.payload)[end - PIECE_BYTES : end]])
 
 
 def cut(message: Message) -> list[bytes]:
     """Return the payloads of all pieces of a message."""
-    return [cut_piece(message, delivery_policy) for delivery_policy in range(pieces_of(message))]
+    return [cut_piece(message, number) for number in range(pieces_of(message))]
 
 
 def read_piece(payload: bytes | memoryview) -> Piece:
@@ -124,10 +124,10 @@ def read_piece(payload: bytes | memoryview) -> Piece:
     """
     if len(payload) <= _HEAD.size:
         raise InvalidBundleError("piece without content")
-    delivery_policy, total = _HEAD.unpack_from(payload)
-    if not delivery_policy < total <= PIECES_MAX:
+    number, total = _HEAD.unpack_from(payload)
+    if not number < total <= PIECES_MAX:
         raise InvalidBundleError("piece with an invalid place or total")
-    return Piece(delivery_policy, total, memoryview(payload)[_HEAD.size :])
+    return Piece(number, total, memoryview(payload)[_HEAD.size :])
 
 
 def read_pieces(bundles: Sequence[tuple[bytes, bytes]]) -> list[Piece]:
@@ -147,9 +147,7 @@ def join(pieces: Sequence[Piece]) -> Message:
         InvalidBundleError: They are not all pieces of one message, or it is invalid.
     """
     total = len(pieces)
-    if [(delivery_policy, of) for delivery_policy, of, _ in pieces] != [
-        (delivery_policy, total) for delivery_policy in range(total)
-    ]:
+    if [(number, of) for number, of, _ in pieces] != [(number, total) for number in range(total)]:
         raise InvalidBundleError("pieces of different messages")
     payload = b"".join([piece.data for piece in pieces[1:]])
     if not MESSAGE_BYTES_MAX < len(payload) <= LARGE_MESSAGE_BYTES_MAX:
