@@ -102,19 +102,23 @@ class NodeProblems:
 
     def retained_statistics(self, values: RetainedMap) -> RetainedStatistics:
         """Return how full the retained map is, and what did not fit."""
-        shares, crowd = values.quota_usage(), ""
+        shares, dominant_prefix = values.quota_usage(), ""
         programs = shares[PROGRAMS]
         if programs.topics * 10 > programs.topics_max * 9 or (
             programs.size_bytes * 10 > programs.bytes_max * 9
         ):
             sample = islice(values.items(), 0, None, SAMPLED)
-            crowd = describe_common_prefix(
+            dominant_prefix = describe_common_prefix(
                 topic
                 for topic, value in sample
                 if value.payload and quota_group_of(topic) == PROGRAMS
             )
         return RetainedStatistics(
-            shares, self.not_retained_count, self.last_not_retained, values.discarded, crowd
+            shares,
+            self.not_retained_count,
+            self.last_not_retained,
+            values.discarded,
+            dominant_prefix,
         )
 
     def report_gap(self, gap: Gap) -> None:

@@ -168,7 +168,7 @@ class DocumentValidator:
         self._trust = trust
         if trust is not None:
             for operator, seen in history.keys.items():
-                trust.recall_key(operator, seen.number, seen.key, seen.serial)
+                trust.restore_key(operator, seen.number, seen.key, seen.serial)
 
     def was_accepted(
         self, name: str, document: Document, gives_way: Callable[[str], bool] = lambda _: False

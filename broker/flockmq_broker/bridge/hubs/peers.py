@@ -32,7 +32,7 @@ AWAY_FORGET_S: Final = 60.0
 """How long until a device that left offers unanswered is tried again. The value is an estimate."""
 
 
-class _Known:
+class _PeerRecord:
     """A device that has announced itself."""
 
     __slots__ = ("asked_s", "away_until_s", "seen_s")
@@ -54,41 +54,41 @@ class HubPeers:
 
     def __init__(self, device: str, random: Random) -> None:
         self._topology = Topology(device, "nearest", random, near=CHOSEN, far=0)
-        self._known: dict[str, _Known] = {}
+        self._records: dict[str, _PeerRecord] = {}
         self.chosen: frozenset[str] = frozenset()
         """The devices to offer a session."""
 
     def __contains__(self, peer: str) -> bool:
-        return peer in self._known
+        return peer in self._records
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._known)
+        return iter(self._records)
 
     def note(self, peer: str, now_s: float) -> bool:
         """Record activity of a device. Return False if it is new and the table is full."""
-        record = self._known.get(peer)
+        record = self._records.get(peer)
         if record is not None:
             record.seen_s = now_s
-        elif len(self._known) < KNOWN_MAX:
-            self._known[peer] = _Known(now_s)
-        return peer in self._known
+        elif len(self._records) < KNOWN_MAX:
+            self._records[peer] = _PeerRecord(now_s)
+        return peer in self._records
 
     def forget_absent(self, linked: Collection[str], now_s: float) -> list[str]:
         """Forget the devices that have been silent for too long, and return them."""
         absent = [
             peer
-            for peer, record in self._known.items()
+            for peer, record in self._records.items()
             if now_s - record.seen_s > FORGET_S and peer not in linked
         ]
         for peer in absent:
-            del self._known[peer]
+            del self._records[peer]
         return absent
 
     def choose(self, linked: Collection[str], now_s: float) -> frozenset[str]:
         """Update `chosen`. Returns the devices that were released: their sessions are to be closed."""
         before = self.chosen
-        for peer in before & self._known.keys():
-            record = self._known[peer]
+        for peer in before & self._records.keys():
+            record = self._records[peer]
             if peer in linked:
                 record.asked_s, record.away_until_s = None, 0.0
             elif record.asked_s is None:
@@ -97,10 +97,10 @@ class HubPeers:
                 record.away_until_s = now_s + AWAY_FORGET_S
         candidates = [
             Candidate(peer, away=record.away_until_s > now_s)
-            for peer, record in self._known.items()
+            for peer, record in self._records.items()
         ]
         self.chosen = self._topology.choose(candidates, linked, int(now_s * 1e9))
         for peer in before - self.chosen:
-            if (left := self._known.get(peer)) is not None:
+            if (left := self._records.get(peer)) is not None:
                 left.asked_s = None
         return before - self.chosen

@@ -87,7 +87,7 @@ class GapFetch:
 
     def __init__(self, missed: _StoredGap) -> None:
         self.missed = missed
-        self.wanted: ReadingsRequest | None = ReadingsRequest(missed.after, missed.upto)
+        self.next_request: ReadingsRequest | None = ReadingsRequest(missed.after, missed.upto)
         """The next request; None once all readings are fetched."""
         self.unfinished = 0
         """Number of readings that are fetched but not done."""
@@ -146,7 +146,9 @@ class GapFiller:
     def next_before(self, position: int) -> GapFetch | None:
         """Return the first gap that has to be read before the entry at a position."""
         due = (
-            fetch for fetch in self.all if fetch.wanted and 0 < fetch.missed.position <= position
+            fetch
+            for fetch in self.all
+            if fetch.next_request and 0 < fetch.missed.position <= position
         )
         return next(due, None)
 
@@ -160,9 +162,11 @@ class GapFiller:
     async def read(self, fetch: GapFetch) -> list[LogEntry]:
         """Return the next readings of a gap, which may be none. Call `on_done` for each."""
         for _ in range(ATTEMPTS):
-            assert fetch.wanted is not None, "`next_before` has returned it"
-            if (response := await self._request(fetch.missed.origin, fetch.wanted)) is not None:
-                return self._to_entries(fetch, fetch.wanted, response)
+            assert fetch.next_request is not None, "`next_before` has returned it"
+            if (
+                response := await self._request(fetch.missed.origin, fetch.next_request)
+            ) is not None:
+                return self._to_entries(fetch, fetch.next_request, response)
             await asyncio.sleep(RETRY_S)
         logger.warning(
             "%s does not answer requests for missed readings; retrying later", fetch.missed.origin
@@ -186,13 +190,13 @@ class GapFiller:
         while True:
             await asyncio.sleep(AWAY_S)
             for fetch in [fetch for fetch in self.all if not fetch.missed.position]:
-                missed, request = fetch.missed, fetch.wanted
+                missed, request = fetch.missed, fetch.next_request
                 if request is None:
                     continue
                 is_old = clock.now_ms() - missed.at_ms > self._cursor.keep_s * 1000
                 if is_old and not clock.may_be_wrong:
                     self._lose(missed, request.after, missed.upto, LossCause.SOURCE_AWAY)
-                    fetch.wanted = None
+                    fetch.next_request = None
                     self._store()
                 elif await self._request(missed.origin, request) is not None:
                     self.all.remove(fetch)
@@ -246,7 +250,7 @@ class GapFiller:
             entry.origin, entry.qos, entry.retained = missed.origin, 1, False
         if response.entries:
             after = response.entries[-1].incarnation, response.entries[-1].bundle - 1
-        fetch.wanted = (
+        fetch.next_request = (
             ReadingsRequest(after, missed.upto, response.position) if response.position else None
         )
         fetch.unfinished += len(entries)
@@ -268,7 +272,7 @@ class GapFiller:
             self._log.lose(cursor.kind, cursor.name, min(bundles, LOST_MAX), times_ms, cause)
 
     def _store(self) -> None:
-        self.all = [fetch for fetch in self.all if fetch.wanted or fetch.unfinished]
+        self.all = [fetch for fetch in self.all if fetch.next_request or fetch.unfinished]
         self._cursor.store_notes([fetch.missed for fetch in self.all])
 
 

@@ -167,11 +167,11 @@ class OriginPermissions:
         accepts: Validates (topic, payload, rank) for topics where `needs_signature` is true.
     """
 
-    __slots__ = ("_accepts", "_count", "_known")
+    __slots__ = ("_accepts", "_allowed_topics", "_count")
 
     def __init__(self, accepts: Callable[[str, bytes, int], bool]) -> None:
         self._accepts = accepts
-        self._known: dict[str, set[str]] = {}
+        self._allowed_topics: dict[str, set[str]] = {}
         """By origin: cached non-control topics on which the origin may publish any payload."""
         self._count = 0
 
@@ -181,7 +181,9 @@ class OriginPermissions:
         if lane < CONTROL_LANES:
             unseen = {message.topic for message in messages}
         else:
-            unseen = {message.topic for message in messages} - self._known.get(origin, _NONE)
+            unseen = {message.topic for message in messages} - self._allowed_topics.get(
+                origin, _NONE
+            )
             if not unseen:
                 return None
             misplaced = next(filter(is_control_topic, unseen), "")
@@ -215,9 +217,9 @@ class OriginPermissions:
         if not topics:
             return
         if self._count + len(topics) > CACHED_TOPICS_MAX:
-            self._known.clear()
+            self._allowed_topics.clear()
             self._count = 0
-        self._known.setdefault(origin, set()).update(topics)
+        self._allowed_topics.setdefault(origin, set()).update(topics)
         self._count += len(topics)
 
 

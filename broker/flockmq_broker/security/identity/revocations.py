@@ -98,7 +98,7 @@ class Revocations:
 
             self._times = {}
             with suppress(InvalidCertificateError):
-                for crl in self._known():
+                for crl in self._current_lists():
                     for listed, at_ms in revocation_times(crl.pem.encode()).items():
                         self._times[listed >> RANDOM_BITS] = at_ms
         return self._times.get(serial >> RANDOM_BITS, 0)
@@ -128,7 +128,7 @@ class Revocations:
         if pem.decode(errors="replace") == self.pem:
             return True
         with suppress(InvalidCertificateError):
-            received, known_lists = self._verified(pem, ""), self._known()
+            received, known_lists = self._verified(pem, ""), self._current_lists()
             serials = _union(received)
             return received[0].number >= self.number and all(
                 crl.serials <= serials for crl in known_lists
@@ -140,7 +140,7 @@ class Revocations:
         if number <= self.number and new_serials <= self.serials:
             return
         lists = list[_RevocationList]()
-        for crl in sorted([*self._known(), *new], key=_order, reverse=True):
+        for crl in sorted([*self._current_lists(), *new], key=_order, reverse=True):
             if not lists or not crl.serials <= _union(lists):
                 lists.append(crl)
         while len(lists) > 1 and sum(len(crl.pem) for crl in lists) > LISTS_BYTES_MAX:
@@ -151,7 +151,7 @@ class Revocations:
         self._stored = _RevocationsFile(lists[0].number, serials, pem)
         self._unsaved, self._times = True, None
 
-    def _known(self) -> list[_RevocationList]:
+    def _current_lists(self) -> list[_RevocationList]:
         return self._verified(self.pem.encode(), "") if self.pem else []
 
     def _verified(self, pem: bytes, site: str) -> list[_RevocationList]:

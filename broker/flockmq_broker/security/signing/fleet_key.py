@@ -74,7 +74,7 @@ class KeyNotice(NamedTuple):
     """The keys, oldest first; empty if the notice is not for this device."""
 
 
-class _Content(msgspec.Struct, array_like=True):
+class _NoticeBody(msgspec.Struct, array_like=True):
     """The signed part of a notice."""
 
     fleet: str
@@ -127,7 +127,7 @@ def make_notice(
     }
     point = ephemeral.public_key().public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
     numbers = [(key.number, key.from_ms) for key in keys]
-    content = msgspec.msgpack.encode(_Content(fleet, number, whole, numbers, point, wrapped))
+    content = msgspec.msgpack.encode(_NoticeBody(fleet, number, whole, numbers, point, wrapped))
     signature = authority.sign(_SIGNED_AS + content, SIGNATURE)
     text = b64encode(msgspec.msgpack.encode((signature, content))).decode()
     lines = [text[at : at + 64] for at in range(0, len(text), 64)]
@@ -180,7 +180,7 @@ def numbers_in_notice(pem: bytes, authority: PublicKey) -> tuple[int, list[tuple
     return content.number, content.keys
 
 
-def _verified(pem: bytes, authority: PublicKey) -> _Content:
+def _verified(pem: bytes, authority: PublicKey) -> _NoticeBody:
     """Return the content of a notice. The signature is verified before the content is decoded."""
     text = pem.decode(errors="replace").strip()
     if len(pem) > NOTICE_BYTES_MAX or not text.startswith(_BEGIN) or not text.endswith(_END):
@@ -189,7 +189,7 @@ def _verified(pem: bytes, authority: PublicKey) -> _Content:
         packed = b64decode("".join(text.splitlines()[1:-1]), validate=True)
         signature, content = msgspec.msgpack.decode(packed, type=tuple[bytes, bytes])
         authority.verify(signature, _SIGNED_AS + content, SIGNATURE)
-        return msgspec.msgpack.decode(content, type=_Content)
+        return msgspec.msgpack.decode(content, type=_NoticeBody)
     except InvalidSignature:
         raise InvalidCertificateError("the fleet's authority has not signed it") from None
     except (ValueError, binascii.Error):

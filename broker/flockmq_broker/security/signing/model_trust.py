@@ -109,12 +109,12 @@ class ModelTrust:
             self.verify(topic, payload)
 
     def newest_keys(self) -> dict[str, tuple[int, bytes, int]]:
-        """Return each operator's newest key as (number, key, serial), to be stored for `recall_key`."""
+        """Return each operator's newest key as (number, key, serial), to be stored for `restore_key`."""
         return {
             name: (*newest.keys[-1], newest.serial) for name, newest in self._newest.copy().items()
         }
 
-    def recall_key(self, operator: str, number: int, key: bytes, serial: int) -> None:
+    def restore_key(self, operator: str, number: int, key: bytes, serial: int) -> None:
         """Remember an operator's newest key from before a restart."""
         newest = self._newest.get(operator)
         is_newer = (

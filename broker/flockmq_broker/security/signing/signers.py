@@ -74,7 +74,7 @@ class Signers:
         self._directory = directory
         self._fleet = fleet
         self._authority = read_authority(directory / AUTHORITY_FILE)
-        self._known: OrderedDict[int, Signer] = OrderedDict()
+        self._by_number: OrderedDict[int, Signer] = OrderedDict()
         self._requested_newer: set[int] = set()
         """Keys whose certificates have expired, and for which a newer one was requested."""
         self._unsaved = False
@@ -89,39 +89,41 @@ class Signers:
         self._load()
 
     def __len__(self) -> int:
-        return len(self._known)
+        return len(self._by_number)
 
     def __iter__(self) -> Iterator[int]:
-        return iter(self._known)
+        return iter(self._by_number)
 
     def get(self, number: int) -> Signer | None:
         """Return the signer with this key, or None if its certificate is not known."""
-        return self._known.get(number)
+        return self._by_number.get(number)
 
     def certificate(self, number: int) -> bytes | None:
         """Return the certificate of a key as DER, or None if it is not known."""
-        signer = self._known.get(number)
+        signer = self._by_number.get(number)
         return None if signer is None else signer.der
 
     def names(self) -> list[str]:
         """Return the names of the devices whose certificates are known."""
-        return sorted({signer.name for signer in self._known.values()})
+        return sorted({signer.name for signer in self._by_number.values()})
 
     def valid_until_ms(self, name: str) -> int:
         """Return when the newest known certificate of a device expires; 0 if there is none."""
         ends = (
-            signer.until >> LOGICAL_BITS for signer in self._known.values() if signer.name == name
+            signer.until >> LOGICAL_BITS
+            for signer in self._by_number.values()
+            if signer.name == name
         )
         return max((end_ms - GRACE_DAYS * DAY_MS for end_ms in ends), default=0)
 
     def revoked_names(self, revoked: Collection[int]) -> frozenset[str]:
         """Return the devices of which every known certificate is revoked."""
-        valid = {signer.name for signer in self._known.values() if signer.serial not in revoked}
-        return frozenset(signer.name for signer in self._known.values()) - valid
+        valid = {signer.name for signer in self._by_number.values() if signer.serial not in revoked}
+        return frozenset(signer.name for signer in self._by_number.values()) - valid
 
     def mark_used(self, number: int) -> None:
         """Mark a key as the most recently used, after a valid signature."""
-        self._known.move_to_end(number)
+        self._by_number.move_to_end(number)
 
     def may_request_newer(self, number: int) -> bool:
         """Return whether to request a newer certificate for a key whose certificate has expired: True only once."""
@@ -149,17 +151,17 @@ class Signers:
         elif not member.may_share_site(self._own):
             raise UntrustedCertificateError(f"it belongs to site {member.site}")
         until = member.not_after_ms + GRACE_DAYS * DAY_MS << LOGICAL_BITS
-        signer = self._known.get(number)
+        signer = self._by_number.get(number)
         if signer is not None and signer.until >= until:
             return number
         self._requested_newer.discard(number)
         self._unsaved = True
         self._unstored.add(number)
         self.on_added()
-        self._known[number] = Signer(name, member.serial, public_key, until, certificate)
-        if len(self._known) > SIGNERS_MAX:
-            oldest = next(other for other in self._known if other != self.own_number)
-            del self._known[oldest]
+        self._by_number[number] = Signer(name, member.serial, public_key, until, certificate)
+        if len(self._by_number) > SIGNERS_MAX:
+            oldest = next(other for other in self._by_number if other != self.own_number)
+            del self._by_number[oldest]
             self._unstored.add(oldest)
             self._requested_newer.discard(oldest)
         return number
@@ -173,7 +175,7 @@ class Signers:
         try:
             der = _first_der(pem_blocks(pem, CERTIFICATE))
             number = key_number(public_key_of(pem)[0])
-            if number not in self._known or self._known[number].der == der:
+            if number not in self._by_number or self._by_number[number].der == der:
                 return False
             self.add(der)
         except (UntrustedCertificateError, ValueError) as error:
@@ -188,7 +190,7 @@ class Signers:
                     self.add(certificate)
         self._unstored = {
             number
-            for number in (*stored, *self._known)
+            for number in (*stored, *self._by_number)
             if stored.get(number) != self.certificate(number)
         }
 
@@ -204,7 +206,9 @@ class Signers:
         if not self._unsaved:
             return None
         self._unsaved = False
-        others = [signer.der for number, signer in self._known.items() if number != self.own_number]
+        others = [
+            signer.der for number, signer in self._by_number.items() if number != self.own_number
+        ]
         return "".join(map(ssl.DER_cert_to_PEM_cert, others)).encode()
 
     def save(self, pem: bytes) -> None:

@@ -92,7 +92,7 @@ class PasswordLogins:
         if password is None:
             raise self._refuse(address)
         digest = blake2b(name.encode() + b"\0" + password, key=self._key, digest_size=32).digest()
-        right = self._recall(digest, stored)
+        right = self._cached_result(digest, stored)
         if not (await self._check(password, stored, digest, address) if right is None else right):
             raise self._refuse(address)
         if user is None or self.users.get(name) != user:
@@ -168,7 +168,7 @@ class PasswordLogins:
             if not self._waiting[network]:
                 del self._waiting[network]
 
-    def _recall(self, digest: bytes, stored: str) -> bool | None:
+    def _cached_result(self, digest: bytes, stored: str) -> bool | None:
         """Return whether a login was right when it was checked against this hash; None if it is not cached."""
         if self._right.get(digest) == stored:
             return True

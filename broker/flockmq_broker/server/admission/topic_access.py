@@ -108,7 +108,7 @@ class TopicAccess:
         Raises:
             AccessUndecidedError: The decision is not cached; call `decide` first.
         """
-        decision = self._known(PUBLISH, topic)
+        decision = self._cached_decision(PUBLISH, topic)
         if decision is None:
             raise AccessUndecidedError
         return decision
@@ -119,7 +119,7 @@ class TopicAccess:
         Raises:
             PluginFailedError: A plugin failed.
         """
-        decision = self._known(action, topic)
+        decision = self._cached_decision(action, topic)
         if decision is None:
             assert self._ask is not None, "only plugins leave a decision open"
             decision = self._remember(action, topic, decision=await self._ask(action, topic))
@@ -152,7 +152,7 @@ class TopicAccess:
         """Return the name of the check that has refused an access, the ACL or a plugin, for messages."""
         return "a plugin" if self._rules_allow(action, topic) else "the ACL in the users file"
 
-    def _known(self, action: str, topic: str) -> bool | None:
+    def _cached_decision(self, action: str, topic: str) -> bool | None:
         """Return a decision; None if the plugins must be asked first."""
         decision = self._decisions.get((action, topic))
         if decision is not None:
@@ -204,7 +204,7 @@ class TopicAccess:
             return False
         if answers := self._answers.get((topic, may_wait)):
             return answers.popleft()
-        decision = None if self._asks_each_message else self._known(RECEIVE, topic)
+        decision = None if self._asks_each_message else self._cached_decision(RECEIVE, topic)
         if decision is None:
             self._ask_about(
                 topic, following, may_wait=may_wait, per_message=self._asks_each_message
@@ -217,7 +217,7 @@ class TopicAccess:
         This is for shared subscriptions, which consider a message several times before they hand it out.
         """
         topic = topic_field[2:].decode()
-        decision = self._known(RECEIVE, topic)
+        decision = self._cached_decision(RECEIVE, topic)
         if decision is None:
             self._ask_about(topic, following, may_wait=True, per_message=False)
         return decision

@@ -50,7 +50,7 @@ class SysTopics:
         self._router = router
         self._since_s: float | None = None  # when the broker started
         self._values: dict[str, str] = {}
-        self._counted: dict[str, int] = {}
+        self._last_counts: dict[str, int] = {}
         self._rates: dict[str, float] = {}
         self._timer: asyncio.TimerHandle | None = None  # while there is a subscriber
 
@@ -81,7 +81,7 @@ class SysTopics:
     def _tick(self) -> None:
         if not self._router.trie.has_first_level(ROOT):
             self._timer = None
-            self._counted.clear()
+            self._last_counts.clear()
             self._rates.clear()
             return
         self._timer = asyncio.get_running_loop().call_later(INTERVAL_S, self._tick)
@@ -95,7 +95,7 @@ class SysTopics:
         router, uptime_s = self._router, asyncio.get_running_loop().time() - since_s
         counters, sessions = router.counters, router.sessions.values()
         waiting = sum(session.waiting for session in sessions)
-        counted = {
+        counts = {
             "messages/received": counters.packets_in,
             "messages/sent": counters.packets_out,
             "publish/messages/received": counters.messages_in,
@@ -118,16 +118,16 @@ class SysTopics:
             "retained messages/count": router.ingress.retained_count(),
             "store/messages/count": waiting,
             "store/messages/bytes": sum(session.queued_bytes for session in sessions),
-            **counted,
-            **self._load(counted, uptime_s),
+            **counts,
+            **self._load(counts, uptime_s),
         }
         return {f"{ROOT}/broker/{name}": str(figure) for name, figure in figures.items()}
 
-    def _load(self, counted: dict[str, int], uptime_s: float) -> dict[str, str]:
+    def _load(self, counts: dict[str, int], uptime_s: float) -> dict[str, str]:
         """Return the moving averages of the counts, per minute. Their topics have no level `messages` for publishes."""
         load: dict[str, str] = {}
-        for name, count in counted.items():
-            before = self._counted.get(name)
+        for name, count in counts.items():
+            before = self._last_counts.get(name)
             for minutes in _MINUTES:
                 topic = f"load/{name.replace('publish/messages', 'publish')}/{minutes}min"
                 if before is None:
@@ -137,5 +137,5 @@ class SysTopics:
                     rate = old * self._rates[topic] + (1 - old) * (count - before) * 60 / INTERVAL_S
                 self._rates[topic] = rate
                 load[topic] = f"{rate:.2f}"
-        self._counted = counted
+        self._last_counts = counts
         return load

@@ -51,12 +51,12 @@ class ConstantRatePacer:
         """The number of bytes that a link writes at each beat."""
         self.frame_bytes = self.beat_bytes * FRAME_BEATS
         """The size of the longest frame that may be paced."""
-        self._links: list[SteadyTransport] = []
+        self._links: list[ConstantRateTransport] = []
         self._next_s = 0.0
 
-    def steady(
+    def pad(
         self, transport: asyncio.Transport, topic_field: bytes, on_room: Callable[[], None]
-    ) -> SteadyTransport:
+    ) -> ConstantRateTransport:
         """Wrap a transport so that it is written to at each beat, until it closes.
 
         Args:
@@ -64,7 +64,7 @@ class ConstantRatePacer:
             topic_field: The encoded topic of frames to the neighbour, for padding.
             on_room: Called when the buffer drains below one beat, after having held a full beat or more.
         """
-        link = SteadyTransport(transport, topic_field, on_room, self.beat_bytes)
+        link = ConstantRateTransport(transport, topic_field, on_room, self.beat_bytes)
         if not self._links:
             # Do not align beats with whole seconds: if sensors report then, the device would be busy at each beat.
             self._next_s = asyncio.get_running_loop().time()
@@ -88,7 +88,7 @@ class ConstantRatePacer:
             link.on_room()
 
 
-class SteadyTransport(asyncio.Transport):
+class ConstantRateTransport(asyncio.Transport):
     """A transport that buffers written data until the next beat."""
 
     def __init__(

@@ -150,7 +150,7 @@ class Topology:
         circle = self._circle(by_name)
         if self._kind == "static":
             return frozenset(by_name)
-        targets = self._wanted(circle, links)
+        targets = self._choose_targets(circle, links)
         self._update(targets, by_name, links, now_ns)
         if all(name in links for name in targets if not by_name[name].away):
             self._release(by_name, links, now_ns)
@@ -162,7 +162,7 @@ class Topology:
         after = [name for name in names if name > self._device]
         return [by_name[name] for name in (*after, *names[: len(names) - len(after)])]
 
-    def _wanted(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
+    def _choose_targets(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
         live = [candidate for candidate in circle if not candidate.away]
         self.is_leaf = False
         if self._kind == "full":

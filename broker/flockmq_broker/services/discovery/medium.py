@@ -37,7 +37,7 @@ class Medium:
         One link by radio makes it wireless. Links within the machine count as wired until there has been another.
         """
         own = interfaces_by_address()
-        remote = [host for host in map(_plain, hosts) if not _is_own(host, own)]
+        remote = [host for host in map(_unmapped, hosts) if not _is_own(host, own)]
         sources = addresses_towards(remote)
         media = {
             self._of_interface(own[source]) if source in own else NEUTRAL for source in sources
@@ -88,7 +88,7 @@ def interfaces_by_address() -> dict[str, str]:
     }
 
 
-def _plain(host: str) -> str:
+def _unmapped(host: str) -> str:
     """Return an address without the prefix that a dual-stack listener gives to IPv4."""
     return host.removeprefix("::ffff:") if "." in host else host
 

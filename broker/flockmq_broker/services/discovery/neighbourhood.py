@@ -417,7 +417,7 @@ class Neighbourhood:
         if (link := links.get(name)) is not None:
             # A leaf must not take a queue on its radio for distance.
             rtt_ms = link.least_rtt_ms if self._topology.medium == WIRELESS else link.rtt_ms
-            if rtt_ms is not None and not self._node.links.is_steady(name):
+            if rtt_ms is not None and not self._node.links.has_constant_rate(name):
                 entry.rtt_ms = rtt_ms
             if link.established:
                 entry.medium = link.medium

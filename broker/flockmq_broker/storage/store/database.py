@@ -96,8 +96,8 @@ class Database:
         No release has stored its version. But `own_expiry`, which 0.10.0 introduced, is created before `passed` in a
         new database, and after all earlier tables in an old one.
         """
-        places = dict(self.connection.execute("SELECT name, rowid FROM sqlite_master"))
-        return bool(places["own_expiry"] > places["passed"])
+        positions = dict(self.connection.execute("SELECT name, rowid FROM sqlite_master"))
+        return bool(positions["own_expiry"] > positions["passed"])
 
     @property
     def last_journal(self) -> int:

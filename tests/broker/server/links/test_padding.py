@@ -56,8 +56,8 @@ class Transport:
         return [each for each in found if frame.decode_frame(each)[0][0] != frame.PADDING]
 
 
-def steady(transport, on_room=lambda: None):
-    return ConstantRatePacer(40).steady(transport, FIELD, on_room)
+def pad(transport, on_room=lambda: None):
+    return ConstantRatePacer(40).pad(transport, FIELD, on_room)
 
 
 @pytest.mark.virtual_time
@@ -67,7 +67,7 @@ async def test_sizes_and_times_are_the_same_whatever_is_sent():
     ]
 
     async def sent(transport):
-        link, random = steady(transport), Random(1)
+        link, random = pad(transport), Random(1)
         for each in frames:
             await asyncio.sleep(random.choice([0, 0.1, 0.5, 3]))
             link.write(publish_frames(FIELD, [each]))
@@ -85,7 +85,7 @@ async def test_sizes_and_times_are_the_same_whatever_is_sent():
 @pytest.mark.slow
 def test_padding_fills_any_gap():
     async def sent(transport, size):
-        link = steady(transport)
+        link = pad(transport)
         link.write(publish_frames(FIELD, [frame.encode_padding(size)]))
         await asyncio.sleep(3 * BEAT_S)
         link.abort()
@@ -102,7 +102,7 @@ async def test_nothing_is_written_before_the_first_frame():
     """A neighbour takes a connection for a link by its first frame."""
 
     async def sent(transport):
-        link = steady(transport)
+        link = pad(transport)
         await asyncio.sleep(1)
         before = list(transport.writes)
         link.write(publish_frames(FIELD, [b"hello"]))
@@ -118,7 +118,7 @@ async def test_nothing_is_written_before_the_first_frame():
 @pytest.mark.virtual_time
 async def test_what_takes_too_long_is_written_at_once_in_records_of_the_same_size():
     async def sent(transport):
-        link, rooms = steady(transport, lambda: rooms.append(1)), []
+        link, rooms = pad(transport, lambda: rooms.append(1)), []
         link.write(publish_frames(FIELD, [os.urandom(60_000)]))
         await asyncio.sleep(2 * BEAT_S)
         link.abort()
@@ -133,7 +133,7 @@ async def test_what_takes_too_long_is_written_at_once_in_records_of_the_same_siz
 @pytest.mark.virtual_time
 async def test_a_network_that_takes_nothing_is_not_flooded():
     async def sent(transport):
-        link = steady(transport)
+        link = pad(transport)
         link.write(b"0" * 10)
         transport.unsent_bytes = 1
         await asyncio.sleep(10)
@@ -148,7 +148,7 @@ async def test_a_network_that_takes_nothing_is_not_flooded():
 @pytest.mark.virtual_time
 async def test_what_waits_is_written_before_the_connection_closes():
     async def sent(transport):
-        link = steady(transport)
+        link = pad(transport)
         link.write(publish_frames(FIELD, [b"last"]))
         link.close()
         await asyncio.sleep(1)
@@ -163,7 +163,7 @@ async def test_steady_transport_describes_its_connection_and_cannot_close_one_si
     """A half-close would overtake what waits for the next beat."""
     transport = Transport()
     transport.get_extra_info = {"peername": ("127.0.0.1", 1)}.get
-    link = steady(transport)
+    link = pad(transport)
     assert link.get_extra_info("peername") == ("127.0.0.1", 1)
     assert link.can_write_eof() is False
     link.abort()
@@ -289,7 +289,7 @@ async def test_a_device_is_steady_whichever_side_dials_and_whatever_the_other_do
         for one, other in ((a, b), (b, a)):
             await until(lambda one=one, other=other: other.device in established(one), "a link")
         for one, other in ((a, b), (b, a)):
-            await until(lambda: one.links.is_steady(other.device), "padding")  # noqa: B023 - awaited before the next round
+            await until(lambda: one.links.has_constant_rate(other.device), "padding")  # noqa: B023 - awaited before the next round
         watcher.records.clear()
         received = {node: Listener(node) for node in (a, b)}
         for size in (10, 300, 7_000, 30_000):

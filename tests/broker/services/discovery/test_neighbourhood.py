@@ -282,7 +282,7 @@ async def test_announced_address_is_tried_while_the_configured_one_does_not_answ
 @pytest.mark.parametrize(("steady", "rtt_ms"), [(False, 300), (True, 2)])
 def test_delay_of_a_steady_link_makes_no_device_seem_far(steady, rtt_ms):
     """Otherwise devices without a link would always seem nearer, and links would move without end."""
-    node = SimpleNamespace(device="a", links=SimpleNamespace(is_steady=lambda _: steady))
+    node = SimpleNamespace(device="a", links=SimpleNamespace(has_constant_rate=lambda _: steady))
     configured = [Neighbour("b", "127.0.0.1", 1)]
     settings = NeighbourhoodSettings(site="town", kind="nearest", configured=configured)
     finding = Neighbourhood(node, settings, "127.0.0.1")

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 AWAY_DAYS_MAX: Final = 7
 """How long an established client may stay away before its session counts as abandoned: longer than a long weekend. The
 value is an estimate."""
-CROWD_MIN: Final = 8
+ALIKE_SESSIONS_MIN: Final = 8
 """From this number on, abandoned sessions with the same filters are taken to be those of one program. An estimate."""
 SMALL_PARTS: Final = 4
 """Sessions that are too small to give way to subscriptions can take 1/SMALL_PARTS of all subscriptions together."""
@@ -76,7 +76,11 @@ def _first_of(abandoned: list[Session]) -> Session | None:
     alike = Counter(filters.values())
 
     def rank(session: Session) -> tuple[bool, bool, int]:
-        return alike[filters[session]] < CROWD_MIN, session.waiting > 0, _protected_until(session)
+        return (
+            alike[filters[session]] < ALIKE_SESSIONS_MIN,
+            session.waiting > 0,
+            _protected_until(session),
+        )
 
     return min(abandoned, key=rank, default=None)
 

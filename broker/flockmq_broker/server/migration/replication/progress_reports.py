@@ -207,14 +207,14 @@ class ProgressReporter:
             if is_reset or not self._directory.is_listed(replica_holder, name.key, name.line):
                 owned.replica_status = max(owned.replica_status, ReplicaStatus.MISSING)
                 owned.reported = {}
-            has_news = owned.replica_status is ReplicaStatus.WAITING and (
+            has_progress = owned.replica_status is ReplicaStatus.WAITING and (
                 owned.done != owned.reported or owned.tracker.global_ids.last_done is not None
             )
             is_missing = (
                 owned.replica_status >= ReplicaStatus.MISSING and owned.retry_after_s <= now_s
             )
             tags = owned.unreported_tags if owned.replica_status < ReplicaStatus.MISSING else None
-            if not (owned.is_changed or has_news or is_missing or tags):
+            if not (owned.is_changed or has_progress or is_missing or tags):
                 continue
             pair = id(owned.reported), id(owned.done)  # most sessions share both vectors
             if pair not in vector_indexes:

@@ -132,7 +132,7 @@ class SessionReplica:
         return self.cursor.waiting + len(self._recent)
 
     @property
-    def crowded(self) -> bool:
+    def needs_checkpoint(self) -> bool:
         """Whether messages have arrived since the last checkpoint."""
         return self._count > self._checkpointed
 

@@ -291,10 +291,13 @@ class ReplicaHolder:
             await asyncio.sleep(TICK_S)
             self.note_gaps()
             self.expire()
-            if any(replica.crowded for replica in self.replicas.values()) and self._host.settle():
+            if (
+                any(replica.needs_checkpoint for replica in self.replicas.values())
+                and self._host.settle()
+            ):
                 vector = self._host.vector()
                 for replica in self.replicas.values():
-                    if replica.crowded:
+                    if replica.needs_checkpoint:
                         replica.checkpoint(vector)
             for replica in list(self.replicas.values()):
                 if not replica.is_closed:
