@@ -49,7 +49,8 @@ class SessionIdentity(Struct, array_like=True):
     """The other devices that had the session or its replica. They are stored because the directory lacks them after a
     restart in a partitioned network."""
     is_duplicate: bool = False
-    """See `DirectoryRow.is_duplicate`."""
+    """Whether another live client uses the same client id. The two sessions then belong to different programs, so they
+    are never merged."""
     will_device: str = ""
     """The previous owner, if the session arrived after its client was refused and the client has not connected since.
     The client's will is still due on that device. Empty otherwise."""

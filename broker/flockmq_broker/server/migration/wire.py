@@ -202,7 +202,8 @@ class SessionState(Struct, array_like=True):
     history: SessionHistory | None = None
     """None from release 0.4.0."""
     is_duplicate: bool = False
-    """See `DirectoryRow.is_duplicate`."""
+    """Whether another live client uses the same client id. The two sessions then belong to different programs, so they
+    are never merged."""
     revision: Number = 0
     """Identifies this state of the session in a `ReleaseRequest`."""
     holes: list[StreamGap] = []

@@ -26,7 +26,9 @@ class _PendingSession:
         self.messages: dict[object, Change] = {}
         """By serial: the `queue` changes of messages that are not in the database."""
         self.steps: dict[tuple[str, object], Change] = {}
-        """By kind and serial: changes of messages that are in the database."""
+        """What has happened to messages that already have a row in the database, such as their acknowledgement. The key
+        is the kind of change and the message's serial number in the journal, so only the last of each kind is
+        written."""
 
     def changes(self, client_id: str) -> list[Change]:
         """Return the changes in the order in which the database must apply them.
