@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.notice import SharedSubscriptionNotice
 
 TASKS = "$share/robots/tasks/+"
 RUNS = int(os.environ.get("QUEUE_RUNS", "20"))
@@ -282,20 +282,20 @@ async def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_th
         robots = Robots(fleet, lambda: 1)
         await robots.start("a")
         await robots.publish("a", 40)
-        shares, late = (await fleet.add("b")).clients.shares, []
+        subscriptions, late = (await fleet.add("b")).clients.shared_subscriptions, []
         await asyncio.sleep(2)
 
         def keep_back(notice, device):
             if notice.members is None:
                 late.append((notice, device))
 
-        shares.on_notice = keep_back
+        subscriptions.on_notice = keep_back
         await robots.start("b")
         await asyncio.sleep(4)
-        del shares.on_notice
+        del subscriptions.on_notice
         assert any(notice.given for notice, _ in late)
         for each in late:
-            shares.on_notice(*each)
+            subscriptions.on_notice(*each)
         assert await robots.finish(40) == set()
 
 
@@ -313,11 +313,13 @@ async def test_older_report_of_another_robot_takes_no_job_that_was_reported_sinc
         async with fleet["b"].messages(TASKS):
             before = fleet["b"].clock()
             await asyncio.sleep(0.1)
-            shares = fleet["a"].clients.shares
-            ((key, group),) = shares._groups.items()
+            subscriptions = fleet["a"].clients.shared_subscriptions
+            ((key, group),) = subscriptions._groups.items()
             ((origin, clock),) = group.messages.by_id
             if leaves:
                 jobs.abandon()
                 await asyncio.sleep(0.01)
-            shares.on_notice(ShareNotice(clock=before, taken={key: {origin: [clock]}}), "b")
+            subscriptions.on_notice(
+                SharedSubscriptionNotice(clock=before, taken={key: {origin: [clock]}}), "b"
+            )
             assert group.messages.by_id[origin, clock].responsible != "b"

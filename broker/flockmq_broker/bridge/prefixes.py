@@ -31,19 +31,19 @@ class TopicPrefixes(NamedTuple):
 
     def configured_filter_in_mesh(self, topic_filter: str) -> str:
         """Return a filter of `in` or `out`, which is written without a prefix, in terms of the mesh."""
-        share, matched = _split(topic_filter)
-        return share + self.local + matched
+        share_prefix, matched = _split(topic_filter)
+        return share_prefix + self.local + matched
 
     def filter_at_broker(self, topic_filter: str) -> str:
         """Return the broker's name for a filter of the mesh."""
-        share, matched = _split(topic_filter)
-        return share + self.to_broker(matched)
+        share_prefix, matched = _split(topic_filter)
+        return share_prefix + self.to_broker(matched)
 
 
 NO_PREFIXES = TopicPrefixes()
 
 
 def _split(topic_filter: str) -> tuple[str, str]:
-    """Split a filter into `$share/GROUP/`, which may be empty, and the part that topics must match."""
+    """Split a filter into `$share_prefix/GROUP/`, which may be empty, and the part that topics must match."""
     matched = matched_filter(topic_filter)
     return topic_filter.removesuffix(matched), matched

@@ -12,11 +12,11 @@ PAUSE_S: Final = 0.001
 """Length of a batching pause: the shortest delay that the event loop's timers support."""
 MESSAGES_PER_TURN_MIN: Final = 3
 """The average number of messages per turn from which a flush, or a batching pause, is worth its cost. An estimate."""
-FLUSH_SHARE_MIN: Final = 0.25
-"""Pauses are tried when flushes take this share of a CPU. A device that cannot get this much CPU is slow, and so has
+FLUSH_FRACTION_MIN: Final = 0.25
+"""Pauses are tried when flushes take this fraction of a CPU. A device that cannot get this much CPU is slow, and so has
 many messages in each turn anyway. The value is an estimate."""
 PAUSED_RATE_FRACTION_MIN: Final = 0.6
-"""Pauses continue while the message rate stays above this share of the rate without pauses. The margin allows for
+"""Pauses continue while the message rate stays above this fraction of the rate without pauses. The margin allows for
 random variation, and is an estimate."""
 PAUSES_PER_GROUP: Final = 16
 """The number of turns with a batching pause that are measured together to decide whether pausing pays off."""
@@ -145,7 +145,7 @@ class TurnSchedule:
             self._quiet_turns = 0
             self._groups += 1
             self.pauses = pays and self._groups < GROUPS_MAX
-        elif few and self._spent_ns > FLUSH_SHARE_MIN * taken_ns:
+        elif few and self._spent_ns > FLUSH_FRACTION_MIN * taken_ns:
             self.pauses = True
             self._unpaused_rate = rate
             self._groups = 0

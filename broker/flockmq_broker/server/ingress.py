@@ -155,7 +155,7 @@ class Ingress(Protocol):
         """Return the hybrid clock, which orders the messages of all devices."""
 
     def has_neighbours(self) -> bool:
-        """Return whether any link is up, in which case clients must leave it a share of the event loop."""
+        """Return whether any link is up, in which case clients must leave it a fraction of the event loop."""
 
     def request_flush(self) -> None:
         """Schedule one `EmbeddedBroker.flush` at the end of this turn, however often this is called."""

@@ -44,7 +44,9 @@ class Workshop(Site):
         return await self.subscribed(device, qos, GROUP, name=name, login=login)
 
     def held(self):
-        return sum(node.clients.shares._total.messages for node in self.nodes.values())
+        return sum(
+            node.clients.shared_subscriptions._total.messages for node in self.nodes.values()
+        )
 
     def dropped(self):
         return sum(node.clients.counters.dropped_offline for node in self.nodes.values())
@@ -337,8 +339,8 @@ async def test_claim_from_a_clock_that_is_ahead_ends_when_its_device_refuses_the
     for worker in (red, slow):
         worker.ignores.add(packets.PUBLISH)
     await shop.publish("a", JOBS, RED)
-    shares = shop["a"].clients.shares
-    for part in (shares, shares._reporter, shares._others):
+    subscriptions = shop["a"].clients.shared_subscriptions
+    for part in (subscriptions, subscriptions._reporter, subscriptions._others):
         part._clock = lambda clock=part._clock: clock() + (3_600_000 << LOGICAL_BITS)
     await asyncio.sleep(5)
     shop.grant(other=RED, blue=BLUE)

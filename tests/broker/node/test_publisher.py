@@ -21,7 +21,7 @@ from tests.support.waiting import until
 class Sessions:
     def __init__(self):
         self.trie = SimpleNamespace(count=1)
-        self.shares = SimpleNamespace(has_new_division=False)
+        self.shared_subscriptions = SimpleNamespace(has_new_division=False)
         self.router = SimpleNamespace(global_id_users=0)
         self.routed = []
 

@@ -59,12 +59,15 @@ def counts(*workers):
 
 def held(node):
     """Return how many messages a device holds that nobody has reported as done."""
-    return sum(len(group.messages.by_id) for group in node._broker._router.shares._groups.values())
+    return sum(
+        len(group.messages.by_id)
+        for group in node._broker._router.shared_subscriptions._groups.values()
+    )
 
 
 def known_members(node):
     """Return the other devices of which a device knows members."""
-    others = node._broker._router.shares._others._announced
+    others = node._broker._router.shared_subscriptions._others._announced
     return [device for device, (_, members) in others.items() if members]
 
 
@@ -128,7 +131,10 @@ async def test_device_that_stops_reports_what_is_done(tmp_path, monkeypatch):
 
     async with graph(tmp_path, [("a", "b")]) as nodes:
         workers = [await Worker.at(node, name) for name, node in nodes.items()]
-        groups = [next(iter(n._broker._router.shares._groups.values())) for n in nodes.values()]
+        groups = [
+            next(iter(n._broker._router.shared_subscriptions._groups.values()))
+            for n in nodes.values()
+        ]
         await until(lambda: all(len(group.members) == 2 for group in groups), "both members")
         await publish(nodes["b"], range(20))
         await until(lambda: counts(*workers) == (20, 20), "all messages")

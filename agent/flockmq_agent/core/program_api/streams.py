@@ -113,10 +113,10 @@ class MessageStreams:
         clients, member = self._node.clients, stream.member
         place = f"@program/{session}/{topic_filter}"  # no client session has such a name
         leave_place = clients.keep_membership(place, topic_filter) if session else None
-        clients.shares.subscribe(member, topic_filter, 1)
+        clients.shared_subscriptions.subscribe(member, topic_filter, 1)
 
         def leave() -> None:  # must not reference the stream
-            clients.shares.unsubscribe(member, topic_filter)
+            clients.shared_subscriptions.unsubscribe(member, topic_filter)
             if leave_place is not None:
                 leave_place()
 

@@ -58,8 +58,8 @@ GROWN_TIMEOUT_S_MAX: Final = 20.0
 """Up to this, the time for connecting doubles after each timeout. Later, Linux repeats a SYN only after 16 s."""
 PING_S: Final = 2.0
 """Interval of PINGREQ while somebody waits on the connection. It detects a broker that vanished without a FIN."""
-IDLE_PING_SHARE: Final = 0.8
-"""The share of the keep-alive after which an idle connection pings."""
+IDLE_PING_FRACTION: Final = 0.8
+"""The fraction of the keep-alive after which an idle connection pings."""
 SUSPENDED_S: Final = 1.0
 """A ping that is late by this much shows that this device was suspended, like a paused container or a sleeping
 laptop."""
@@ -344,7 +344,7 @@ class Client(PacketConnection):
         if self._pings and silent_s > self._timers.timeout_s:
             self.close(f"the broker has been silent for {silent_s:.0f} s")
             return
-        idle_s = IDLE_PING_SHARE * (self.connack.keep_alive_s or self._timers.keep_alive_s)
+        idle_s = IDLE_PING_FRACTION * (self.connack.keep_alive_s or self._timers.keep_alive_s)
         if not self.is_idle or self._pings or now_s - self._pinged_s >= idle_s:
             self._send_ping(None)
         self._ping_due_s = now_s + PING_S

@@ -17,8 +17,9 @@ BURST_S: Final = 0.12
 """How far queued messages may run ahead of the rate: just over the interval at which a bridge tries to send."""
 BEST_EFFORT_BURST_S: Final = 1.0
 """How far QoS 0 messages may run ahead of the rate, so that the readings of one second may come together."""
-SHARE: Final = 0.8
-"""After a refusal, the rate is this share of what the broker accepted in its last second. The value is an estimate."""
+SLOWDOWN_FRACTION: Final = 0.8
+"""After a refusal, the rate is this fraction of what the broker accepted in its last second. The value is an
+estimate."""
 MESSAGES_S_MIN: Final = 5.0
 """The lowest rate after a refusal. A slower broker is spared by the pauses of `deferrals.py`."""
 DOUBLING_S: Final = 20.0
@@ -97,7 +98,10 @@ class Pace:
         """Lower the rate, because the broker has refused a message for the time being."""
         if now_s - self._slowed_s >= SLOW_DOWN_EVERY_S:
             accepted = min(max(self._accepted, self._accepted_before), self._messages_s(now_s))
-            self._slowed_s, self._slowed_to = now_s, max(MESSAGES_S_MIN, SHARE * accepted)
+            self._slowed_s, self._slowed_to = (
+                now_s,
+                max(MESSAGES_S_MIN, SLOWDOWN_FRACTION * accepted),
+            )
 
     def _messages_s(self, now_s: float) -> float:
         if not self.is_slowed(now_s):

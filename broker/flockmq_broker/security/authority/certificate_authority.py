@@ -207,13 +207,13 @@ class Authority:
             self.save(now_ms)
         return [notice for notice, _ in notices]
 
-    def key_share(self, member: IssuedCertificate, now_ms: int) -> bytes:
+    def key_notice(self, member: IssuedCertificate, now_ms: int) -> bytes:
         """Return a notice with the shared keys for one member, as PEM; empty if the member is not a device."""
         if member.role is not Role.DEVICE:
             return b""
         # A record written by an earlier release may have no key yet; this call creates one.
         self.fleet_key_notice(now_ms, member.site)
-        return self._keys.share(member)
+        return self._keys.notice_for(member)
 
     def key_due(self, now_ms: int) -> bool:
         """Return whether the shared key should be rotated: it is old, or was created while the clock was far ahead."""
@@ -314,9 +314,9 @@ class Authority:
             issued = self.issue(
                 name, role, key.public_key(), now_ms, hosts=hosts, days=days, site=site
             )
-            share = self.key_share(issued, now_ms)
+            key_notice = self.key_notice(issued, now_ms)
             key_pem, pem = certificates.key_bytes(key), issued.pem.encode()
-            write_identity(folder, self.pem, pem, key_pem, share)
+            write_identity(folder, self.pem, pem, key_pem, key_notice)
         except SecretUnusable:
             self._book, self._keys = before, SharedKeys(before, self._issuer.key)
             # If saving fails too, the name stays taken until it is revoked.

@@ -61,7 +61,7 @@ class SharedKeys:
             book.notice = pem.decode()
         return pem, True
 
-    def share(self, member: IssuedCertificate) -> bytes:
+    def notice_for(self, member: IssuedCertificate) -> bytes:
         """Return a notice for one device, as PEM."""
         return self._make([member], member.site, whole=False)
 

@@ -2,7 +2,7 @@
 
 Decides: when a password is checked. A check is slow on purpose (`flockmq_broker/security/users/passwords.py`). Checks
 run in a thread, one at a time, and a wrong password is followed by a pause of several times the check's duration. So
-all guesses together get a bounded share of the CPU, and need 16 MiB of memory. Addresses take turns, and an address
+all guesses together get a bounded fraction of the CPU, and need 16 MiB of memory. Addresses take turns, and an address
 with too many wrong passwords is refused for a while. Waiting counts against no address, so many boards behind one
 address all log in after a restart. Right and wrong passwords are cached by a keyed digest, in memory only. So one check
 serves all clients with the same login, guessing does not delay users who have logged in before, and a program that

@@ -1,8 +1,8 @@
 """Decides which topics one client may use, by the rules in the users file and by topic-access plugins.
 
 Decides: rules and plugins must both allow an access. As in Mosquitto, rules allow every subscription, and filter the
-messages instead; `may_share` is the exception. Decisions are cached until the client reconnects or rights change; a
-full cache is emptied. At amqtt's port, plugins may be asked about each message instead, as in stock amqtt.
+messages instead; `may_join_shared` is the exception. Decisions are cached until the client reconnects or rights change;
+a full cache is emptied. At amqtt's port, plugins may be asked about each message instead, as in stock amqtt.
 Assumes: `ask` raises `PluginFailedError` if no plugin can decide. On failure: a message for the client waits until the
 plugins answer, since it must neither be lost nor reach a client that may not see it. A live one at QoS 0 is dropped.
 """
@@ -125,7 +125,7 @@ class TopicAccess:
             decision = self._remember(action, topic, decision=await self._ask(action, topic))
         return decision
 
-    def may_share(self, topic_filter: str) -> bool:
+    def may_join_shared(self, topic_filter: str) -> bool:
         """Return whether the rules let the client join a shared subscription to this filter.
 
         A member that may read nothing would only delay the messages that are assigned to its device.

@@ -119,7 +119,7 @@ class Acknowledgements:
             self._writes.touch(session)
         # A work queue is done with a QoS 2 job once it is sent, so it does not notice the free slot.
         if was_full and not session.waiting:
-            self._router.shares.hand_out()
+            self._router.shared_subscriptions.hand_out()
 
     def _read_acknowledgement(self, session: Session, body: bytes) -> tuple[int, int]:
         if self._is_tolerant:

@@ -141,6 +141,6 @@ class Arrival:
 
 def _write_allowed(router: Router, session: Session) -> None:
     """Write messages that waited for the topic-access plugins."""
-    router.shares.hand_out()
+    router.shared_subscriptions.hand_out()
     router.writes.touch(session)
     router.ingress.request_flush()

@@ -279,7 +279,7 @@ class EmbeddedBroker:
 
     def on_link(self, peer: str, *, up: bool) -> None:
         """Note that a link came up or went down. Neighbours take part in work queues, and replicate clients' wills."""
-        self._router.shares.on_link(up=up)
+        self._router.shared_subscriptions.on_link(up=up)
         self._will_replicator.on_link(peer, up=up)
 
     def on_replaced(self, event: ValueReplaced) -> None:
@@ -297,7 +297,7 @@ class EmbeddedBroker:
 
     def report_shared_messages(self) -> None:
         """Report which messages of shared subscriptions are done, before the links close."""
-        self._router.shares.report()
+        self._router.shared_subscriptions.report()
 
     # Changes of users, certificates and rights.
 
@@ -361,9 +361,9 @@ class EmbeddedBroker:
         return self._router.wills
 
     @property
-    def shares(self) -> SharedSubscriptions:
+    def shared_subscriptions(self) -> SharedSubscriptions:
         """The shared subscriptions. Their members are clients, or the program that embeds this broker."""
-        return self._router.shares
+        return self._router.shared_subscriptions
 
     @property
     def sessions(self) -> Mapping[str, Session]:

@@ -149,4 +149,6 @@ async def _may_subscribe(access: TopicAccess, topic_filter: str) -> bool:
     """Return whether ACL and plugins allow a subscription. Raises PluginFailedError."""
     matched = matched_filter(topic_filter)
     is_shared = matched != topic_filter
-    return (not is_shared or access.may_share(matched)) and await access.decide(SUBSCRIBE, matched)
+    return (not is_shared or access.may_join_shared(matched)) and await access.decide(
+        SUBSCRIBE, matched
+    )

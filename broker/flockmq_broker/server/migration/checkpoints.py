@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from flockmq_broker.server.migration.limits import CHECKPOINT_PARTS
+from flockmq_broker.server.migration.limits import CHECKPOINT_DIVISOR
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -47,7 +47,7 @@ class Checkpoints:
             return
         if len(marks) > 1:
             distance = marks[-1].number - marks[-2].number
-            if distance * CHECKPOINT_PARTS < mark.number - marks[0].number:
+            if distance * CHECKPOINT_DIVISOR < mark.number - marks[0].number:
                 marks.pop()
         marks.append(mark)
 

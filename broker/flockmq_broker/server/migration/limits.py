@@ -58,7 +58,7 @@ REQUESTS_MAX: Final = 1_024
 # Replicas
 TICK_S: Final = 0.25
 """Interval of checkpoints and progress reports. After a kill, the messages of up to three ticks are repeated."""
-CHECKPOINT_PARTS: Final = 32
+CHECKPOINT_DIVISOR: Final = 32
 """Checkpoints are at least 1/32 of the backlog apart, so a million messages need 400. The messages between two
 checkpoints may be delivered twice."""
 RECENT_S: Final = 2.0

@@ -45,10 +45,10 @@ def filters_hash(filters: Filters) -> int:
     return reduce(xor, hashes, 0) & NUMBER_MAX
 
 
-def check_filters(router: Router, filters: Filters, share: float) -> None:
-    """Check that filters are valid for a client, and fit into a `share` of the device's subscription limits.
+def check_filters(router: Router, filters: Filters, fraction: float) -> None:
+    """Check that filters are valid for a client, and fit into a `fraction` of the device's subscription limits.
 
-    Abandoned sessions make room if the share is 1.
+    Abandoned sessions make room if the fraction is 1.
 
     Raises:
         MigrationError: A filter is invalid, or a limit would be exceeded.
@@ -66,11 +66,11 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
     }
     is_too_large = len(filters) > limits.subscriptions_per_session_max
     while is_too_large or (
-        trie.count + len(filters) > limits.subscriptions_max * share
-        or trie.levels + levels > limits.subscription_levels_max * share
-        or (shapes and trie.shapes + len(shapes) > limits.subscription_shapes_max * share)
+        trie.count + len(filters) > limits.subscriptions_max * fraction
+        or trie.levels + levels > limits.subscription_levels_max * fraction
+        or (shapes and trie.shapes + len(shapes) > limits.subscription_shapes_max * fraction)
     ):
-        if is_too_large or share < 1 or not subscriptions.make_room_for_filters(router):
+        if is_too_large or fraction < 1 or not subscriptions.make_room_for_filters(router):
             raise MigrationError("the session's filters exceed the subscription limits")
 
 

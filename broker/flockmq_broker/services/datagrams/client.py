@@ -95,8 +95,8 @@ class _Feed:
         if offer.why_not:
             return offer.why_not
         soonest_s, latest_s = KEYS_AFTER_S
-        share = crc32(f"{self._node.device}/{self._origin}".encode()) / 2**32
-        await asyncio.sleep(soonest_s + share * (latest_s - soonest_s))
+        fraction = crc32(f"{self._node.device}/{self._origin}".encode()) / 2**32
+        await asyncio.sleep(soonest_s + fraction * (latest_s - soonest_s))
         if self.works():
             return self.why_not
         if dialled := self._node.links.dialled_at(self._origin):  # this also passes a port mapping

@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
 
-PINNED_PARTS: Final = 4
-"""A cursor may pin 1/PINNED_PARTS of the log. With more, it could have the largest backlog of a full log, and lose
+PINNED_DIVISOR: Final = 4
+"""A cursor may pin 1/PINNED_DIVISOR of the log. With more, it could have the largest backlog of a full log, and lose
 messages."""
-GROWTH_PARTS: Final = 64
-"""Beyond that, its backlog may grow by 1/GROWTH_PARTS of the log, to absorb a burst. The value is an estimate."""
+GROWTH_DIVISOR: Final = 64
+"""Beyond that, its backlog may grow by 1/GROWTH_DIVISOR of the log, to absorb a burst. The value is an estimate."""
 FEW_BYTES: Final = 128 * 1024
 """A message is ignored here unless one of its cursors has a larger backlog. This is far below what a cursor may pin of
 the smallest log."""
-OWN_PARTS: Final = 8
-"""This device may always publish 1/OWN_PARTS of what a cursor consumes, however much others send. An estimate."""
+OWN_DIVISOR: Final = 8
+"""This device may always publish 1/OWN_DIVISOR of what a cursor consumes, however much others send. An estimate."""
 STALLED_S: Final = 10.0
 """A cursor that has consumed nothing for this long counts as stalled. The value is an estimate."""
 WAIT_S_MAX: Final = 2.0
@@ -74,7 +74,7 @@ class PublisherThrottle:
         now_s, least_bytes, own_bytes = time.monotonic(), cursor.waiting_bytes, 0
         if (before := self._active.get(cursor)) and now_s - before.read_s < STALLED_S:
             least_bytes = min(least_bytes, before.least_bytes)
-            own_bytes = max(0, before.own_bytes - size_bytes // OWN_PARTS)
+            own_bytes = max(0, before.own_bytes - size_bytes // OWN_DIVISOR)
         self._active[cursor] = _CursorProgress(now_s, least_bytes, own_bytes)
 
     def on_published(self, cursors: list[LogCursor], topic: str, size_bytes: int) -> None:
@@ -84,8 +84,10 @@ class PublisherThrottle:
                 continue
             bytes_max = self._bytes_max()
             # Cap the total, so that a flood is forgotten soon after it ends.
-            progress.own_bytes = min(progress.own_bytes, 2 * bytes_max // GROWTH_PARTS) + size_bytes
-            pins_much = cursor.waiting_bytes > bytes_max // PINNED_PARTS
+            progress.own_bytes = (
+                min(progress.own_bytes, 2 * bytes_max // GROWTH_DIVISOR) + size_bytes
+            )
+            pins_much = cursor.waiting_bytes > bytes_max // PINNED_DIVISOR
             if pins_much and topic not in self.topics and self._is_overrun(cursor):
                 self.topics.add(topic)
                 if self._timer is None:
@@ -111,10 +113,10 @@ class PublisherThrottle:
         if (progress := self._active.get(cursor)) is None:
             return False
         bytes_max = self._bytes_max()
-        burst_bytes = bytes_max // GROWTH_PARTS
+        burst_bytes = bytes_max // GROWTH_DIVISOR
         return (
             cursor.waiting_bytes
-            > max(bytes_max // PINNED_PARTS, progress.least_bytes + burst_bytes)
+            > max(bytes_max // PINNED_DIVISOR, progress.least_bytes + burst_bytes)
             and progress.own_bytes > burst_bytes
             and time.monotonic() - progress.read_s < STALLED_S
         )

@@ -40,9 +40,9 @@ FREE_BYTES_MIN: Final = 128 * 1000 * 1000
 """Space that the log leaves free on its disk: twice the maximum size of the journals."""
 SMALL_BYTES: Final = 16 * 1000 * 1000
 """Space that the log may always use, however full the disk is."""
-FULL_PART: Final = 7 / 8
+FULL_FRACTION: Final = 7 / 8
 """The fraction of its limit that a full log is reduced to. With more, segments would be rewritten for little gain."""
-EXPIRED_PART_MIN: Final = 1 / 16
+EXPIRED_FRACTION_MIN: Final = 1 / 16
 """The fraction of a segment that must have expired for it to be rewritten. The value is an estimate."""
 SPARED_SEGMENTS: Final = 2
 """The newest segments that are kept although all cursors have passed them, while that cannot be stored. Their messages
@@ -136,7 +136,7 @@ class LogCompactor:
         )
 
     def _needs_room(self) -> bool:
-        return sum(use.needed_bytes for use in self._uses()) > self._log.bytes_max * FULL_PART
+        return sum(use.needed_bytes for use in self._uses()) > self._log.bytes_max * FULL_FRACTION
 
     async def _drop_expired(self) -> None:
         """Drop the payloads of expired messages, the oldest first, until there is room."""
@@ -144,7 +144,7 @@ class LogCompactor:
         for segment in () if clock.may_be_wrong else self._segments.all:
             now_ms = clock.now_ms()
             shift_ms = clock.corrected(segment.contents.end - 1, 0)
-            if segment.contents.expired_part(now_ms - shift_ms) < EXPIRED_PART_MIN:
+            if segment.contents.expired_fraction(now_ms - shift_ms) < EXPIRED_FRACTION_MIN:
                 continue
             if not self._needs_room():
                 return
@@ -185,7 +185,7 @@ class LogCompactor:
         uses = self._uses()
         chosen = [use for use in uses if not use.needed_bytes]
         over_bytes = sum(use.segment.size_bytes for use in uses if use.needed_bytes)
-        over_bytes -= int(self._log.bytes_max * FULL_PART)
+        over_bytes -= int(self._log.bytes_max * FULL_FRACTION)
         for use in sorted(uses, key=lambda use: use.needed_bytes / use.segment.size_bytes):
             gained_bytes = int(use.segment.size_bytes - use.needed_bytes)
             if rewrites and over_bytes > 0 and use.needed_bytes and gained_bytes:

@@ -79,7 +79,7 @@ class SegmentIndex(msgspec.Struct, array_like=True, omit_defaults=True):
                     size_bytes + len(entry.payload),
                 )
 
-    def expired_part(self, now_ms: int) -> float:
+    def expired_fraction(self, now_ms: int) -> float:
         """Return the fraction of the segment's bytes that are payloads which have expired or may be superseded."""
         expired = sum(size for until_ms, size in self.expiring.values() if until_ms <= now_ms)
         return expired / sum(size for _, size in self.amounts.values())

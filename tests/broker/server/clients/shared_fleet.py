@@ -117,7 +117,7 @@ class Device:
         self.up, self.flushing = True, False
         self.router = Router(self, self.name, self.fleet.limits)
         persistence.restore(self.router, SessionTable().load(self.database))
-        self.router.shares.start()
+        self.router.shared_subscriptions.start()
         self.fleet.links_changed()
 
     def crash(self):
@@ -126,12 +126,12 @@ class Device:
         for worker in self.workers:
             worker.session = None
         self.up = False
-        self.router.shares.close()
+        self.router.shared_subscriptions.close()
         self.fleet.links_changed()
 
     @property
     def group(self):
-        return next(iter(self.router.shares._groups.values()), None)
+        return next(iter(self.router.shared_subscriptions._groups.values()), None)
 
     def client_publish(self, topic, payload, qos, *, retained, properties=b"", **_):
         if self.refuses or len(payload) > MESSAGE_BYTES_MAX:
@@ -224,12 +224,12 @@ class SharedSubscriptionFleet:
         for changed, up in ((lost, False), (new, True)):
             for device in self.devices:
                 if device.up and any(device is one for one, _ in changed):
-                    device.router.shares.on_link(up=up)
+                    device.router.shared_subscriptions.on_link(up=up)
 
     def publish(self, device, topic, payload, qos):
-        shares = device.router.shares
-        if qos and shares.has_new_division and topic != CLIENTS_TOPIC:
-            shares.announce_division()
+        subscriptions = device.router.shared_subscriptions
+        if qos and subscriptions.has_new_division and topic != CLIENTS_TOPIC:
+            subscriptions.announce_division()
         log = self.logs[device.name]
         message = (device.name, len(log), device.clock(), topic, payload, qos)
         if qos:

@@ -250,7 +250,7 @@ async def test_jobs_that_a_plugin_denies_to_one_member_wait_for_an_absent_one() 
         await until(lambda: node.broker.router.connected == 1, "the end of its connection")
         for topic in topics:
             node.broker.route(topic, b"x", 1)
-        (group,) = node.broker.shares._groups.values()
+        (group,) = node.broker.shared_subscriptions._groups.values()
         await until(lambda: len(group.refused.reviewed()) == len(topics), "the refusals")
         async with client(node, "boss", username="boss", clean=False) as boss:
             assert {(await boss.publish())[1] for _ in topics} == set(topics)

@@ -24,7 +24,10 @@ from flockmq_broker.server.clients.shared_subscriptions.members import (
     MemberRing,
     next_steps,
 )
-from flockmq_broker.server.clients.shared_subscriptions.notice import MovedMessage, ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.notice import (
+    MovedMessage,
+    SharedSubscriptionNotice,
+)
 from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
 from flockmq_broker.server.limits import Limits
@@ -221,11 +224,11 @@ async def test_own_events_and_superseded_counts_make_room_before_the_oldest_job(
 async def test_leaving_the_group_ends_it():
     async with running() as node, client5(node, "a") as a:
         await a.subscribe((JOBS, 1))
-        assert len(node.broker._router.shares) == 1
+        assert len(node.broker._router.shared_subscriptions) == 1
         body = b"\0\2\0" + packets.string_field(JOBS)
         a.send(bytes((0xA2, len(body))) + body)
         assert await a.expect(packets.UNSUBACK) == b"\0\2\0\0"
-        assert len(node.broker._router.shares) == 0
+        assert len(node.broker._router.shared_subscriptions) == 0
         route(node, range(5))
         assert await a.messages() == []
 
@@ -287,8 +290,8 @@ def test_changes_of_members_are_announced_before_they_count():
 async def test_messages_handed_over_by_another_device_must_match_the_filter():
     async with running() as node, client5(node, "a") as a:
         await a.subscribe((JOBS, 1))
-        shares = node.broker._router.shares
-        (key,) = shares._groups
+        subscriptions = node.broker._router.shared_subscriptions
+        (key,) = subscriptions._groups
         moved = []
         for clock, topic in enumerate(["other/a", "jobs/a/b", "jobs/a"], 1):
             message = SharedMessage(
@@ -296,7 +299,7 @@ async def test_messages_handed_over_by_another_device_must_match_the_filter():
             )
             moved.append(MovedMessage(key, *message.stored()))
         moved.append(MovedMessage(key, 2, b"", b""))
-        shares.on_notice(ShareNotice(moved=moved), "x")
+        subscriptions.on_notice(SharedSubscriptionNotice(moved=moved), "x")
         assert (await a.publish())[2] == b"3"
         assert await a.messages() == []
 
@@ -311,15 +314,15 @@ async def test_message_handed_over_by_a_device_with_another_clock_keeps_its_life
     lasts = encode_properties([(MESSAGE_EXPIRY, 600)])[1:]
     async with running() as node, client5(node, "a") as a:
         await a.subscribe((JOBS, 1))
-        shares = node.broker._router.shares
+        subscriptions = node.broker._router.shared_subscriptions
         message_id = ("x", 1 if origin_is_wrong else node.clock())
         with monkeypatch.context() as patch:
             patch.setattr(time, "time_ns", lambda: 1_000_000_000)
             flags, field = 2 | expires_flags(lasts), packets.string_field("jobs/a")
             stored = SharedMessage(message_id, flags, field, b"1", lasts).stored()
-        (key,) = shares._groups
+        (key,) = subscriptions._groups
         moved = MovedMessage(key, *stored, left_ms(flags) if origin_is_wrong else 0)
-        shares.on_notice(ShareNotice(moved=[moved]), "x")
+        subscriptions.on_notice(SharedSubscriptionNotice(moved=[moved]), "x")
         ((_, left_s),) = (await a.publish())[4]
         assert 500 < left_s <= 600
 
@@ -335,14 +338,14 @@ async def test_reports_about_the_messages_of_a_thousand_devices_fit_in_notices()
     async with running() as node, client(node) as one:
         for number in range(5):
             await one.subscribe(f"$share/g{number}/t", 1)
-        shares = node.broker._router.shares
-        shares._reporter._notify = notify
+        subscriptions = node.broker._router.shared_subscriptions
+        subscriptions._reporter._notify = notify
         message_ids = [(f"{number:032}", 1 << 57 | number) for number in range(1_000)]
-        for group in shares._groups.values():
+        for group in subscriptions._groups.values():
             group.done, group.taken = list(message_ids), []
-        assert shares.report()
+        assert subscriptions.report()
         assert max(sizes) > MESSAGE_BYTES_MAX // 4
-        assert not any(group.done for group in shares._groups.values())
+        assert not any(group.done for group in subscriptions._groups.values())
 
 
 @pytest.mark.slow
@@ -378,7 +381,7 @@ async def test_other_subscriptions_are_not_looked_at_when_a_client_subscribes_or
         async with client(node) as one:
             for number in range(50):
                 await one.subscribe(f"$share/g/t/{number}", 1)
-        await node.until(lambda: not len(node.broker._router.shares))
+        await node.until(lambda: not len(node.broker._router.shared_subscriptions))
     assert len(asked) <= 3 * 50
 
 
@@ -399,24 +402,28 @@ async def test_device_does_not_claim_a_message_that_it_has_just_left_to_another(
     """Each of the two would wait for the other one for ever."""
     async with running() as node, client(node) as one:
         await one.subscribe(JOBS, 1)
-        shares, told, now = node.broker._router.shares, [], node.clock()
-        shares._reporter._notify = lambda notice, _: told.append(notice) or True
-        (key,) = shares._groups
+        subscriptions, told, now = node.broker._router.shared_subscriptions, [], node.clock()
+        subscriptions._reporter._notify = lambda notice, _: told.append(notice) or True
+        (key,) = subscriptions._groups
         job = SharedMessage(("x", 1), 2, packets.string_field("jobs/a"), b"", b"")
         ids, moved = {key: {"x": [1]}}, [MovedMessage(key, *job.stored())]
-        shares.on_notice(ShareNotice(clock=now, taken=ids, moved=moved, given={"self": ids}), "x")
-        shares.on_notice(ShareNotice(clock=now + 2, taken=ids), "y")
-        shares.report()
+        subscriptions.on_notice(
+            SharedSubscriptionNotice(clock=now, taken=ids, moved=moved, given={"self": ids}), "x"
+        )
+        subscriptions.on_notice(SharedSubscriptionNotice(clock=now + 2, taken=ids), "y")
+        subscriptions.report()
         assert not any(notice.taken for notice in told)
 
 
 async def test_message_that_is_done_is_not_taken_from_a_second_copy():
     async with running() as node, client(node) as one:
         await one.subscribe(JOBS, 1)
-        shares = node.broker._router.shares
-        ((key, group),) = shares._groups.items()
+        subscriptions = node.broker._router.shared_subscriptions
+        ((key, group),) = subscriptions._groups.items()
         job = SharedMessage(("x", 1), 2, packets.string_field("jobs/a"), b"", b"")
-        shares.on_notice(ShareNotice(done={key: {"x": [1]}}), "x")
+        subscriptions.on_notice(SharedSubscriptionNotice(done={key: {"x": [1]}}), "x")
         for device in "yz":
-            shares.on_notice(ShareNotice(moved=[MovedMessage(key, *job.stored())]), device)
+            subscriptions.on_notice(
+                SharedSubscriptionNotice(moved=[MovedMessage(key, *job.stored())]), device
+            )
         assert group.is_empty

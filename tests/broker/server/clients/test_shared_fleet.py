@@ -7,7 +7,10 @@ import pytest
 
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.server.clients.sessions import subscriptions
-from flockmq_broker.server.clients.shared_subscriptions.notice import MovedMessage, ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.notice import (
+    MovedMessage,
+    SharedSubscriptionNotice,
+)
 from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
@@ -385,11 +388,11 @@ def test_message_that_expires_at_one_device_is_not_held_by_others(run):
         {"moved": [["KEY", 2, "AAFh", "AWQAAAAAAAAAAQBh"]]},
     ],
 )
-def test_malformed_notice_changes_nothing(run, shares):
+def test_malformed_notice_changes_nothing(run, subscriptions):
     async def story(fleet):
         await one_worker_each(fleet)
-        key = next(iter(fleet.devices[0].router.shares._groups))
-        notice = json.dumps({"shares": shares}).replace("KEY", key).encode()
+        key = next(iter(fleet.devices[0].router.shared_subscriptions._groups))
+        notice = json.dumps({"shares": subscriptions}).replace("KEY", key).encode()
         fleet.publish(fleet.devices[1], CLIENTS_TOPIC, notice, 1)
         await work(fleet, 10)
         await end(fleet)
@@ -487,13 +490,13 @@ def test_local_jobs_that_an_earlier_release_hands_over_are_ignored(run):
     async def story(fleet):
         (device,) = fleet.devices
         fleet.worker(device, group="$share/g/#")
-        (key,) = device.router.shares._groups
+        (key,) = device.router.shared_subscriptions._groups
         jobs = [
             SharedMessage(("old", number), 2, string_field(topic), b"%d" % number, b"")
             for number, topic in enumerate(["local/a", "jobs/a"])
         ]
         moved = [MovedMessage(key, *job.stored()) for job in jobs]
-        device.router.shares.on_notice(ShareNotice(moved=moved), "old")
+        device.router.shared_subscriptions.on_notice(SharedSubscriptionNotice(moved=moved), "old")
         await asyncio.sleep(10)
         assert list(fleet.processed) == [1]
 

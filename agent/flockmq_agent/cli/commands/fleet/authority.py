@@ -245,7 +245,7 @@ def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, d
         name = own.full_name
     with Authority.at(directory, now_ms) as authority:
         renewed = authority.renew(name, now_ms, site, days)
-        fleet_key, authority_pem = authority.key_share(renewed, now_ms), authority.pem
+        fleet_key, authority_pem = authority.key_notice(renewed, now_ms), authority.pem
     hide_from_git(out)
     write_file(out / CERTIFICATE_FILE, renewed.pem.encode())
     write_file(out / AUTHORITY_FILE, authority_pem)

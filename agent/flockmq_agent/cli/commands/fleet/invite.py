@@ -357,7 +357,7 @@ class _EnrolmentServer:
                 seeds=tuple(seeds),
                 authority=authority.pem.decode(),
                 certificate=issued.pem,
-                fleet_key=authority.key_share(issued, now_ms).decode(),
+                fleet_key=authority.key_notice(issued, now_ms).decode(),
                 backbone=backbone,
             )
 

@@ -31,8 +31,8 @@ AWAY_DAYS_MAX: Final = 7
 value is an estimate."""
 ALIKE_SESSIONS_MIN: Final = 8
 """From this number on, abandoned sessions with the same filters are taken to be those of one program. An estimate."""
-SMALL_PARTS: Final = 4
-"""Sessions that are too small to give way to subscriptions can take 1/SMALL_PARTS of all subscriptions together."""
+SMALL_DIVISOR: Final = 4
+"""Sessions that are too small to give way to subscriptions can take 1/SMALL_DIVISOR of all subscriptions together."""
 _DAY_NS: Final = 86_400 * 1_000_000_000
 
 
@@ -44,7 +44,7 @@ def least_used(sessions: Iterable[Session], latest: Session) -> Session:
 
 def abandoned_with_many_filters(sessions: Iterable[Session], limits: Limits) -> Session | None:
     """Return the session to evict because there are too many subscriptions; None if none is to blame."""
-    parts = SMALL_PARTS * limits.sessions_max
+    parts = SMALL_DIVISOR * limits.sessions_max
     large = [
         session
         for session in sessions

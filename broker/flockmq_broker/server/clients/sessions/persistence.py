@@ -30,7 +30,7 @@ def restore(router: Router, stored: Iterable[StoredSession]) -> None:
             continue
         _restore_session(router, stored_session)
     for stored_session in shared:  # after their members have been restored
-        router.shares.restore(stored_session)
+        router.shared_subscriptions.restore(stored_session)
     router.backlogs.restore(router.sessions)
     router.log.early_expiry.on_queues_restored(router.journal.last_serial)
 
@@ -63,7 +63,7 @@ def describe_all(router: Router) -> list[Change]:
     """Return journal changes that recreate all persistent sessions, wills and shared messages."""
     return [
         *router.wills.changes(),
-        *router.shares.changes(),
+        *router.shared_subscriptions.changes(),
         *(
             change
             for session in router.sessions.values()
@@ -76,7 +76,7 @@ def describe_all(router: Router) -> list[Change]:
 def postpone_expiries(router: Router, by_ms: int) -> None:
     """Let the queued messages from before the last reboot expire later. `on_clock_set` must follow."""
     last_serial = router.log.early_expiry.last_serial
-    router.shares.postpone_expiries(last_serial, by_ms)
+    router.shared_subscriptions.postpone_expiries(last_serial, by_ms)
     for session in router.sessions.values():
         session.queue.postpone(last_serial, by_ms)
 
@@ -86,7 +86,7 @@ def on_clock_set(router: Router) -> None:
     router.log.follow_clock()
     router.expiry.on_clock_set(router.sessions)
     sessions = [session.expiring() for session in router.sessions.values() if not session.clean]
-    _rewrite_messages(router, chain(router.shares.expiring(), *sessions))
+    _rewrite_messages(router, chain(router.shared_subscriptions.expiring(), *sessions))
 
 
 def _rewrite_messages(router: Router, messages: Iterator[list[Change]]) -> None:

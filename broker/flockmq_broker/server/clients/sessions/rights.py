@@ -77,7 +77,7 @@ class SessionRights:
 
     def check_topics(self) -> None:
         """Ask again what each connected client may subscribe to, receive and publish."""
-        self._router.shares.on_rights_changed()
+        self._router.shared_subscriptions.on_rights_changed()
         for session in self._router.sessions.values():
             if (access := session.access) is not None:
                 access.forget_decisions()
@@ -125,7 +125,7 @@ class SessionRights:
             session.output.close(reason, ADMINISTRATIVE_ACTION)
         if not session.is_removed:
             logger.info("removing the session of %s: %s", session.client_id, reason)
-            self._router.shares.on_denied(session.subscriptions)
+            self._router.shared_subscriptions.on_denied(session.subscriptions)
             self._router.evict(session, LossCause.NO_RIGHTS)
 
     def _check_login(self, session: Session) -> None:

@@ -57,7 +57,10 @@ from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry
 from flockmq_broker.server.clients.sessions.trie import Targets, Trie
 from flockmq_broker.server.clients.sessions.writes import WriteScheduler
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX
-from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource, ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.notice import (
+    MessageSource,
+    SharedSubscriptionNotice,
+)
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
 from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
@@ -155,14 +158,14 @@ class Router:
         self.writes: WriteScheduler = WriteScheduler(
             ingress.request_flush, self.slices, self.backlogs.fill, self.log.throttle.topics
         )
-        self.shares = SharedSubscriptions(
+        self.shared_subscriptions = SharedSubscriptions(
             device,
             limits,
             self.counters,
             self.journal,
             self.trie,
             wrote=self._wrote,
-            notify=self._notify_shares,
+            notify=self._send_subscription_notice,
             clock=ingress.clock,
             has_neighbours=ingress.has_neighbours,
         )
@@ -189,14 +192,14 @@ class Router:
         if (past := self.log.cursors.get((CursorKind.PAST, ""))) is not None and not past.is_used:
             self.log.close(past)
         self.wills.start(self.sessions)
-        self.shares.start()
+        self.shared_subscriptions.start()
         self.expiry.start(self.sessions.values())
         self.sys_topics.start()
 
     def begin_shutdown(self) -> None:
         """Stop wills and shared subscriptions, which must not react when the broker itself closes the connections."""
         self.wills.close()
-        self.shares.close()
+        self.shared_subscriptions.close()
 
     def close(self) -> None:
         """Stop the remaining timers, and store the log's counts. Call this after the connections have closed."""
@@ -263,7 +266,9 @@ class Router:
                     taps += (session,)
                 elif not is_history:
                     flags = qos << 1 | retained | expires
-                    self.shares.offer(session, flags, field, payload, properties, source)
+                    self.shared_subscriptions.offer(
+                        session, flags, field, payload, properties, source
+                    )
                 continue
             # A removed session's last filters may be left, and a migrated one may have brought the message along.
             if session.is_removed or (
@@ -348,7 +353,7 @@ class Router:
         field = string_field(topic)
         for session in self.sessions.values():
             session.queue.keep(lambda message: message[1] != field)
-        self.shares.drop_waiting(field)
+        self.shared_subscriptions.drop_waiting(field)
 
     def may_wait(self, topic: str) -> bool:
         """Return whether messages on a topic may be queued for an absent client."""
@@ -382,7 +387,7 @@ class Router:
         notice = read_notice(payload)
         self.wills.on_notice(notice, source)
         if notice.shares is not None and sender:
-            self.shares.on_notice(notice.shares, sender)
+            self.shared_subscriptions.on_notice(notice.shares, sender)
 
     def _is_skipped(
         self, session: Session, options: tuple[int, ...], source: MessageSource | None
@@ -468,7 +473,7 @@ class Router:
         if not session.is_removed:
             self.flush_session(session)
 
-    def _notify_shares(self, notice: ShareNotice, qos: int) -> bool:
+    def _send_subscription_notice(self, notice: SharedSubscriptionNotice, qos: int) -> bool:
         payload = encode_notice(ClientNotice(shares=notice))
         try:
             self.ingress.client_publish(CLIENTS_TOPIC, payload, qos, retained=False)
@@ -517,7 +522,7 @@ class Router:
             self.records.on_resumed(session)
             session.window.keep(self.may_wait)
         session.attach(output, options, bridge=bridge, access=access)
-        self.shares.client_connected(session)
+        self.shared_subscriptions.client_connected(session)
         self.connected += 1
         self.connected_max = max(self.connected, self.connected_max)
         if session.replaying:  # the replay of retained messages was interrupted by a restart
@@ -548,7 +553,7 @@ class Router:
                 CursorKind.CLIENT, session.client_id, 0, (since_ms, now_ms), LossCause.PAST_LEFT
             )
         session.detach()
-        self.shares.client_left(session)
+        self.shared_subscriptions.client_left(session)
         if self.sessions.get(session.client_id) is not session:
             return
         if not session.expiry_s:
@@ -591,7 +596,7 @@ class Router:
         filters = []
         for topic_filter in session.subscriptions:
             if topic_filter.startswith(PREFIX):
-                self.shares.unsubscribe(session, topic_filter)
+                self.shared_subscriptions.unsubscribe(session, topic_filter)
             else:
                 filters.append(topic_filter)
         session.subscriptions.clear()

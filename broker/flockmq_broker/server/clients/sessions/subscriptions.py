@@ -126,7 +126,7 @@ def unsubscribe(router: Router, session: Session, topic_filter: str) -> bool:
         if router.migration is not None:
             router.migration.on_filter(session, topic_filter)
     if topic_filter.startswith(PREFIX):
-        router.shares.unsubscribe(session, topic_filter)
+        router.shared_subscriptions.unsubscribe(session, topic_filter)
     else:
         router.trie.remove(topic_filter, session)
     return True
@@ -156,7 +156,7 @@ def keep_membership(router: Router, name: str, topic_filter: str) -> Callable[[]
 def add_filter(router: Router, session: Session, topic_filter: str, options: int) -> None:
     """Enter a filter in the trie, or in its shared subscription."""
     if topic_filter.startswith(PREFIX):
-        router.shares.subscribe(session, topic_filter, options)
+        router.shared_subscriptions.subscribe(session, topic_filter, options)
     else:
         router.trie.add(topic_filter, session, options)
 

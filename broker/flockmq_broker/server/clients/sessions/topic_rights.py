@@ -118,7 +118,9 @@ def _narrow(
         access.is_blocked = False
         session.resend()
         if has_changed:
-            router.shares.client_connected(session)  # work queues count their members again
+            router.shared_subscriptions.client_connected(
+                session
+            )  # work queues count their members again
     router.flush_session(session)
 
 

@@ -1,4 +1,4 @@
-"""Parses the topic filter of a shared subscription, `$share/{name}/{filter}`."""
+"""Parses the topic filter of a shared subscription, `$share_name/{name}/{filter}`."""
 
 from typing import Final
 
@@ -7,10 +7,10 @@ PREFIX: Final = "$share/"
 
 def split_shared(topic_filter: str) -> tuple[str, str] | None:
     """Return share name and filter of a shared subscription; None if it is not a valid one."""
-    _, share, inner = (*topic_filter.split("/", 2), "", "")[:3]
-    if not share or not inner or "+" in share or "#" in share:
+    _, share_name, inner = (*topic_filter.split("/", 2), "", "")[:3]
+    if not share_name or not inner or "+" in share_name or "#" in share_name:
         return None
-    return share, inner
+    return share_name, inner
 
 
 def matched_filter(topic_filter: str) -> str:

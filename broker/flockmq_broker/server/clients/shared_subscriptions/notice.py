@@ -41,7 +41,7 @@ class Refusal(msgspec.Struct, array_like=True):
     """Whether the messages have waited for a member or were sent to one, so that dropping them is a loss."""
 
 
-class ShareNotice(msgspec.Struct, omit_defaults=True):
+class SharedSubscriptionNotice(msgspec.Struct, omit_defaults=True):
     """A notice that one device broadcasts to all others."""
 
     asks: bool = False

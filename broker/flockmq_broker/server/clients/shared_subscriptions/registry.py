@@ -44,7 +44,7 @@ from flockmq_broker.server.clients.shared_subscriptions.notice import (
     MessageIds,
     MessageSource,
     MovedMessage,
-    ShareNotice,
+    SharedSubscriptionNotice,
 )
 from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
 from flockmq_broker.server.clients.shared_subscriptions.remote_members import (
@@ -127,7 +127,7 @@ class SharedSubscriptions:
         trie: Trie[Session | SharedSubscription | LogCursor | MessageTap],
         *,
         wrote: Callable[[Session | ProgramMember], None],
-        notify: Callable[[ShareNotice, int], bool],
+        notify: Callable[[SharedSubscriptionNotice, int], bool],
         clock: Callable[[], int],
         has_neighbours: Callable[[], bool],
     ) -> None:
@@ -298,14 +298,16 @@ class SharedSubscriptions:
         else:
             self.has_new_division = True
 
-    def _announcement(self, division: tuple[int, frozenset[str]]) -> ShareNotice:
+    def _announcement(self, division: tuple[int, frozenset[str]]) -> SharedSubscriptionNotice:
         members = {
             key: (group.since, self._steps.get(key, []))
             for key, group in self._groups.items()
             if group.sessions or self._steps.get(key)
         }
         clock, among = division
-        return ShareNotice(asks=self._asks, members=members, clock=clock, among=sorted(among))
+        return SharedSubscriptionNotice(
+            asks=self._asks, members=members, clock=clock, among=sorted(among)
+        )
 
     def _is_finishing(self, key: str, group: SharedSubscription) -> bool:
         left_s = self._left_s.get(key)
@@ -411,7 +413,7 @@ class SharedSubscriptions:
             if timer is not None:
                 timer.cancel()
 
-    def on_notice(self, notice: ShareNotice, device: str) -> None:
+    def on_notice(self, notice: SharedSubscriptionNotice, device: str) -> None:
         """Handle a device's notice about shared subscriptions. This device receives its own notices, too."""
         if device == self._device:
             return
@@ -520,7 +522,7 @@ class SharedSubscriptions:
             has_more |= group.check()
         has_room = self.report()
         for key, group in self._groups.items():
-            self._reporter.share_backlog(key, group)
+            self._reporter.replicate_backlog(key, group)
             has_more |= self._reporter.report_refused(key, group) and group.refused.has_due_reports
             self._count_unreadable(key, group)
             if group.sessions and not self._steps.get(key):

@@ -9,7 +9,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal
 
 from flockmq_broker.server.clients.queues.queued_message import left_ms
-from flockmq_broker.server.clients.shared_subscriptions.notice import MovedMessage, ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.notice import (
+    MovedMessage,
+    SharedSubscriptionNotice,
+)
 from flockmq_broker.server.clients.shared_subscriptions.shared_message import ANYBODY
 from flockmq_broker.server.clients.shared_subscriptions.subscription import LATE_S, MOVED_MAX
 
@@ -45,7 +48,7 @@ class Reporter:
         self,
         device: str,
         groups: Mapping[str, SharedSubscription],
-        notify: Callable[[ShareNotice, int], bool],
+        notify: Callable[[SharedSubscriptionNotice, int], bool],
         clock: Callable[[], int],
     ) -> None:
         self._device = device
@@ -60,7 +63,7 @@ class Reporter:
             group.withdraw_claims()
         while any(group.done or group.taken for group in groups.values()):
             done, taken = self._next_reports("done"), self._next_reports("taken")
-            notice = ShareNotice(done=_by_origin(done), taken=_by_origin(taken))
+            notice = SharedSubscriptionNotice(done=_by_origin(done), taken=_by_origin(taken))
             if taken:
                 notice.clock = self._clock()
             if not self._notify(notice, 1):
@@ -83,19 +86,19 @@ class Reporter:
                 batch.setdefault(key, []).append(message_id)
         return batch
 
-    def share_backlog(self, key: str, group: SharedSubscription) -> None:
+    def replicate_backlog(self, key: str, group: SharedSubscription) -> None:
         """Replicate the local backlog to devices that joined later, and assign them their share of it."""
         now = self._clock()
         batch: list[SharedMessage] = []
         ids_by_owner: dict[str, list[MessageId]] = {}
-        for message, new_owner in group.to_share(MOVED_BYTES_MAX, now):
+        for message, new_owner in group.to_replicate(MOVED_BYTES_MAX, now):
             if message.size_bytes <= MOVABLE_BYTES_MAX:
                 batch.append(message)
                 if new_owner:
                     ids_by_owner.setdefault(new_owner, []).append(message.message_id)
         if not batch:
             return
-        notice = ShareNotice(
+        notice = SharedSubscriptionNotice(
             clock=now,
             taken=_by_origin({key: [message.message_id for message in batch]}),
             moved=[_moved(key, message) for message in batch],
@@ -117,7 +120,7 @@ class Reporter:
         if due is None:
             return False
         report, batch = due
-        notice = ShareNotice(
+        notice = SharedSubscriptionNotice(
             clock=self._clock(),
             moved=[
                 _moved(key, message) for message in batch if message.size_bytes <= MOVABLE_BYTES_MAX
@@ -150,14 +153,16 @@ class Reporter:
         moved = [
             _moved(key, message) for message in batch if message.size_bytes <= MOVABLE_BYTES_MAX
         ]
-        if not moved or self._notify(ShareNotice(moved=moved), 1):
+        if not moved or self._notify(SharedSubscriptionNotice(moved=moved), 1):
             for message in batch:
                 message.arrived = since  # only devices that join even later get it again
                 message.was_copied = True
 
     def hand_over(self, key: str, messages: Iterable[SharedMessage]) -> bool:
         """Send messages that this device is about to drop. Return False if the node is full."""
-        return self._notify(ShareNotice(moved=[_moved(key, message) for message in messages]), 1)
+        return self._notify(
+            SharedSubscriptionNotice(moved=[_moved(key, message) for message in messages]), 1
+        )
 
 
 def _moved(key: str, message: SharedMessage) -> MovedMessage:

@@ -548,7 +548,7 @@ class SharedSubscription:
         """Withdraw unsent claims of messages that another device has claimed, or each would defer to the other."""
         self.taken = [message_id for message_id in self.taken if self._is_here(message_id)]
 
-    def to_share(self, bytes_max: int, now: int) -> list[tuple[SharedMessage, str]]:
+    def to_replicate(self, bytes_max: int, now: int) -> list[tuple[SharedMessage, str]]:
         """Return the next messages to replicate to the other devices: at most `bytes_max`, or a single message.
 
         Each comes with the device that is to hand it out from now on; empty if this device remains responsible.

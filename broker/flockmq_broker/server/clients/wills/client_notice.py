@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.notice import SharedSubscriptionNotice
 
 _Milliseconds = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
 
@@ -39,7 +39,7 @@ class ClientNotice(msgspec.Struct, omit_defaults=True):
     """The ids of wills that the sender has published because their clients' device is lost."""
     resumed: list[tuple[str, str]] = []
     """The devices and names of sessions that the sender has taken over from a replica, since their clients returned."""
-    shares: ShareNotice | None = None
+    shares: SharedSubscriptionNotice | None = None
 
 
 _decode: Final = msgspec.json.Decoder(ClientNotice).decode

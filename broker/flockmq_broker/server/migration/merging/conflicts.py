@@ -207,12 +207,14 @@ class ConflictResolver:
         self._owner.give_up(owned, keeps_will=keeps_will)
 
     async def _watch_connection(self, owned: OwnedSession) -> None:
-        session, shares = owned.session, self._host.router.shares
-        shares.client_left(session)  # its jobs go to workers that are known to be alive
+        session, shared_subscriptions = owned.session, self._host.router.shared_subscriptions
+        shared_subscriptions.client_left(
+            session
+        )  # its jobs go to workers that are known to be alive
         is_alive = await owned.sends_again()
         session.is_contested = False
         if session.output is not None:
-            shares.client_connected(session)
+            shared_subscriptions.client_connected(session)
         if not (owned.is_owned and is_alive):
             self._on_abandoned(owned)
             return

@@ -107,7 +107,7 @@ class SessionReplica:
             record.name, host.router.limits, host.router.counters, host.router.journal
         )
         """Stands in for the session as an absent member of its shared subscriptions, so that these keep their jobs."""
-        self._share(filters)
+        self._join_shared_subscriptions(filters)
         if not record.is_logged:  # the device was killed with messages in memory
             self.state.is_whole, record.is_logged = False, True
             for stream, position in host.vector().items():
@@ -176,7 +176,7 @@ class SessionReplica:
         self._tap.close()
         self._tap = FilterTap(self._host.router, filters, self._collect)
         self.filters, self.version, self.state.is_whole = filters, filters_hash(filters), False
-        self._share(filters)
+        self._join_shared_subscriptions(filters)
         if self.state.history is not None:
             self.state.history.follow(
                 collected_filters(filters), self._host.vector(), extends=False
@@ -249,22 +249,22 @@ class SessionReplica:
         """Stop collecting, and delete the stored record and filters. The caller closes or reuses the log cursor."""
         self.is_closed = True
         self._tap.close()
-        self._share({})
+        self._join_shared_subscriptions({})
         self._host.store("copy", self.record.title, None)
         self._host.store("filters", self.record.title, None)
 
-    def _share(self, filters: Filters) -> None:
+    def _join_shared_subscriptions(self, filters: Filters) -> None:
         """Make the stand-in a member of exactly the shared subscriptions among these filters."""
-        member, shares = self._member, self._host.router.shares
+        member, shared_subscriptions = self._member, self._host.router.shared_subscriptions
         shared = {
             topic_filter: options
             for topic_filter, options in filters.items()
             if topic_filter.startswith(PREFIX)
         }
         for name, options in shared.items():
-            shares.subscribe(member, name, options)
+            shared_subscriptions.subscribe(member, name, options)
         for name in sorted(member.subscriptions.keys() - shared.keys()):
-            shares.unsubscribe(member, name)
+            shared_subscriptions.unsubscribe(member, name)
         member.subscriptions = shared
 
     def _note_loss(self) -> None:
