@@ -90,7 +90,7 @@ class FleetClient:
     def __init__(self, node: Node, site: str, device: str, resources: ExitStack) -> None:
         self.node = node
         self._device = device
-        self._held = resources
+        self._resources = resources
         self.has_failed = False
         """Whether the program is exiting with an exception, in which case its work queue jobs are not done."""
         self._inner = inner = cast("broker_node.BrokerNode", node)
@@ -184,7 +184,7 @@ class FleetClient:
             await asyncio.sleep(POLL_S)
         if self._confirming is not None:
             self._confirming.cancel()
-        with self._held:
+        with self._resources:
             await self.node.__aexit__(self.has_failed)
 
     def _confirm(self) -> None:

@@ -187,7 +187,7 @@ class Node(_Base, Startable):
         RpcEndpoint(node, own_site)  # answers calls to unknown services with an error
         self._stopping: asyncio.Task[None] | None = None
         """The task that stops the node; None until `stop` is called."""
-        self._held_will: RegisteredWill | None = None
+        self._registered_will: RegisteredWill | None = None
         """The will, once the node has started."""
 
     def __dir__(self) -> list[str]:
@@ -212,7 +212,7 @@ class Node(_Base, Startable):
             # A previous run that was killed has left its will behind.
             wills.client_returned(_PROGRAM, same_session=False)
             if self._will is not None:
-                self._held_will = wills.register(
+                self._registered_will = wills.register(
                     _PROGRAM, self.device, self._will, _WILL_KEEP_ALIVE_S
                 )
         if self._credentials is not None:
@@ -227,15 +227,15 @@ class Node(_Base, Startable):
     async def __aexit__(self, *error: object) -> None:
         if any(error):
             self._streams.abandon_work()
-            if self._held_will is not None:
-                self._node.clients.wills.publish_now(self._held_will)
+            if self._registered_will is not None:
+                self._node.clients.wills.publish_now(self._registered_will)
         await self.stop()
 
     async def _stop(self) -> None:
         self._link_watch.close()
         self._streams.close()
-        if self._held_will is not None:
-            self._node.clients.wills.discard(self._held_will)
+        if self._registered_will is not None:
+            self._node.clients.wills.discard(self._registered_will)
         if self._renewal is not None:
             self._renewal.cancel()
             await asyncio.gather(self._renewal, return_exceptions=True)

@@ -77,18 +77,18 @@ class _End:
         """The frames in flight, in order; None marks that this end has closed."""
         self._due = 0
         """The number of items in `_sent` that would have arrived without a partition."""
-        self._held_bytes = 0
+        self._blocked_bytes = 0
 
     @property
     def unsent_bytes(self) -> int:
         """The number of bytes that a partition is delaying."""
-        return self._held_bytes if self.is_open else 0
+        return self._blocked_bytes if self.is_open else 0
 
     def send(self, frames: list[bytes]) -> None:
         """Send frames to the far end."""
         if self.is_open:
             if not self._network.reaches(self._device, self._peer):
-                self._held_bytes += sum(map(len, frames))
+                self._blocked_bytes += sum(map(len, frames))
             self._put(frames)
 
     def close(self) -> None:
@@ -122,8 +122,8 @@ class _End:
         while self._due and self._network.reaches(self._device, self._peer):
             self._due -= 1
             far.receive(self._sent.popleft())
-            if self._held_bytes:
-                self._held_bytes = 0
+            if self._blocked_bytes:
+                self._blocked_bytes = 0
                 self._links.request_flush()
 
     def receive(self, frames: list[bytes] | None) -> None:

@@ -72,7 +72,7 @@ class _Reported(NamedTuple):
     event: Obstacle
     ends_ns: int
     """When its own lifetime ends."""
-    kept_until_ns: int
+    stored_until_ns: int
     """When the lifetimes of all events of the obstacle have ended."""
     cost: int
     """The memory that the event takes in every world."""
@@ -204,7 +204,7 @@ class ReportedObstacles(StateWriter):
         obstacle = message.topic.rpartition("/")[2]
         if stored is None or not stored[0].reported_by:
             return
-        event, kept_until_ns = stored
+        event, stored_until_ns = stored
         reported = self._reported.get(obstacle)
         if reported is not None and reported.report is not None:
             reported = reported._replace(
@@ -212,9 +212,9 @@ class ReportedObstacles(StateWriter):
             )
         elif reported is None or reported.event.version < event.version:
             ends_ns = (message.published_ns or time.monotonic_ns()) + lifetime_ms(event) * _MS
-            reported = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
+            reported = _Reported(event, ends_ns, stored_until_ns, _QUOTA.cost(message.payload))
         self._reported[obstacle] = reported._replace(
-            kept_until_ns=max(reported.kept_until_ns, kept_until_ns)
+            stored_until_ns=max(reported.stored_until_ns, stored_until_ns)
         )
 
     def check(self) -> None:
@@ -230,7 +230,7 @@ class ReportedObstacles(StateWriter):
         for obstacle, reported in list(self._reported.items()):
             if obstacle in self._deferred:
                 continue
-            if reported.kept_until_ns <= now_ns:
+            if reported.stored_until_ns <= now_ns:
                 del self._reported[obstacle]
             elif reported.ends_ns <= now_ns and reported.event.state == "present":
                 with suppress(Refused):  # the next call tries again
@@ -250,11 +250,11 @@ class ReportedObstacles(StateWriter):
 
     def _end_overdue(self, now_ns: int) -> None:
         """End the obstacles from before a power cut whose true lifetime is over."""
-        for topic, event, kept_until_ns in self._overdue.find(now_ns):
+        for topic, event, stored_until_ns in self._overdue.find(now_ns):
             reported = self._reported.get(obstacle := topic.rpartition("/")[2])
             if reported is None:
                 # The next version belongs to the sensor or program. Of equal versions, the later event wins.
-                ttl_ms = min(math.ceil((kept_until_ns - now_ns) / _MS), TTL_MS_MAX)
+                ttl_ms = min(math.ceil((stored_until_ns - now_ns) / _MS), TTL_MS_MAX)
                 removal = replace(
                     event, state="gone", at_ms=self._local_device.now_ms(), ttl_ms=ttl_ms
                 )
@@ -338,12 +338,15 @@ class ReportedObstacles(StateWriter):
             time.monotonic_ns(),
         )
         version = max(local_device.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
-        ends_ns = kept_until_ns = now_ns + event.ttl_ms * _MS
+        ends_ns = stored_until_ns = now_ns + event.ttl_ms * _MS
         renewal_ns = now_ns + _deferral_ms(event.ttl_ms) * _MS
-        own = reported and (reported.event, reported.kept_until_ns)
+        own = reported and (reported.event, reported.stored_until_ns)
         for earlier, until_ns in filter(None, (own, self._world.obstacle_event(topic))):
-            version, kept_until_ns = max(version, earlier.version + 1), max(kept_until_ns, until_ns)
-        if (ttl_ms := min((kept_until_ns - now_ns) // _MS, TTL_MS_MAX)) > event.ttl_ms:
+            version, stored_until_ns = (
+                max(version, earlier.version + 1),
+                max(stored_until_ns, until_ns),
+            )
+        if (ttl_ms := min((stored_until_ns - now_ns) // _MS, TTL_MS_MAX)) > event.ttl_ms:
             shortened_ms = event.ttl_ms if event.state == "present" else 0
             event = replace(event, ttl_ms=ttl_ms, shortened_ms=shortened_ms)
         payload = encode(event := replace(event, version=version))
@@ -355,7 +358,7 @@ class ReportedObstacles(StateWriter):
         local_device.publish_effect(topic, payload, is_update=is_update)
         self._deferred.pop(obstacle, None)
         self._reported[obstacle] = _Reported(
-            event, ends_ns, kept_until_ns, cost, report, renewal_ns
+            event, ends_ns, stored_until_ns, cost, report, renewal_ns
         )
 
     def _make_room(self, obstacle: str, cost: int) -> None:

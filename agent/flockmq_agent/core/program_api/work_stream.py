@@ -35,7 +35,7 @@ class Job(Message):
     end: CompletionCallback
     worker: ref[asyncio.Task[object]] | None = None
     """The task that received the job."""
-    held_stream: WorkStream | None = None
+    pinned_stream: WorkStream | None = None
     """A strong reference that keeps the stream alive during the job's `with` block."""
 
     def __repr__(self) -> str:
@@ -48,7 +48,7 @@ class Job(Message):
     def __enter__(self) -> Self:
         stream = self.stream()
         if stream is not None and stream.is_in_progress(self):
-            self.held_stream = stream
+            self.pinned_stream = stream
         else:
             text = (
                 f"the job on {self.topic} had already ended when this block began, so a failure cannot return it to "
@@ -63,8 +63,8 @@ class Job(Message):
         error: BaseException | None,
         at: TracebackType | None,
     ) -> None:
-        if self.held_stream is not None:
-            self.held_stream.end_block(self, is_done=kind is None)
+        if self.pinned_stream is not None:
+            self.pinned_stream.end_block(self, is_done=kind is None)
 
 
 class WorkStream(MessageStream):
@@ -152,7 +152,7 @@ class WorkStream(MessageStream):
         if not _runs_here(self._loop):
             call_soon(self._loop, partial(self.end_block, job, is_done=is_done))
             return
-        job.held_stream = None
+        job.pinned_stream = None
         if self.is_in_progress(job):
             self._end(job, is_done=is_done)
             self._node.report_jobs()
@@ -195,7 +195,7 @@ class WorkStream(MessageStream):
                 task.add_done_callback(partial(_on_worker_end, ref(self)))
 
     def _without_block(self) -> list[Job]:
-        return [job for job in self._in_progress.values() if job.held_stream is None]
+        return [job for job in self._in_progress.values() if job.pinned_stream is None]
 
     def _end(self, job: Job, *, is_done: bool) -> None:
         del self._in_progress[id(job)]
