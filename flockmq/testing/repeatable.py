@@ -88,7 +88,7 @@ class Seed:
             patch.multiple(time, thread_time_ns=int, thread_time=float),
             patch.object(CpuMeter, "percent", lambda _: 0.0),
             patch.object(LoopMeter, "load", lambda *_: IDLE),
-            patch.object(status, "free_share", lambda _: _DISK_FREE),
+            patch.object(status, "free_fraction", lambda _: _DISK_FREE),
             patch.multiple(telemetry, rss_mb=lambda: _RSS_MB, temperature_c=lambda: None),
         ):
             try:

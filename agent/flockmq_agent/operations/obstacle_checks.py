@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 
 JUMP_M: Final = 1.0
 """A shorter move is no jump: two detectors may differ by that much about one object."""
-RETURN_SHARE: Final = 0.25
-"""A jump is a return if it ends within this share of its length from a place that was left."""
+RETURN_FRACTION: Final = 0.25
+"""A jump is a return if it ends within this fraction of its length from a place that was left."""
 PLACES_MAX: Final = 3
 """The places that an id remembers having left, which is enough for four cameras."""
 RETURNS_OF_CLIENTS: Final = 4
@@ -83,7 +83,7 @@ class _Trail:
         """Add the place of the next event."""
         jump_m = math.dist(self.place.position, place.position)
         if jump_m > JUMP_M:
-            near_m = RETURN_SHARE * jump_m
+            near_m = RETURN_FRACTION * jump_m
             others = [one for one in self.left if math.dist(one.position, place.position) > near_m]
             if len(others) < len(self.left) and now_s - self.jumped_s < SHOWN_S:
                 self.returns += 1

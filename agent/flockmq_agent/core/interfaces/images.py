@@ -51,16 +51,16 @@ class BestImage(NamedTuple):
 
 Points: TypeAlias = tuple[tuple[float, float], ...]
 _Focal: TypeAlias = Annotated[float, msgspec.Meta(ge=0.05, le=50)]
-_Share: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1)]
+_Fraction: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1)]
 _Term: TypeAlias = Annotated[float, msgspec.Meta(ge=-1e4, le=1e4)]
 
 
 class Intrinsics(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A camera's lens. Pairs are shares of the image's width and of its height."""
+    """A camera's lens. Pairs are fractions of the image's width and of its height."""
 
     focal: tuple[_Focal, _Focal]
     """The focal length in pixels, divided by the image's width and by its height."""
-    centre: tuple[_Share, _Share] = (0.5, 0.5)
+    centre: tuple[_Fraction, _Fraction] = (0.5, 0.5)
     """The point at which the optical axis meets the image."""
     bend: Annotated[tuple[_Term, ...], msgspec.Meta(max_length=3)] = ()
     """The coefficients of the radial distortion: `[]` for a pinhole, and about `[-0.35]` for a fisheye. A point at x
@@ -84,7 +84,7 @@ class SeenObject(msgspec.Struct, frozen=True):
     kind: str
     score: float
     box: tuple[float, float, float, float]
-    """Left, top, right and bottom, as shares of the image."""
+    """Left, top, right and bottom, as fractions of the image."""
     lost: bool
     """Whether the object has gone undetected for so long that it is no longer counted."""
 

@@ -120,7 +120,7 @@ def _blame_path(finding: ProblemFinding, black_holes: list[str]) -> ProblemFindi
     return finding
 
 
-def free_share(folder: str) -> float | None:
+def free_fraction(folder: str) -> float | None:
     """Return the free fraction of the disk that holds a folder; None if it is unknown."""
     with suppress(OSError):
         disk = os.statvfs(folder)

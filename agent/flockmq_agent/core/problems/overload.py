@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from flockmq_agent.core.reports.fields import DeviceReport
     from flockmq_agent.core.reports.process_usage import LoopLoad
 
-BUSY_SHARE: Final = 0.9
-"""The share of the time in which an event loop that cannot keep up runs, or waits for a core. An estimate."""
+BUSY_FRACTION: Final = 0.9
+"""The fraction of the time in which an event loop that cannot keep up runs, or waits for a core. An estimate."""
 LATE_MS: Final = 100.0
 """The round trip at which a busy device is a whole scan behind."""
 LASTS_S: Final = 8.0
@@ -23,7 +23,7 @@ LASTS_S: Final = 8.0
 def overload_problems(report: DeviceReport, load: LoopLoad) -> Iterator[ProblemFinding]:
     """Yield a problem if the event loop is never idle, and a link is late or a command has its fallback."""
     is_late = any(link.established and (link.rtt_ms or 0) > LATE_MS for link in report.links)
-    if sum(load) >= BUSY_SHARE and (is_late or any(command.why for command in report.commands)):
+    if sum(load) >= BUSY_FRACTION and (is_late or any(command.why for command in report.commands)):
         do = "use a faster board, scan less often, or move subscribers and programs to another device"
         if load.waiting > load.running:
             do = "stop other programs on this machine, or give flockmq a core of its own"

@@ -33,7 +33,7 @@ SLOW_MS: Final = 250.0
 """Round-trip time above which a link is slow. Mobile networks need up to 100 ms, and other continents 200 ms."""
 SLOW_S: Final = 10.0
 """How long a link must stay slow, because a busy device occasionally answers late. An estimate, not measured."""
-LATE_SHARE: Final = 0.01
+LATE_FRACTION: Final = 0.01
 """Fraction of the uptime in which messages may wait on steady links, such as while a link starts or a model is fetched.
 The value is an estimate, not measured."""
 DISK_FREE_MIN: Final = 0.03
@@ -184,7 +184,7 @@ def _links(
                 f"check the limits and access rules of the broker on {bridge.address}", NOTE,
                 about=bridge.name, after_s=BACKLOG_S,
             )  # fmt: skip
-    if report.counters.get("steady_late_s", 0) > LATE_SHARE * report.uptime_s:
+    if report.counters.get("steady_late_s", 0) > LATE_FRACTION * report.uptime_s:
         late_s = report.counters["steady_late_s"]
         yield ProblemFinding(
             "steady", "links that are padded to a steady rate are too slow",
@@ -337,11 +337,11 @@ def full_tables(report: DeviceReport) -> Iterator[ProblemFinding]:
 
 def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
     retained = report.retained
-    for name, share in retained.shares.items():
-        if share.full:
+    for name, quota in retained.shares.items():
+        if quota.full:
             used = (
-                f"{share.topics:,} of {share.topics_max:,} topics, {share.size_bytes / MIB:.1f} of "
-                f"{share.bytes_max / MIB:.0f} MiB in the whole fleet"
+                f"{quota.topics:,} of {quota.topics_max:,} topics, {quota.size_bytes / MIB:.1f} of "
+                f"{quota.bytes_max / MIB:.0f} MiB in the whole fleet"
             )
             crowd = f"; {retained.crowd}" if retained.crowd and name == "programs" else ""
             do = (

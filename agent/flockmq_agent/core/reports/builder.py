@@ -13,7 +13,7 @@ from flockmq_agent.core.reports.fields import (
     IdentityState,
     LinkStatus,
     NodeReport,
-    RetainedShare,
+    QuotaUsage,
     RetainedUse,
     TagsState,
     TimeInUse,
@@ -31,7 +31,7 @@ REVOKED_SHOWN: Final = 16
 CLOCK_SHOWN_MS: Final = 2_000
 """The least difference from the system's clock at which the time in use is reported. The status shows whole seconds."""
 
-SHARES: Final = ("programs", "flockmq", "control", "tables")
+QUOTA_NAMES: Final = ("programs", "flockmq", "control", "tables")
 """Names of the quotas for retained values, in the order of `flockmq_broker.mesh.retained.quotas`."""
 _CLIENT_COUNTERS: Final = (
     "shed",
@@ -133,10 +133,10 @@ def _link(peer: PeerStatistics) -> LinkStatus:
 
 
 def _retained(statistics: RetainedStatistics) -> RetainedUse:
-    shares = {
-        name: RetainedShare(*share) for name, share in zip(SHARES, statistics.shares, strict=True)
+    quotas = {
+        name: QuotaUsage(*quota) for name, quota in zip(QUOTA_NAMES, statistics.shares, strict=True)
     }
-    return RetainedUse(shares, *statistics[1:])
+    return RetainedUse(quotas, *statistics[1:])
 
 
 def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> dict[str, Any]:

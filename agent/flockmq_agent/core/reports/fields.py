@@ -25,7 +25,7 @@ class LinkStatus(msgspec.Struct, frozen=True):
     """`uplink` or `spare` for a link of a wireless device, at both its ends; empty for an ordinary link."""
 
 
-class RetainedShare(msgspec.Struct, frozen=True):
+class QuotaUsage(msgspec.Struct, frozen=True):
     """Usage of one quota of the table of retained values."""
 
     topics: int = 0
@@ -42,7 +42,7 @@ class RetainedShare(msgspec.Struct, frozen=True):
 class RetainedUse(msgspec.Struct, frozen=True):
     """Usage of the table of retained values."""
 
-    shares: dict[str, RetainedShare] = {}
+    shares: dict[str, QuotaUsage] = {}
     """By owner: `programs`, `flockmq`, `control`."""
     not_retained: int = 0
     last_not_retained: str = ""

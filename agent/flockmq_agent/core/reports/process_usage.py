@@ -119,7 +119,7 @@ def temperature_c(zone: Path = _ZONE) -> float | None:
 
 
 class LoopLoad(NamedTuple):
-    """The shares of the time in which a thread has run, and in which it has waited for a core."""
+    """The fractions of the time in which a thread has run, and in which it has waited for a core."""
 
     running: float
     waiting: float

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.core.reports.builder import SHARES
+from flockmq_agent.core.reports.builder import QUOTA_NAMES
 from flockmq_agent.http.metrics.families import count, counts, gauge, gauges
 
 if TYPE_CHECKING:
@@ -131,7 +131,7 @@ def _mesh(node: NodeStatistics) -> Families:
     yield gauge("relay_log_bytes", "Messages kept for devices that missed them", mesh.log_bytes)
     used = {
         name: max(share.topics / share.topics_max, share.size_bytes / share.bytes_max)
-        for name, share in zip(SHARES, node.retained.shares, strict=True)
+        for name, share in zip(QUOTA_NAMES, node.retained.shares, strict=True)
     }
     yield gauges("retained_used_ratio", "Used room for retained values, by owner", "owner", used)
     yield count(

@@ -1,11 +1,11 @@
 """What is said of full tables."""
 
 from flockmq_agent.core.problems.own_problems import full_tables
-from flockmq_agent.core.reports.fields import DeviceReport, RetainedShare, RetainedUse
+from flockmq_agent.core.reports.fields import DeviceReport, QuotaUsage, RetainedUse
 
 
 def test_who_fills_a_table_is_named():
-    shares = {"programs": RetainedShare(19_000, 20_000, 5, 9)}
+    shares = {"programs": QuotaUsage(19_000, 20_000, 5, 9)}
     report = DeviceReport(
         device="gw",
         incarnation=1,
