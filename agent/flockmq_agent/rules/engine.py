@@ -52,7 +52,7 @@ WAIT_NS: Final = 10 * _S
 """Wait before acting after a start or stall. Resources messages arrive every 5 s, and one may be lost."""
 TAKEOVER_NS: Final = 1 * _S
 """Delay before taking over from a lost device, whose last messages may be in flight. An estimate, not measured."""
-UNHEARD_NS: Final = 60 * _S
+NEVER_SEEN_NS: Final = 60 * _S
 """Time after a start by which most sensors have reported. An estimate, not measured."""
 
 
@@ -147,12 +147,12 @@ class RuleEngine:
         if (
             watched.is_dismissed
             and alert_ns is not None
-            and watched.heard_ns < alert_ns
+            and watched.received_ns < alert_ns
             and not rule.needs_new_value
         ):
             # After a partition, an alert may arrive before the record that has raised it.
             return not self._time.has_come(alert_ns + WAIT_NS)
-        if not rule.needs_new_value or alert_ns is None or watched.heard_ns > alert_ns:
+        if not rule.needs_new_value or alert_ns is None or watched.received_ns > alert_ns:
             return False
         if (
             rule.path.kind != "sensor"
@@ -174,12 +174,12 @@ class RuleEngine:
     def _is_cleared(self, rule: Rule, key: AlertKey, watched: WatchedValue, clock: int) -> bool:
         """Return whether a value is from before the start, and the alert that it caused has been deleted."""
         deleted = (
-            self._alerts.deleted_clock(key) if watched.heard_ns < self._time.started_ns else None
+            self._alerts.deleted_clock(key) if watched.received_ns < self._time.started_ns else None
         )
         if deleted is None:
             return False
         deleted_ns = self._time.now_ns - (wall_ms_of(clock) - wall_ms_of(deleted)) * 1_000_000
-        return deleted_ns > max(watched.heard_ns, watched.since_ns + rule.for_ns)
+        return deleted_ns > max(watched.received_ns, watched.since_ns + rule.for_ns)
 
     # When to evaluate.
 
@@ -290,7 +290,7 @@ class RuleEngine:
         for key, text in self._values.type_errors.items():
             if key[0] == rule:
                 return text
-        if self._time.now_ns - self._time.listening_ns < UNHEARD_NS:
+        if self._time.now_ns - self._time.listening_ns < NEVER_SEEN_NS:
             return ""
         for key, alert in self._alerts.newest.items():
             has_value = key in self._values.watched and key not in self._values.restored

@@ -153,7 +153,7 @@ class AlertReview:
         if watched is None or watched.value is None:
             return rule.silent_ns is not None and edit is Edit.LIMIT
         if rule.silent_ns is not None:
-            return self._time.now_ns - watched.heard_ns >= rule.silent_ns
+            return self._time.now_ns - watched.received_ns >= rule.silent_ns
         holds = rule.holds(watched.value)
         return edit is Edit.LIMIT if holds is None else holds
 

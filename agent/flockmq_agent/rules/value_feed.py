@@ -128,12 +128,12 @@ class ValueFeed:
         message = entry(kind, key, item)
         for rule in self.rules_for(kind, message.device, message.name):
             value, clock = rule.value_in(message), getattr(item, "clock", 0)
-            heard_ns = now_ns if message.heard_ns is None else message.heard_ns
+            received_ns = now_ns if message.heard_ns is None else message.heard_ns
             if value is None and (last := last_measured(item, rule.path.field)):
-                value, heard_ns, clock = last  # it may have come since the last evaluation
+                value, received_ns, clock = last  # it may have come since the last evaluation
             if value is not None:
                 about = (rule.name, message.device, id_for(message.name))
-                self._values.record(rule, about, value, heard_ns, clock)
+                self._values.record(rule, about, value, received_ns, clock)
                 self._values.watched[about].name = unless_id(message.name)
 
     def _handle_removed_readings(

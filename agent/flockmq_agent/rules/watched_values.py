@@ -30,10 +30,10 @@ class WatchedValue:
     __slots__ = (
         "clock",
         "deaf_ns",
-        "heard_ns",
         "holds",
         "is_dismissed",
         "name",
+        "received_ns",
         "since_ns",
         "sources",
         "value",
@@ -52,9 +52,9 @@ class WatchedValue:
         """Whether the condition holds; None if the newest value does not decide."""
         self.since_ns = now_ns
         """When `holds` last changed."""
-        self.heard_ns = now_ns
+        self.received_ns = now_ns
         self.deaf_ns = 0
-        """How long this device was off or stalled since `heard_ns`, and could therefore receive nothing."""
+        """How long this device was off or stalled since `received_ns`, and could therefore receive nothing."""
 
 
 class WatchedValues:
@@ -83,11 +83,13 @@ class WatchedValues:
         self.has_changed = False
         """Whether the state has changed since the last call of `remember`."""
 
-    def record(self, rule: Rule, key: AlertKey, value: Any, heard_ns: int, clock: int = 0) -> None:
+    def record(
+        self, rule: Rule, key: AlertKey, value: Any, received_ns: int, clock: int = 0
+    ) -> None:
         """Take a new value, and compare it with its rule. A repeated or outdated message changes nothing."""
         watched = self.watched.get(key)
         if watched is None:
-            watched = self.watched[key] = WatchedValue(heard_ns)
+            watched = self.watched[key] = WatchedValue(received_ns)
             self.has_changed = True
         elif rule.silent_ns is not None and is_placeholder(value):
             return
@@ -95,16 +97,16 @@ class WatchedValues:
             self.evicted.pop(key, None)
             self.restored.pop(key, None)
             return  # the same message, restored or fetched again
-        elif key in self.restored and heard_ns < watched.heard_ns - PAUSE_NS:
+        elif key in self.restored and received_ns < watched.received_ns - PAUSE_NS:
             return  # a stored or repaired reading that is older than the saved value
         # A reading from before the start does not show what the sensor sent while this device was off.
-        watched.deaf_ns = min(watched.deaf_ns, max(0, self._time.started_ns - heard_ns))
-        watched.value, watched.heard_ns, watched.clock = value, heard_ns, clock
+        watched.deaf_ns = min(watched.deaf_ns, max(0, self._time.started_ns - received_ns))
+        watched.value, watched.received_ns, watched.clock = value, received_ns, clock
         watched.is_dismissed = False
         self.evicted.pop(key, None)
         self.restored.pop(key, None)
         if rule.silent_ns is None:
-            self._compare(rule, key, watched, heard_ns)
+            self._compare(rule, key, watched, received_ns)
 
     def reconsider(self, rule: Rule, now_ns: int) -> None:
         """Re-evaluate the known values of a rule whose limits have changed."""
@@ -131,13 +133,13 @@ class WatchedValues:
             silent_ns = self._rules[key[0]].silent_ns
             if silent_ns is None or watched.is_dismissed:
                 continue
-            began_ns = watched.heard_ns + watched.deaf_ns
+            began_ns = watched.received_ns + watched.deaf_ns
             # Any earlier, this device may merely have missed a value while it was off or stalled.
             if self._time.has_come(
                 max(began_ns, min(self._time.listening_ns, began_ns + silent_ns)) + silent_ns
             ):
                 self.set_condition(key, watched, holds=True, at_ns=now_ns)
-            elif self._time.has_come(watched.heard_ns + silent_ns):
+            elif self._time.has_come(watched.received_ns + silent_ns):
                 # So old a value cannot end an alert that another device has raised meanwhile.
                 self.set_condition(key, watched, holds=watched.holds or None, at_ns=now_ns)
             elif key not in self.restored:
@@ -162,7 +164,7 @@ class WatchedValues:
         self.restored.pop(key, None)
         if not watched.is_dismissed or watched.holds is None:
             if is_news:
-                watched.heard_ns = self._time.now_ns
+                watched.received_ns = self._time.now_ns
             self.has_changed = True
             self.dismiss(key, watched, holds=False)
 
@@ -243,7 +245,7 @@ class WatchedValues:
             SavedRuleValue(
                 rule, str(self._rules[rule].path), device, name, shown_value(watched.value), watched.holds,
                 since_s=(now_ns - watched.since_ns) / _S,
-                heard_s=(now_ns - watched.heard_ns) / _S,
+                heard_s=(now_ns - watched.received_ns) / _S,
                 deaf_s=watched.deaf_ns / _S,
                 is_listed=device in self.statuses,
                 on_s=self._on_s((rule, device, name), now_ns),

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert
     from flockmq_agent.world.snapshot import Snapshot
 
-UNHEARD_S: Final = 10.0
+NEVER_SEEN_S: Final = 10.0
 """Grace period after a start, before a device without heartbeats is reported. Heartbeats come at least every 3 s."""
 TOGETHER_NS: Final = 3_500_000_000
 """Devices whose last heartbeats are this close fell silent at the same moment. Heartbeats come at least every 3 s."""
@@ -89,15 +89,15 @@ def _unread_versions(world: Snapshot, states: Mapping[str, str]) -> Iterator[Pro
             yield ProblemFinding(
                 "model", f"{status.name} stays at version {status.version}, while other devices have {other.version}",
                 "this device cannot read a published version", "upgrade flockmq on it", NOTE, device,
-                f"{status.name}/unreadable", after_s=UNHEARD_S,
+                f"{status.name}/unreadable", after_s=NEVER_SEEN_S,
             )  # fmt: skip
 
 
 def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[ProblemFinding]:
     lost = sorted(name for name, state in states.items() if state == "lost")
-    last_heard = sorted((world.peers[name].heard_ns, name) for name in lost if name in world.peers)
+    last_seen = sorted((world.peers[name].heard_ns, name) for name in lost if name in world.peers)
     cut_off: set[str] = set()
-    for (first_ns, first), (second_ns, second) in pairwise(last_heard):
+    for (first_ns, first), (second_ns, second) in pairwise(last_seen):
         if second_ns - first_ns <= TOGETHER_NS:
             cut_off |= {first, second}
     for name in lost:
@@ -112,14 +112,14 @@ def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[P
         if state == "unheard":
             yield ProblemFinding(
                 "device", "is lost", "it was up before this device started",
-                "start it, or use `flockmq fleet remove` if it will not return", device=name, after_s=UNHEARD_S,
+                "start it, or use `flockmq fleet remove` if it will not return", device=name, after_s=NEVER_SEEN_S,
             )  # fmt: skip
 
 
-def _duration_s(alert: Alert, heard_s: float) -> float:
+def _duration_s(alert: Alert, since_receipt_s: float) -> float:
     """Return how long an alert has been on. Its arrival time understates this on a device that has just started."""
     by_clocks_s = (wall_ms() - alert.at_ms) / 1000
-    return by_clocks_s if heard_s < by_clocks_s < ALERT_AGE_MAX_S else heard_s
+    return by_clocks_s if since_receipt_s < by_clocks_s < ALERT_AGE_MAX_S else since_receipt_s
 
 
 def _alert(alert: Alert, for_s: float) -> ProblemFinding:

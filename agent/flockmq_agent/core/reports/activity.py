@@ -18,7 +18,7 @@ FRESH_S: Final = 5.0
 
 
 class LastHeartbeat(msgspec.Struct, frozen=True):
-    """When an agent was last heard, how long it may be silent, and whether its device takes it for lost."""
+    """When an agent was last seen, how long it may be silent, and whether its device takes it for lost."""
 
     at_s: float
     timeout_s: float

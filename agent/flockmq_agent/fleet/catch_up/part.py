@@ -159,8 +159,8 @@ class CatchUpPart(Part, CatchesUp):
     def _relays(self) -> list[str]:
         """Return all linked nodes if other devices are heard although none of them has a link to this one."""
         world = self._world.snapshot()
-        heard_ns = (world.peers[name].heard_ns for name in world.alive(time.monotonic_ns()))
-        return list(self._links) if max(heard_ns, default=0) > self._link_lost_ns else []
+        last_seen_ns = (world.peers[name].heard_ns for name in world.alive(time.monotonic_ns()))
+        return list(self._links) if max(last_seen_ns, default=0) > self._link_lost_ns else []
 
     def _next_state(self) -> str:
         state, neighbours = self._world.catch_up, self._known_neighbours() or self._relays()

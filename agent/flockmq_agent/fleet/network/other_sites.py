@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_broker.api.topics import Delivered
 
 SITES_MAX: Final = 4
-"""Maximum number of such problems: half of those that a device publishes. The ones heard last are kept."""
+"""Maximum number of such problems: half of those that a device publishes. The ones received last are kept."""
 _READ_LEVELS: Final = frozenset({*CLASSES, "table", "setting", "device-setting"})
 """The levels after the site whose messages a device reads. Calls and revocations may cross sites."""
 
@@ -31,7 +31,7 @@ class _Ignored(NamedTuple):
 
     origin: str
     topic: str
-    heard_s: float
+    received_s: float
 
 
 class OtherSites:
@@ -58,8 +58,8 @@ class OtherSites:
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem that names both sites, for each site whose messages were recently ignored."""
         own = self._world.site
-        for (site, is_own), (origin, topic, heard_s) in sorted(self._newest.items()):
-            if time.monotonic() - heard_s >= RECENT_S:
+        for (site, is_own), (origin, topic, received_s) in sorted(self._newest.items()):
+            if time.monotonic() - received_s >= RECENT_S:
                 continue
             what = f"messages for the site {site} are ignored, since this device's site is {own}"
             if is_own:

@@ -51,7 +51,7 @@ class Halls:
         self._world, self._floor = world, floor or FloorConfig()
         self._plans = {hall_setting(self._floor.frame): HallPlan(self._floor.frame)}
         """By the name of a setting: its last plan."""
-        self._heard: dict[str, dict[str, Document]] = {}
+        self._received: dict[str, dict[str, Document]] = {}
         """By the name of a setting, and then by retained topic: the documents that `hear` has got."""
 
     def put(self, name: str, plan: HallPlan | None, *, is_confirmed: bool = True) -> None:
@@ -79,14 +79,14 @@ class Halls:
         is_setting = classify(topic).name in {"setting", "unconfirmed-setting"}
         if not (is_setting and name.startswith(HALL_PREFIX) and parse(topic)["site"] == site):
             return
-        heard = self._heard.setdefault(name, {})
+        received = self._received.setdefault(name, {})
         with suppress(SettingError, ManifestSignatureError):  # devices keep the old hall, too
             if payload:
-                heard[topic] = read_document(None, topic, payload)
+                received[topic] = read_document(None, topic, payload)
             else:
-                heard.pop(topic, None)
-            signed = heard.get(f"flock/v1/{site}/setting/{name}")
-            work = [document for document in heard.values() if document != signed]
+                received.pop(topic, None)
+            signed = received.get(f"flock/v1/{site}/setting/{name}")
+            work = [document for document in received.values() if document != signed]
             confirmed = None if signed is None else signed.version
             shown = (
                 without_successor(work, confirmed, (document.version for document in work))

@@ -23,14 +23,14 @@ REFUTATION_MAX: Final = 2**REFUTATION_BITS - 1
 LOST_AGAIN_NS: Final = 10_000_000_000
 """Retry interval for declaring a device lost that is still listed as up; the mesh may have been full. The value is an
 estimate, not measured."""
-UNHEARD_NS: Final = 60_000_000_000
-"""How long a device that was not heard since this one started may stay listed as up. It may still be booting. The
+NEVER_SEEN_NS: Final = 60_000_000_000
+"""How long a device that has not been seen since this one started may stay listed as up. It may still be booting. The
 value is an estimate, not measured."""
 TURN_NS: Final = 2_000_000_000
 """The time that a silent device's neighbours get to declare it lost, and then each live device with a lower name. It
 covers their check, which comes once a second, and the way of their message."""
 EACH_SILENT_NS: Final = 500_000_000
-"""The least wait for each silent device, up to UNHEARD_NS. A robot in a dead spot misses its whole hall, and every
+"""The least wait for each silent device, up to NEVER_SEEN_NS. A robot in a dead spot misses its whole hall, and every
 device that it has declared lost must refute that when it returns. An estimate."""
 
 
@@ -135,10 +135,10 @@ class Presence:
                 self._silent[key] = before.get(key, (status.refutation, now_ns))
         turn_ns = TURN_NS * sum(other < self._device for other in alive)
         silent = sum(name in world.peers for name, _ in self._silent)
-        heard_ns = min(max(TURN_NS, silent * EACH_SILENT_NS), UNHEARD_NS)
+        wait_ns = min(max(TURN_NS, silent * EACH_SILENT_NS), NEVER_SEEN_NS)
         return [
             name
             for (name, _), (refutation, at_ns) in self._silent.items()
-            if now_ns - at_ns >= turn_ns + (heard_ns if name in world.peers else UNHEARD_NS)
+            if now_ns - at_ns >= turn_ns + (wait_ns if name in world.peers else NEVER_SEEN_NS)
             and refutation == world.status[name].refutation
         ]

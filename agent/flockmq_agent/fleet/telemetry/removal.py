@@ -97,8 +97,8 @@ def delete_former_alerts(local_device: LocalDevice, world: Snapshot, own_rules: 
 
 def _rules_of(world: Snapshot, devices: Iterable[str]) -> set[str]:
     """Return the names of the rules that these devices have announced."""
-    heard_of = map(world.resources.get, devices)
-    return {rule for heard in heard_of if heard is not None for rule in heard.message.rules}
+    reports = map(world.resources.get, devices)
+    return {rule for heard in reports if heard is not None for rule in heard.message.rules}
 
 
 def _named(world: Snapshot, site: str, device: str) -> Iterator[tuple[str, str, str]]:

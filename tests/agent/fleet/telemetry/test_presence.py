@@ -7,7 +7,7 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.messages import Status, encode
-from flockmq_agent.fleet.telemetry.presence import LOST_AGAIN_NS, UNHEARD_NS, Presence
+from flockmq_agent.fleet.telemetry.presence import LOST_AGAIN_NS, NEVER_SEEN_NS, Presence
 from flockmq_broker.mesh.limits import INCARNATION_KNOWN_MAX
 from flockmq_broker.security.acl.permissions import origin_may_publish
 from flockmq_broker.topics.contract import status_rank
@@ -73,11 +73,11 @@ def test_only_silent_devices_are_declared_lost():
 def test_device_that_no_neighbour_declares_lost_is_declared_by_the_first_one():
     known = {name: status("up") for name in "abc"}
     first, second = Presence("a", lambda: 1, never), Presence("b", lambda: 1, never)
-    for now_ns, names in ((0, []), (UNHEARD_NS - 1, []), (UNHEARD_NS, ["c"])):
+    for now_ns, names in ((0, []), (NEVER_SEEN_NS - 1, []), (NEVER_SEEN_NS, ["c"])):
         assert [name for name, _ in first.lost((), World(known, ("b",)), now_ns, 0)] == names
         assert second.lost((), World(known, ("a",)), now_ns, 0) == []
     known["c"] = status("up", refutation=1)
-    assert first.lost((), World(known, ("b",)), 2 * UNHEARD_NS, 0) == [], "it has just answered"
+    assert first.lost((), World(known, ("b",)), 2 * NEVER_SEEN_NS, 0) == [], "it has just answered"
 
 
 @pytest.mark.parametrize(("silent", "wait_s"), [(4, 2), (40, 20), (400, 60)])
@@ -92,14 +92,14 @@ def test_next_device_declares_it_if_the_first_one_runs_an_earlier_release():
     world = World({name: status("up") for name in "abc"}, ("a",))
     second = Presence("b", lambda: 1, never)
     assert second.lost((), world, 0, 0) == []
-    assert [name for name, _ in second.lost((), world, 2 * UNHEARD_NS, 0)] == ["c"]
+    assert [name for name, _ in second.lost((), world, 2 * NEVER_SEEN_NS, 0)] == ["c"]
 
 
 def test_device_whose_answers_arrive_but_not_its_heartbeats_is_declared_only_once():
     """A congested link drops heartbeats first."""
     known, first, times = {"c": status("up")}, Presence("a", lambda: 1, never), 0
     for minute, alive in enumerate([()] * 6 + [("c",), (), ()]):
-        if first.lost((), World(known, alive), minute * UNHEARD_NS, 0):
+        if first.lost((), World(known, alive), minute * NEVER_SEEN_NS, 0):
             times += 1
             known["c"] = status("up", refutation=times)
         assert times == (minute >= 1) + (minute >= 8)
@@ -117,7 +117,7 @@ async def test_rule_learns_of_a_device_that_does_not_return_from_a_power_cut():
         await fleet.kill("kitchen")
         await fleet.kill("cellar")
         await fleet.restart("kitchen")
-        await asyncio.sleep(UNHEARD_NS / 1e9 + 10)
+        await asyncio.sleep(NEVER_SEEN_NS / 1e9 + 10)
         assert fleet.device("kitchen").node.retained_value("lost/cellar") == b"ON"
 
 
