@@ -10,7 +10,7 @@ It also removes the obstacles that turn out to have ended during a power cut (`o
 A report that changes nothing, and that nobody waits to have acknowledged, is *deferred*: only the last of several is
 published, with the rest of its lifetime, well before the previous event expires. So the obstacle ends when it would
 have. If the device fails meanwhile, that report is lost like any message at QoS 0, and the obstacle ends sooner.
-Nothing is deferred while a device reads the ages of obstacles (`age_readers.py`).
+Nothing is deferred while a device reads the ages of obstacles (`age_consumers.py`).
 
 A new or restored disk may start with lower versions than the lost one had reached. If an event of the lost disk then
 *outranks* one of this start, the device publishes its own again. It also does so when its clock steps forward: a new
@@ -41,7 +41,7 @@ from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.events import CountEvent
-from flockmq_agent.operations.age_readers import AgeReaders
+from flockmq_agent.operations.age_consumers import AgeConsumers
 from flockmq_agent.operations.overdue_obstacles import OverdueObstacles, lifetime_ms
 from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
@@ -96,7 +96,7 @@ class ReportedObstacles(StateWriter):
         self._frame, self._origin = floor.frame, Origin(floor.origin, floor.extent_m)
         self._reported: dict[str, _Reported] = {}
         """By the id in the topic."""
-        self._age_readers = context.parts.require(AgeReaders)
+        self._age_consumers = context.parts.require(AgeConsumers)
         self._overdue = OverdueObstacles(context.node, context.world)
         self._first_incarnation = context.node.incarnation
         self._forgotten_version = 0
@@ -140,7 +140,7 @@ class ReportedObstacles(StateWriter):
             has_fleet_id=report.is_shared, further_fields=dict(report.fields),
         )  # fmt: skip
         now_ns = time.monotonic_ns()
-        may_wait = not (is_awaited or report.is_shared or self._age_readers.exist)
+        may_wait = not (is_awaited or report.is_shared or self._age_consumers.exist)
         if (
             may_wait
             and reported

@@ -126,7 +126,7 @@ class PartSupervisor:
         self._guards: dict[str, _Guard] = {}
         self._backlog = ReportBacklog(self._apply, self.reads)
         self._by_type: dict[object, Part] = {}
-        self._readers: list[_Guard] = []
+        self._consumers: list[_Guard] = []
         self.prefixes: tuple[str, ...] = ("flock/",)
         """The prefixes of the topics that the world and the parts use."""
         self.ends_batch: Callable[[str], bool] | None = None
@@ -142,7 +142,7 @@ class PartSupervisor:
         guard = self._guards[name] = _Guard(self._world.device, name, part, [])
         self._by_type |= dict.fromkeys(type(part).__mro__, part)
         if type(part).reads is not Part.reads:
-            self._readers.append(guard)
+            self._consumers.append(guard)
         prefixes = tuple(part.subscribes())
         self.prefixes += prefixes
         for what, listener in part.listens().items():
@@ -244,7 +244,7 @@ class PartSupervisor:
 
     def reads(self, topic: str) -> bool:
         """Return whether a part needs every message of a topic, or fails to answer."""
-        for guard in self._readers:
+        for guard in self._consumers:
             try:
                 if guard.part.reads(topic):
                     return True

@@ -47,7 +47,7 @@ class UserFeatures(InputAdapter):
         """The features, typed for use if `by_name` is set."""
         paths = features.paths if self.by_name and isinstance(features, FollowsValues) else ()
         super().__init__(context, features, paths)
-        context.world.floor_state.age_readers.add("features")  # they may read anything
+        context.world.floor_state.age_consumers.add("features")  # they may read anything
         self.follows_world = bool(paths)
         self._has_noted = self._has_ignored = False
         """Whether the features have accepted an observation, and whether they have ignored one."""

@@ -1,7 +1,7 @@
 """The part that knows whether any device reads the ages of obstacles, in which case no report may be deferred.
 
 A device that reads them says so in its `Resources`, and repeats that as soon as another device may have joined. A lost
-reader still counts, so that its ages are right from the moment at which it returns. Releases up to 0.9.0 cannot say
+consumer still counts, so that its ages are right from the moment at which it returns. Releases up to 0.9.0 cannot say
 what they read, and have always had every report, so each of them counts if it runs a model.
 """
 
@@ -28,12 +28,12 @@ ANNOUNCE_S: Final = 1.0
 """Minimum time between two announcements, so that a fleet that starts together causes few."""
 
 
-class AgeReaders(Part):
+class AgeConsumers(Part):
     """The devices that read the ages of obstacles, as one device knows them."""
 
     def __init__(self, context: PartContext) -> None:
         self._world, self._emit = context.world, context.parts.emit
-        self._own = context.world.floor_state.age_readers
+        self._own = context.world.floor_state.age_consumers
         self._devices: set[str] = set()
         self._must_announce = asyncio.Event()
 

@@ -47,7 +47,7 @@ async def test_device_says_whether_its_model_reads_ages(column):
 async def test_reports_are_deferred_only_while_no_device_reads_ages():
     async with swarm(*"abc", links=[("a", "b"), ("b", "c")]) as fleet:
         assert await oldest_s(fleet, "a", "c") > 2
-        fleet.device("c").world.floor_state.age_readers.add("inputs")
+        fleet.device("c").world.floor_state.age_consumers.add("inputs")
         await asyncio.sleep(3)
         assert await oldest_s(fleet, "a", "c") < 0.3
         await asyncio.sleep(1.5)  # the next periodic announcement is then far away
