@@ -212,12 +212,12 @@ class LocalFleet(Startable):
             raise TypeError("name the devices to cut off")
         for name in names:
             self._member(name)
-        parts = self._network.parts
-        parts.update(dict.fromkeys(names, max(parts.values(), default=0) + 1))
+        partitions = self._network.partitions
+        partitions.update(dict.fromkeys(names, max(partitions.values(), default=0) + 1))
 
     async def heal(self) -> None:
         """End all partitions, and return once the fleet has converged."""
-        self._network.parts.clear()
+        self._network.partitions.clear()
         await self.agreed()
 
     async def agreed(self) -> None:

@@ -29,14 +29,14 @@ class Network:
 
     def __init__(self) -> None:
         self.nodes: dict[str, BrokerNode] = {}
-        self.parts: dict[str, int] = {}
+        self.partitions: dict[str, int] = {}
         """By device: the number of its network partition; a device that is not listed is in partition 0."""
         self._ends: dict[tuple[str, str], _End] = {}
         """By device and neighbour: the device's end of their last link."""
 
     def reaches(self, one: str, other: str) -> bool:
         """Return whether two devices are in the same partition."""
-        return self.parts.get(one, 0) == self.parts.get(other, 0)
+        return self.partitions.get(one, 0) == self.partitions.get(other, 0)
 
     def connect(self, pairs: Iterable[tuple[str, str]]) -> None:
         """Deliver what a partition has delayed, and link each pair that is running, reachable and unlinked."""

@@ -44,10 +44,10 @@ class Site:
         await self.stop(name)
 
     def split(self):
-        self._network.parts.update({name: n for n, name in enumerate(self.nodes, start=1)})
+        self._network.partitions.update({name: n for n, name in enumerate(self.nodes, start=1)})
 
     async def heal(self):
-        self._network.parts.clear()
+        self._network.partitions.clear()
 
         def is_linked():
             self._network.connect(list(combinations(sorted(self.nodes), 2)))

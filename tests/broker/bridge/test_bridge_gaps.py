@@ -85,11 +85,11 @@ class Site:
         await until(are_linked, "links")
 
     async def cut(self):
-        self.network.parts["barn"] = 1
+        self.network.partitions["barn"] = 1
         await until(lambda: not established(self["barn"]), "the end of its links")
 
     async def heal(self):
-        self.network.parts.clear()
+        self.network.partitions.clear()
         await self.linked()
 
     async def measure(self, count):
@@ -272,7 +272,7 @@ async def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, mon
 
     async def story(port):
         async with site_of(tmp_path, "a") as site:
-            site.network.parts["barn"] = 1
+            site.network.partitions["barn"] = 1
             await site.start("barn")
             for name in ("a", "barn"):
                 site[name].dial(Neighbour("old", "127.0.0.1", port))

@@ -120,9 +120,9 @@ def test_another_device_takes_over_at_once_when_the_active_one_resigns():
 def test_each_part_of_a_split_mesh_has_an_active_device_until_it_heals():
     fleet = Attached("a", "b", "c")
     fleet.run(6_000)
-    fleet.parts = [{"a"}, {"b", "c"}]
+    fleet.partitions = [{"a"}, {"b", "c"}]
     assert fleet.run(6_000) == {"a", "b"}
-    fleet.parts = [{"a", "b", "c"}]
+    fleet.partitions = [{"a", "b", "c"}]
     assert fleet.run(1_500) == {"a"}
 
 
@@ -143,7 +143,7 @@ def test_devices_that_stand_by_together_agree_on_the_next_one():
     fleet.alive.add("c")
     fleet.elections["c"], fleet.connected["c"] = GatewayElection("c", fleet.now_ms * MS), True
     fleet.published["c"] = 0
-    fleet.parts[0].add("c")
+    fleet.partitions[0].add("c")
     fleet.run(60_000)
     fleet.alive.remove("a")
     fleet.history.clear()
@@ -163,15 +163,15 @@ def test_one_connected_device_is_active_after_random_faults(seed):
                 fleet.connected[chance.choice(names)] ^= True
             case 1:
                 cut = set(chance.sample(names, 2))
-                fleet.parts = [cut, set(names) - cut]
+                fleet.partitions = [cut, set(names) - cut]
             case 2:
-                fleet.parts = [set(names)]
+                fleet.partitions = [set(names)]
             case 3:
                 name = chance.choice(names)
                 fleet.alive ^= {name}
                 fleet.elections[name] = GatewayElection(name, fleet.now_ms * MS)
         fleet.run(chance.choice([200, 1_000, 5_000]))
-    fleet.parts = [set(names)]
+    fleet.partitions = [set(names)]
     fleet.alive.add("c")
     fleet.connected["c"] = True
     fleet.run(15_000)

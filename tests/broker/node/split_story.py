@@ -43,7 +43,7 @@ class _Story:
         for program in self.programs:
             program.connect(random.choice(self.names))
         await asyncio.sleep(random.uniform(1, 20))
-        fleet.parts.update({name: random.randrange(3) for name in self.names})
+        fleet.partitions.update({name: random.randrange(3) for name in self.names})
         end_s = loop.time() + SPLIT_S
         while loop.time() < end_s:
             await asyncio.sleep(random.uniform(0.1, 15))
@@ -51,7 +51,7 @@ class _Story:
             self.happen(random.choice(EVENTS), program, device)
         for name in set(self.names) - fleet.nodes.keys():
             fleet.boot(name)
-        fleet.parts.update(dict.fromkeys(self.names, 0))
+        fleet.partitions.update(dict.fromkeys(self.names, 0))
         await asyncio.sleep(SETTLE_S)
 
     def happen(self, event, program, device):

@@ -110,7 +110,7 @@ class VirtualFleet:
         self._skews_ms = skews_ms or {}
         """By device: by how many milliseconds its clock is wrong."""
         self._network = Network()
-        self.parts, self.nodes = self._network.parts, self._network.nodes
+        self.partitions, self.nodes = self._network.partitions, self._network.nodes
         self.heard = {name: defaultdict(list) for name in names}
         """By device and topic: what its subscribers got."""
         for name in names:

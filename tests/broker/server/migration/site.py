@@ -65,10 +65,10 @@ class Site:
         self.network.remove(name)
 
     def cut(self, names):
-        self.network.parts.update(dict.fromkeys(names, 1))
+        self.network.partitions.update(dict.fromkeys(names, 1))
 
     async def heal(self, wait_s=4.0):
-        self.network.parts.clear()
+        self.network.partitions.clear()
         await asyncio.sleep(wait_s)
 
     def delay(self, origin, device):
