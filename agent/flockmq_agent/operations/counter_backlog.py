@@ -3,7 +3,7 @@
 A device that is out of reach stops the cleanup even if it has never written a counter, since it may be doing so now.
 The operator must start or remove it. A removed device leaves its shares behind, and with identities no other device may
 delete them. The shares that cancel them out must then stay, too. These *stranded* shares have an allowance of their
-own, so that they take no place from new counters. This module does no I/O.
+own, so that they take no slot from new counters. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ class CounterBacklog:
         self.stranded: dict[str, str] = {}
         """By the id of a counter at 0: a removed device that has a share of it."""
 
-    def places_taken(self, shares: int) -> int:
+    def slots_taken(self, shares: int) -> int:
         """Return how many of the device's shares count towards its limit."""
         return shares - min(len(self.stranded), self._shares_max)
 
     def is_long(self, shares: int) -> bool:
         """Return whether the shares take half of the limit, which leaves the operator time to act."""
-        return self.places_taken(shares) >= self._shares_max // 2
+        return self.slots_taken(shares) >= self._shares_max // 2
 
     def problem(self, absent: Collection[str], outdated: Collection[str]) -> ProblemFinding | None:
         """Name the devices that stop the cleanup: those out of reach, on an earlier release, or removed."""

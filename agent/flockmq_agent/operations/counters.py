@@ -342,7 +342,7 @@ class FleetCounters(StateWriter):
         written = self._written()
         if len(written) < COUNTERS_WRITTEN_MAX:
             return
-        if self._backlog.places_taken(len(written)) >= COUNTER_SHARES_MAX:
+        if self._backlog.slots_taken(len(written)) >= COUNTER_SHARES_MAX:
             self._note_stranded(written)  # after a start, an operation may precede the first check
         in_use = self._retire_oldest(written, RETIRED_AT_ONCE)
         if in_use >= COUNTERS_WRITTEN_MAX:
@@ -350,7 +350,7 @@ class FleetCounters(StateWriter):
                 f"this device already has {in_use} counters, so {name} is not counted",
                 f"set an unused one to 0, or delete it by an empty message on {self._prefix}NAME at each device",
             )
-        if self._backlog.places_taken(
+        if self._backlog.slots_taken(
             len(written)
         ) >= COUNTER_SHARES_MAX and self._deleted.isdisjoint(written):
             problem = self._cleanup_problem()

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.geodetic import Origin
 from flockmq_agent.contract.limits import REPORTED_OBSTACLES_MAX
 from flockmq_agent.contract.messages import Obstacle, decode
-from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
+from flockmq_agent.core.config.tables.floor import FloorConfig, position_problem
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.kinds.obstacles import degrees_in
@@ -140,7 +140,7 @@ class ObstacleChecks(Part):
             del self._trails[next(iter(self._trails))]
 
     def _beyond_extent(self, trail: _Trail) -> ProblemFinding | None:
-        problem = trail.is_on_map and place_problem(*trail.place.position, self._floor.extent_m)
+        problem = trail.is_on_map and position_problem(*trail.place.position, self._floor.extent_m)
         if not problem:
             return None
         why, _, remedy = problem.partition("; ")

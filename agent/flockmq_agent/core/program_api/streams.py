@@ -111,14 +111,14 @@ class MessageStreams:
         if self._is_closed:
             return stream
         clients, member = self._node.clients, stream.member
-        place = f"@program/{session}/{topic_filter}"  # no client session has such a name
-        leave_place = clients.keep_membership(place, topic_filter) if session else None
+        membership = f"@program/{session}/{topic_filter}"  # no client session has such a name
+        leave_group = clients.keep_membership(membership, topic_filter) if session else None
         clients.shared_subscriptions.subscribe(member, topic_filter, 1)
 
         def leave() -> None:  # must not reference the stream
             clients.shared_subscriptions.unsubscribe(member, topic_filter)
-            if leave_place is not None:
-                leave_place()
+            if leave_group is not None:
+                leave_group()
 
         stream.leave = finalize(stream, partial(call_soon, asyncio.get_running_loop(), leave))
         stream.leave.atexit = False

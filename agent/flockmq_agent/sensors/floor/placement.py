@@ -17,7 +17,7 @@ from flockmq_agent.contract.payloads.floor import (
     kind_name,
 )
 from flockmq_agent.contract.position_keys import PlacementError
-from flockmq_agent.core.config.tables.floor import place_problem, wrapped
+from flockmq_agent.core.config.tables.floor import position_problem, wrapped
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorPlace
 from flockmq_agent.world.floor.geometry import depth_in, from_pose
 
@@ -88,7 +88,7 @@ def detection_of(
                 f'its frame is "{OWN_FRAME}", but the observer has no pose; set pose in [floor]'
             )
         x, y = from_pose(pose, x, y)
-    if problem := place_problem(x, y, extent_m):
+    if problem := position_problem(x, y, extent_m):
         raise PlacementError(f"a {sighting.kind[:32]} {problem}")
     across = min(max(across, ERROR_M_RANGE[0]), ERROR_M_RANGE[1])
     covariance = across * across, 0.0, across * across
@@ -224,7 +224,7 @@ def check_polygon(name: str, points: Polygon, extent_m: float) -> None:
     if not 3 <= len(points) <= POLYGON_POINTS_MAX:
         raise PlacementError(f"{name} has {len(points)} points; give 3 to {POLYGON_POINTS_MAX}")
     for x, y in points:
-        if problem := place_problem(x, y, extent_m):
+        if problem := position_problem(x, y, extent_m):
             raise PlacementError(f"a point of {name} {problem}")
 
 

@@ -21,7 +21,7 @@ from flockmq_agent.contract.position_keys import (
     read_stamp,
 )
 from flockmq_agent.contract.text.non_finite import is_non_finite, non_finite_fields
-from flockmq_agent.core.config.tables.floor import place_problem, wrapped
+from flockmq_agent.core.config.tables.floor import position_problem, wrapped
 from flockmq_agent.sensors.floor.earlier_keys import ambiguous_in_pose, former_stamps, says_invalid
 from flockmq_agent.sensors.floor.headings import HeadingCheck
 from flockmq_agent.sensors.floor.repetitions import Repetitions
@@ -75,7 +75,7 @@ class PoseReader:
     def checked(self, pose: Pose, at_ns: int) -> Pose:
         """Return a pose with its heading from -π to π. Raises PlacementError if it is evidently in other units."""
         x, y, heading = map(float, pose)
-        if problem := place_problem(x, y, self._extent_m) or self._headings.problem(
+        if problem := position_problem(x, y, self._extent_m) or self._headings.problem(
             (x, y, heading), at_ns
         ):
             raise PlacementError(f"the pose {problem}")

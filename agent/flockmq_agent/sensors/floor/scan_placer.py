@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced, kind_name
 from flockmq_agent.contract.position_keys import PlacementError
-from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
+from flockmq_agent.core.config.tables.floor import FloorConfig, position_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.ambiguous_ages import AgedPoses, common_coverage
 from flockmq_agent.sensors.floor.last_view import LastView
@@ -345,7 +345,7 @@ class ScanPlacer:
             return None, False
 
     def _is_within_extent(self, detection: FloorDetection, faults: ScanFaults) -> bool:
-        if problem := place_problem(detection.x_m, detection.y_m, self._floor.extent_m):
+        if problem := position_problem(detection.x_m, detection.y_m, self._floor.extent_m):
             faults.unplace(detection.kind, f"a {detection.kind} {problem}")
         return not problem
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 Points: TypeAlias = tuple[tuple[float, float], ...]
-Place: TypeAlias = tuple[float, float, float]
+Pose: TypeAlias = tuple[float, float, float]
 HEADING_RAD_MAX: Final = 2 * math.tau + 0.01
 """A heading beyond two turns is taken to be in degrees. The sum of two angles stays within them."""
 SOLIDS_MAX: Final = 10_000
@@ -47,7 +47,7 @@ class ObserverConfig(ConfigTable, frozen=True):
     height over 1 m.
     """
 
-    mount: Place | None = None
+    mount: Pose | None = None
     """x, y and heading in radians: relative to the device's `pose`, or on the map if the device has none."""
     range_m: Annotated[float, Meta(gt=0, le=10_000)] | None = None
     """How far the observer detects objects. With `view_deg` it gives the area that the observer covers."""
@@ -100,7 +100,7 @@ class FloorConfig(ConfigTable, frozen=True):
 
     frame: Frame = DEFAULT_FRAME
     """The name of the map's coordinate system. Only detections in the same frame are fused."""
-    pose: Place | str | None = None
+    pose: Pose | str | None = None
     """A fixed device's x, y and heading in radians; or the name of the reading in which a robot gives its pose."""
     zones: Annotated[dict[str, Points], Meta(max_length=ZONES_MAX)] = msgspec.field(
         default_factory=dict
@@ -152,7 +152,7 @@ class FloorConfig(ConfigTable, frozen=True):
         force_setattr(self, "solid", tuple(map(opened, self.solid)))
 
     @property
-    def fixed_pose(self) -> Place | None:
+    def fixed_pose(self) -> Pose | None:
         """The pose of a device that never moves; None for any other."""
         return None if self.pose is None or isinstance(self.pose, str) else wrapped(self.pose)
 
@@ -233,7 +233,7 @@ def _at(where: str, problem: str) -> str:
     return problem and f"{where} {problem}"
 
 
-def place_problem(x: float, y: float, extent_m: float) -> str:
+def position_problem(x: float, y: float, extent_m: float) -> str:
     """Return why a position cannot be on the floor, as the end of a sentence; empty if it can."""
     if not (math.isfinite(x) and math.isfinite(y)):
         return f"has the position ({x}, {y}); leave out objects whose position is unknown"
@@ -254,19 +254,19 @@ def heading_problem(heading: float, limit_rad: float = HEADING_RAD_MAX) -> str:
     return ""
 
 
-def wrapped(pose: Place) -> Place:
+def wrapped(pose: Pose) -> Pose:
     """Return a pose with its heading from -π to π."""
     return pose[0], pose[1], math.remainder(pose[2], math.tau)
 
 
-def _pose_problem(pose: Place, extent_m: float) -> str:
+def _pose_problem(pose: Pose, extent_m: float) -> str:
     x, y, heading = pose
     # Somebody who types a whole number such as 10 means degrees.
     limit_rad = HEADING_RAD_MAX if heading % 1 else math.tau
-    return heading_problem(heading, limit_rad) or place_problem(x, y, extent_m)
+    return heading_problem(heading, limit_rad) or position_problem(x, y, extent_m)
 
 
 def polygon_problem(points: Sequence[Any], extent_m: float) -> str:
     """Return why points are no polygon on the floor, as the end of a sentence; empty if they are one."""
-    places = (place_problem(x, y, extent_m) for x, y in points)
-    return next(filter(None, places), "") or flaw_of(points, POLYGON_POINTS_MAX)
+    problems = (position_problem(x, y, extent_m) for x, y in points)
+    return next(filter(None, problems), "") or flaw_of(points, POLYGON_POINTS_MAX)
