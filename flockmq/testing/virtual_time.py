@@ -181,7 +181,7 @@ def _refuse_kernel_sync(_: object) -> NoReturn:
 def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
     """Patch the clocks of the `time` module to follow a loop's virtual time."""
     real_ns = time.clock_gettime_ns
-    steady = {time.CLOCK_MONOTONIC, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)}
+    monotonic_clocks = {time.CLOCK_MONOTONIC, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)}
 
     def monotonic_ns() -> int:
         return _BOOTED_NS + loop.passed_ns
@@ -200,7 +200,9 @@ def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
             monotonic=lambda: monotonic_ns() / 1e9,
             time_ns=time_ns,
             time=lambda: time_ns() / 1e9,
-            clock_gettime_ns=lambda clock: monotonic_ns() if clock in steady else real_ns(clock),
+            clock_gettime_ns=lambda clock: (
+                monotonic_ns() if clock in monotonic_clocks else real_ns(clock)
+            ),
         ),
     ):
         yield

@@ -35,7 +35,7 @@ class SavedClock(msgspec.Struct, frozen=True):
 class _Estimate(NamedTuple):
     """The estimated time between the writing of a file and the start of this process."""
 
-    passed_ms: int
+    elapsed_ms: int
     """The time from the writing to the start. Negative if the clock was set back beyond all that is known."""
     refund_ms: int
     """By how much the file overstates the ages that date from before its boot, if it overestimated that power cut."""
@@ -46,7 +46,7 @@ class _Estimate(NamedTuple):
     @property
     def added_ms(self) -> int:
         """What the estimate adds to the ages from before the file's boot."""
-        return abs(self.passed_ms) - self.refund_ms
+        return abs(self.elapsed_ms) - self.refund_ms
 
 
 class Downtime:
@@ -74,23 +74,23 @@ class Downtime:
         old, new = self._settled, self._estimate(now_ms)
         if old is None or self._first is None:
             self._first = self._settled = new
-        elif new.passed_ms >= 0:
+        elif new.elapsed_ms >= 0:
             new = min(self._first, new, key=lambda estimate: estimate.added_ms)
             if abs(new.added_ms - old.added_ms) > STEP_MS:
                 self._settled = new
         return self._settled is not old
 
-    def passed_ms(self, now_ms: int) -> int:
+    def elapsed_ms(self, now_ms: int) -> int:
         """Return the time since the writing, which can be too low only if the clock was wrong across a reboot."""
         estimate = self._settled or self._estimate(now_ms)
-        return max(0, estimate.passed_ms) + self._running_ms()
+        return max(0, estimate.elapsed_ms) + self._running_ms()
 
     def age_ms(self, saved_age_ms: int, now_ms: int) -> int:
         """Return the present value of an age in the file. A clock that was set back makes no age lower."""
         estimate = self._settled or self._estimate(now_ms)
         has_cut = saved_age_ms > max(self._saved.uptime_ms, estimate.refund_ms)
         age_ms = saved_age_ms - estimate.refund_ms * has_cut
-        return age_ms + abs(estimate.passed_ms) + self._running_ms()
+        return age_ms + abs(estimate.elapsed_ms) + self._running_ms()
 
     def to_save(self, now_ms: int) -> SavedClock:
         """Return the clocks for a file that is written now."""
@@ -112,10 +112,10 @@ class Downtime:
         if not self._at_ms:
             return _Estimate(0, 0, 0, start_ms)
         if self._is_same_boot:
-            passed_ms = self._started_ms - saved.uptime_ms
-            cut_ms = start_ms - earliest_ms - passed_ms
+            elapsed_ms = self._started_ms - saved.uptime_ms
+            cut_ms = start_ms - earliest_ms - elapsed_ms
             cut_ms = cut_ms if 0 <= cut_ms < saved.cut_ms - STEP_MS else saved.cut_ms
-            return _Estimate(passed_ms, saved.cut_ms - cut_ms, cut_ms, earliest_ms + passed_ms)
+            return _Estimate(elapsed_ms, saved.cut_ms - cut_ms, cut_ms, earliest_ms + elapsed_ms)
         at_ms, unstepped_ms = self._at_ms, earliest_ms + saved.cut_ms
         if unstepped_ms <= start_ms < at_ms - STEP_MS:
             at_ms = unstepped_ms

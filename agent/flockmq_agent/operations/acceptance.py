@@ -77,14 +77,14 @@ class Acceptance:
         clock_may_lag: bool,
     ) -> Acceptance:
         """Date an operation from the clocks at its acceptance and at present, and the lags of the neighbours."""
-        passed_ms, waited_ms = now.fleet_ms - then.fleet_ms, now.uptime_ms - then.uptime_ms
+        elapsed_ms, waited_ms = now.fleet_ms - then.fleet_ms, now.uptime_ms - then.uptime_ms
         has_rebooted = then.boot != now.boot or waited_ms < 0
         if has_rebooted:
             # A clock may resume a little before the acceptance. With a date in this boot, the operation's records
             # would later be redated by all the time without power.
-            waited_ms = max(passed_ms, now.uptime_ms if then.boot and clock_may_lag else 0)
+            waited_ms = max(elapsed_ms, now.uptime_ms if then.boot and clock_may_lag else 0)
         # The mesh corrects no stamps after a smaller step either, so the device's own writes keep their order.
-        step_ms = passed_ms - waited_ms if abs(passed_ms - waited_ms) > CLOCK_STEP_MS else 0
+        step_ms = elapsed_ms - waited_ms if abs(elapsed_ms - waited_ms) > CLOCK_STEP_MS else 0
         at_ms = then.fleet_ms + step_ms
         is_measured = not (has_rebooted and clock_may_lag)
         is_recent = is_measured and waited_ms <= BRIEF_WAIT_MS

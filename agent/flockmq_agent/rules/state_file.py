@@ -88,7 +88,7 @@ class RuleStateFile:
         self._downtime.settle(wall_ms_of(clock))
         stored = self._file.stored
         values = stored.values if stored.site in {"", self._site} else []
-        return values, self._downtime.passed_ms(wall_ms_of(clock)) * 1_000_000
+        return values, self._downtime.elapsed_ms(wall_ms_of(clock)) * 1_000_000
 
     def is_due(self, clock: int, *, has_changed: bool) -> bool:
         """Return whether the next write is due."""

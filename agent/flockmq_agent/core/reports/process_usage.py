@@ -138,9 +138,9 @@ class LoopMeter:
     def load(self, now_ns: int) -> LoopLoad:
         """Return the load since the last measurement, or that measurement if it is recent."""
         since_ns, ran_ns, waited_ns = self._before
-        if (passed_ns := now_ns - since_ns) >= LOAD_NS_MIN:
+        if (elapsed_ns := now_ns - since_ns) >= LOAD_NS_MIN:
             self._before = now = now_ns, *self._counters_ns()
-            self._load = LoopLoad((now[1] - ran_ns) / passed_ns, (now[2] - waited_ns) / passed_ns)
+            self._load = LoopLoad((now[1] - ran_ns) / elapsed_ns, (now[2] - waited_ns) / elapsed_ns)
         return self._load
 
     def _counters_ns(self) -> tuple[int, int]:
@@ -161,5 +161,5 @@ class CpuMeter:
         """Return the CPU usage since the last call, in percent of one core."""
         wall, used = self._before
         self._before = (time.monotonic(), time.process_time())
-        passed = self._before[0] - wall
-        return 100 * (self._before[1] - used) / passed if passed > 0 else 0.0
+        elapsed = self._before[0] - wall
+        return 100 * (self._before[1] - used) / elapsed if elapsed > 0 else 0.0

@@ -123,9 +123,9 @@ class EventJournal:
         rtts_ms = (link["rtt_ms"] for link in links)
         self.seconds.append(second_of(current.at_ns // 1_000_000, decisions_ms, rtts_ms))
         delivered = current.delivered - before.delivered if before is not None else 0
-        passed_s = (current.at_ns - since_ns) / 1e9
+        elapsed_s = (current.at_ns - since_ns) / 1e9
         self.figures = {
-            "rate": round(delivered / passed_s) if passed_s > 0 else 0,
+            "rate": round(delivered / elapsed_s) if elapsed_s > 0 else 0,
             "problems": report.get("problems", ()),
             "links": {
                 link["name"]: [link["rtt_ms"], link["queued_bundles"], link["dropped"]]
