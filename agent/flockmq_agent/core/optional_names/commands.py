@@ -230,7 +230,7 @@ def commands_problem(
         for problem in chain(
             _source_problems(command, floor, has_model=has_model),
             _problems(command),
-            _guard_problems(command, floor),
+            _safety_problems(command, floor),
             _reach_problems(command),
             _pause_problems(command),
         ):
@@ -360,7 +360,7 @@ def _problems(command: ModelCommandConfig) -> Iterator[str]:
             yield f'`requires` has "{name[:80]}"; write "device" or "device/sensor", with a device name of {ID_WORDS}'
 
 
-def _guard_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> Iterator[str]:
+def _safety_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> Iterator[str]:
     safe, fallback, low, high = command.safe, command.fallback, command.min, command.max
     if (safe == "low" and low is None) or (safe == "high" and high is None):
         yield f'safe = "{safe}" needs {"min" if safe == "low" else "max"}, which is the safest value; add it'

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 logger = get_logger(__name__)
 
-Found = TypeVar("Found")
+PartT = TypeVar("PartT")
 
 PAUSE_S: Final = 1.0
 """Initial back-off before a failed task is restarted. It doubles with each consecutive failure."""
@@ -49,7 +49,7 @@ _IGNORED: Final = Outcome.IGNORED
 
 
 @dataclass(slots=True)
-class _Guard:
+class _SupervisedPart:
     """Wraps one part and counts its failures. As a context manager, it records and suppresses exceptions."""
 
     device: str
@@ -123,15 +123,15 @@ class PartSupervisor:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._guards: dict[str, _Guard] = {}
+        self._supervised: dict[str, _SupervisedPart] = {}
         self._backlog = ReportBacklog(self._apply, self.reads)
         self._by_type: dict[object, Part] = {}
-        self._consumers: list[_Guard] = []
+        self._consumers: list[_SupervisedPart] = []
         self.prefixes: tuple[str, ...] = ("flock/",)
         """The prefixes of the topics that the world and the parts use."""
         self.ends_batch: Callable[[str], bool] | None = None
         """Returns whether parts must see the world after a message on a topic, before the next one changes it."""
-        self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
+        self._listeners: dict[str | type, list[tuple[_SupervisedPart, Callable[..., None]]]] = {}
 
     def add(self, name: str, part: Part) -> None:
         """Add a part. Call this before `start`.
@@ -139,10 +139,10 @@ class PartSupervisor:
         Raises:
             ValueError: The part listens to a topic class that does not exist.
         """
-        guard = self._guards[name] = _Guard(self._world.device, name, part, [])
+        supervised = self._supervised[name] = _SupervisedPart(self._world.device, name, part, [])
         self._by_type |= dict.fromkeys(type(part).__mro__, part)
         if type(part).reads is not Part.reads:
-            self._consumers.append(guard)
+            self._consumers.append(supervised)
         prefixes = tuple(part.subscribes())
         self.prefixes += prefixes
         for what, listener in part.listens().items():
@@ -154,14 +154,14 @@ class PartSupervisor:
                 raise ValueError(
                     f"{name} listens to {what}, which is not a topic class in topics.md"
                 )
-            self._listeners.setdefault(what, []).append((guard, listener))
+            self._listeners.setdefault(what, []).append((supervised, listener))
 
-    # `kind` is a class. It is not annotated as `type[Found]`, for which mypy refuses protocols.
-    def find(self, kind: Callable[..., Found]) -> Found | None:
+    # `kind` is a class. It is not annotated as `type[PartT]`, for which mypy refuses protocols.
+    def find(self, kind: Callable[..., PartT]) -> PartT | None:
         """Return the part that has this class, or derives from this protocol; None if the device lacks it."""
-        return cast("Found | None", self._by_type.get(kind))
+        return cast("PartT | None", self._by_type.get(kind))
 
-    def require(self, kind: Callable[..., Found]) -> Found:
+    def require(self, kind: Callable[..., PartT]) -> PartT:
         """Like `find`, for a part that the device must have."""
         part = self.find(kind)
         assert part is not None, f"there is no {kind.__name__}; check order and conditions in PARTS"
@@ -169,31 +169,33 @@ class PartSupervisor:
 
     async def start(self) -> None:
         """Start all parts."""
-        for guard in self._guards.values():
+        for supervised in self._supervised.values():
             try:
-                await guard.start()
+                await supervised.start()
             except Exception as error:  # noqa: BLE001 - one part's failure must not stop the others
-                guard.note(error)
-                guard.spawn(guard.name, partial(guard.repeat, guard.start, PAUSE_S))
+                supervised.note(error)
+                supervised.spawn(
+                    supervised.name, partial(supervised.repeat, supervised.start, PAUSE_S)
+                )
 
     def cancel(self, name: str) -> None:
         """Cancel the tasks of one part."""
-        guard = self._guards[name]
-        guard.is_cancelled = True
-        for task in guard.tasks:
+        supervised = self._supervised[name]
+        supervised.is_cancelled = True
+        for task in supervised.tasks:
             task.cancel()
 
     async def stop(self) -> None:
         """Cancel all tasks, and stop all parts."""
         self._backlog.clear()
-        for name in self._guards:
+        for name in self._supervised:
             self.cancel(name)
-        if tasks := [task for guard in self._guards.values() for task in guard.tasks]:
+        if tasks := [task for supervised in self._supervised.values() for task in supervised.tasks]:
             _, others = await asyncio.wait(tasks, timeout=TASKS_S)
             for task in others:
                 logger.error("%s does not end; does it suppress CancelledError?", task.get_name())
-        for guard in reversed(self._guards.values()):
-            with guard as part:
+        for supervised in reversed(self._supervised.values()):
+            with supervised as part:
                 await part.stop()
 
     def deliver(self, batch: Sequence[Delivered]) -> None:
@@ -224,19 +226,19 @@ class PartSupervisor:
             if outcome is _IGNORED and is_of_other_site(message.topic, self._world.site):
                 self.emit(OtherSiteEvent(message))
                 continue
-            for guard, listener in listeners.get(classify(message.topic).name, ()):
+            for supervised, listener in listeners.get(classify(message.topic).name, ()):
                 try:
                     listener(message, outcome)
                 except Exception as error:  # noqa: BLE001 - the guard records it; `with` would cost two calls per message
-                    guard.note(error)
+                    supervised.note(error)
 
     def emit(self, event: object) -> None:
         """Dispatch one of the events of `events.py` to its listeners."""
-        for guard, listener in self._listeners.get(type(event), ()):
+        for supervised, listener in self._listeners.get(type(event), ()):
             try:
                 listener(event)
             except Exception as error:  # noqa: BLE001 - the guard records it; `with` would cost two calls per event
-                guard.note(error)
+                supervised.note(error)
 
     def has_listeners(self, event: type) -> bool:
         """Return whether any part listens to this event type."""
@@ -244,72 +246,76 @@ class PartSupervisor:
 
     def reads(self, topic: str) -> bool:
         """Return whether a part needs every message of a topic, or fails to answer."""
-        for guard in self._consumers:
+        for supervised in self._consumers:
             try:
-                if guard.part.reads(topic):
+                if supervised.part.reads(topic):
                     return True
             except Exception as error:  # noqa: BLE001 - the guard records it
-                guard.note(error)
+                supervised.note(error)
                 return True
         return False
 
     def report(self, report: dict[str, Any]) -> None:
         """Let every part add its state to the status report."""
-        for guard in self._guards.values():
-            with guard as part:
+        for supervised in self._supervised.values():
+            with supervised as part:
                 part.report(report)
 
     def problems(self) -> list[ProblemFinding]:
         """Return the problems that the parts report, plus one for each part that has failed."""
         collected: list[ProblemFinding] = []
-        for name, guard in self._guards.items():
-            with guard as part:
+        for name, supervised in self._supervised.items():
+            with supervised as part:
                 collected += part.problems()
-            if guard.failures:
+            if supervised.failures:
                 what = f"{name} has failed because of a bug, but keeps running"
                 do = "report the traceback in the device's log"
                 collected.append(
-                    ProblemFinding("part", what, guard.reason, do, about=name, times=guard.failures)
+                    ProblemFinding(
+                        "part", what, supervised.reason, do, about=name, times=supervised.failures
+                    )
                 )
         return collected
 
     def resources(self, resources: Resources) -> Resources:
         """Return the resources with the fields of all parts."""
-        for guard in self._guards.values():
-            with guard as part:
+        for supervised in self._supervised.values():
+            with supervised as part:
                 resources = part.resources(resources)
         return resources
 
     def names(self) -> Mapping[str, set[str]] | None:
         """Return the names in use by topic class; None if a part fails to answer, so that nothing is deleted."""
         collected: defaultdict[str, set[str]] = defaultdict(set)
-        for guard in self._guards.values():
-            failures = guard.failures
-            with guard as part:
+        for supervised in self._supervised.values():
+            failures = supervised.failures
+            with supervised as part:
                 for topic_class, names in part.names().items():
                     collected[topic_class].update(names)
-            if guard.failures > failures:
+            if supervised.failures > failures:
                 return None
         return collected
 
     def current(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
         """Return the messages that the parts provide for a new subscriber."""
         collected: list[tuple[str, bytes, int]] = []
-        for guard in self._guards.values():
-            with guard as part:
+        for supervised in self._supervised.values():
+            with supervised as part:
                 collected += part.current(topic_filter)
         return collected
 
     def routes(self, routes: HttpRoutes) -> None:
         """Let every part add its HTTP routes."""
-        for guard in self._guards.values():
-            with guard as part:
+        for supervised in self._supervised.values():
+            with supervised as part:
                 part.routes(routes)
 
     def drills(self) -> Drills:
         """Return the fault injections of all parts, by name."""
         collected: dict[str, Callable[[str], None]] = {}
-        for guard in self._guards.values():
-            with guard as part:
-                collected |= {name: partial(guard.call, run) for name, run in part.drills().items()}
+        for supervised in self._supervised.values():
+            with supervised as part:
+                collected |= {
+                    name: partial(supervised.call, run) for name, run in part.drills().items()
+                }
         return collected

@@ -21,7 +21,10 @@ from flockmq_agent.core.config.tables.amqtt import EVERYTHING, PORT, STANDARD_PO
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.network.embedded_amqtt.logs import PluginLog
-from flockmq_agent.fleet.network.embedded_amqtt.settings import bypasses_guards, read_settings
+from flockmq_agent.fleet.network.embedded_amqtt.settings import (
+    bypasses_access_control,
+    read_settings,
+)
 from flockmq_broker.api.node import AmqttPort, CrossingFilter, CrossingRules
 from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason, time_limit
 from flockmq_broker.api.security import Anonymous
@@ -65,7 +68,7 @@ class AmqttPart(Part):
         self._device = config.device
         self._users = users
         self._settings = read_settings(table, config)
-        self._bypasses_guards = bypasses_guards(table, config)
+        self._bypasses_access_control = bypasses_access_control(table, config)
         self._own = config.broker
         self._rules = CrossingRules(
             _filters(table.inward),
@@ -153,7 +156,11 @@ class AmqttPart(Part):
         if broker is None:
             return
         ports = ", ".join(map(str, self.ports.values()))
-        if self._bypasses_guards and self._port.admits_strangers and self._users_limit_strangers():
+        if (
+            self._bypasses_access_control
+            and self._port.admits_strangers
+            and self._users_limit_strangers()
+        ):
             yield ProblemFinding(
                 "amqtt_open", "amqtt's port bypasses [users]",
                 f"anybody who reaches port {ports} has the rights of a program on this device",
@@ -171,7 +178,7 @@ class AmqttPart(Part):
                 f"correct the files that {source} names, and send the device SIGHUP", about=name,
             )  # fmt: skip
         if (
-            self._bypasses_guards
+            self._bypasses_access_control
             and self._table.port is not None
             and not is_loopback(self._own.host)
         ):
