@@ -95,7 +95,7 @@ class OpenInference:
         except InferenceRefusedError:
             return False
         manifest = self._manifest(name, version)
-        if manifest.usage.feedback:
+        if manifest.options.feedback:
             return False
         if not manifest.is_single_tensor:
             return self._local_model(name) is not None
@@ -145,7 +145,7 @@ class OpenInference:
             InferenceRefusedError: The request is invalid, or no device answered.
         """
         manifest = self._manifest(name, version)
-        if manifest.usage.feedback:
+        if manifest.options.feedback:
             raise InferenceRefusedError(InferenceErrorCode.INVALID, manifest.why_not_shared)
         if manifest.tensors is not None:
             return await self._infer_named(manifest, inputs, outputs, _timeout_s(timeout_us))

@@ -21,9 +21,18 @@ BOXES, ROWS, COUNT = (1, 10, 4), (1, 10), (1,)
 @pytest.mark.parametrize(
     ("shapes", "outputs"),
     [
-        ((BOXES, ROWS, ROWS, COUNT), DetectionOutputs(boxes=0, kinds=1, scores=2, found=3)),
-        ((ROWS, BOXES, COUNT, ROWS), DetectionOutputs(boxes=1, kinds=3, scores=0, found=2)),
-        (((1, 1, 4), (1, 1), (1, 1), ()), DetectionOutputs(boxes=0, kinds=1, scores=2, found=3)),
+        (
+            (BOXES, ROWS, ROWS, COUNT),
+            DetectionOutputs(boxes=0, kinds=1, scores=2, detection_count=3),
+        ),
+        (
+            (ROWS, BOXES, COUNT, ROWS),
+            DetectionOutputs(boxes=1, kinds=3, scores=0, detection_count=2),
+        ),
+        (
+            ((1, 1, 4), (1, 1), (1, 1), ()),
+            DetectionOutputs(boxes=0, kinds=1, scores=2, detection_count=3),
+        ),
     ],
 )
 def test_position_of_the_boxes_identifies_the_outputs(shapes, outputs):

@@ -22,22 +22,22 @@ MANIFEST = 64 * "a"
 NAMES = [f"d{number}" for number in range(10)]
 
 
-def rollout(device="d0", share=0.2, *, now_ns=0):
-    return CanarySelection(MANIFEST, share, WINDOW_S, device, now_ns)
+def rollout(device="d0", fraction=0.2, *, now_ns=0):
+    return CanarySelection(MANIFEST, fraction, WINDOW_S, device, now_ns)
 
 
 def waiting(*names):
     return {name: PeerStatus("waiting") for name in names}
 
 
-def canaries(share, names=NAMES, statuses=None, now_ns=SETTLE_NS):
+def canaries(fraction, names=NAMES, statuses=None, now_ns=SETTLE_NS):
     """Return the devices that start first, each by its own decision."""
     going = set()
     for name in names:
         others = [other for other in names if other != name]
         reported = statuses or {}
         received = waiting(*others) | {one: each for one, each in reported.items() if one != name}
-        if rollout(name, share).decide(others, received, now_ns).state == "go":
+        if rollout(name, fraction).decide(others, received, now_ns).state == "go":
             going.add(name)
     return going
 
@@ -45,13 +45,13 @@ def canaries(share, names=NAMES, statuses=None, now_ns=SETTLE_NS):
 @pytest.mark.parametrize(
     ("share", "count"), [(0.01, 1), (0.1, 1), (0.11, 2), (0.3, 3), (0.95, 10), (1.0, 10)]
 )
-def test_number_of_canaries_is_the_share_rounded_up(share, count):
-    assert len(canaries(share)) == count
+def test_number_of_canaries_is_the_share_rounded_up(fraction, count):
+    assert len(canaries(fraction)) == count
 
 
 def test_all_devices_start_at_once_without_canaries():
     bad = {"d1": PeerStatus("failed", "does not load")}
-    assert rollout(share=0.0).decide(["d1"], bad, 0).state == "go"
+    assert rollout(fraction=0.0).decide(["d1"], bad, 0).state == "go"
 
 
 def test_no_device_starts_before_the_manifest_has_spread():
@@ -64,7 +64,7 @@ def test_single_device_is_its_own_canary():
 
 def test_devices_without_a_status_are_not_selected():
     """Relays, and devices with another model, would never become healthy."""
-    assert rollout(share=0.01).decide(NAMES[1:], {}, SETTLE_NS).state == "go"
+    assert rollout(fraction=0.01).decide(NAMES[1:], {}, SETTLE_NS).state == "go"
 
 
 def test_device_that_refused_the_version_is_replaced_at_once():
@@ -88,14 +88,14 @@ def test_device_that_already_tries_the_version_counts_as_a_canary():
 @pytest.mark.parametrize("state", ["failed", "rolled-back"])
 def test_version_that_failed_on_one_device_is_held_by_all(state):
     statuses = waiting(*NAMES[2:]) | {"d1": PeerStatus(state, "sample: differs")}
-    turn = rollout(share=1.0).decide(NAMES[1:], statuses, SETTLE_NS)
+    turn = rollout(fraction=1.0).decide(NAMES[1:], statuses, SETTLE_NS)
     assert turn == ("held", "failed on d1: sample: differs")
     # It need not be alive any more.
-    assert rollout(share=1.0).decide(NAMES[2:], statuses, 99 * ROUND_NS).state == "held"
+    assert rollout(fraction=1.0).decide(NAMES[2:], statuses, 99 * ROUND_NS).state == "held"
 
 
 def test_failed_version_stays_held_when_the_failed_status_disappears():
-    device = rollout(share=1.0)
+    device = rollout(fraction=1.0)
     seen = waiting(*NAMES[1:])
     held = device.decide(NAMES[1:], seen | {"d1": PeerStatus("failed", "slow")}, SETTLE_NS)
     assert held.state == "held"
@@ -104,7 +104,7 @@ def test_failed_version_stays_held_when_the_failed_status_disappears():
 
 def test_version_is_free_once_it_runs_where_it_had_failed():
     """That device only lacked a setting, since no other failure is tried again."""
-    device = rollout(share=1.0)
+    device = rollout(fraction=1.0)
     seen = waiting(*NAMES[1:])
     failed = seen | {"d1": PeerStatus("failed", "wrong shape")}
     assert device.decide(NAMES[1:], failed, SETTLE_NS).state == "held"
@@ -142,9 +142,9 @@ def test_version_is_held_while_several_of_its_canaries_are_silent():
     fallen = {f"d{number}": PeerStatus("watched") for number in range(1, 1 + FALLEN_MAX)}
     alive = NAMES[1 + FALLEN_MAX :]
     seen = waiting(*alive) | fallen
-    turn = rollout(share=0.5).decide(alive, seen, SETTLE_NS)
+    turn = rollout(fraction=0.5).decide(alive, seen, SETTLE_NS)
     assert turn == ("held", "d1, d2, d3 were lost while they were trying this version")
-    assert rollout(share=0.5).decide(NAMES[1:], seen, SETTLE_NS).state != "held"
+    assert rollout(fraction=0.5).decide(NAMES[1:], seen, SETTLE_NS).state != "held"
 
 
 def test_reason_lists_only_some_devices():
@@ -187,8 +187,8 @@ class Device:
 class Town:
     """Devices on virtual time. Each status reaches each other device after another delay."""
 
-    def __init__(self, devices, share, seed, *, bad):
-        self.devices, self.share, self.bad = devices, share, bad
+    def __init__(self, devices, fraction, seed, *, bad):
+        self.devices, self.fraction, self.bad = devices, fraction, bad
         self.random = Random(seed)
         self.late = {
             (one.name, other.name): self.random.randrange(LATE_STEPS_MAX)
@@ -217,7 +217,7 @@ class Town:
         if device.fate == "slow" and step < device.dies_at:
             return device.say(step, "missing")
         if device.machine is None:
-            device.machine = rollout(device.name, self.share, now_ns=step * STEP_NS)
+            device.machine = rollout(device.name, self.fraction, now_ns=step * STEP_NS)
         if device.trying_until is not None:
             if step >= device.trying_until:
                 device.say(step, "rolled-back" if self.bad else "active")
@@ -255,20 +255,20 @@ def towns(*, dying=1):
     return st.lists(device, min_size=1, max_size=12)
 
 
-def town(drawn, share, seed, *, bad):
+def town(drawn, fraction, seed, *, bad):
     devices = [Device(f"d{number}", *each) for number, each in enumerate(drawn)]
-    return Town(devices, share, seed, bad=bad)
+    return Town(devices, fraction, seed, bad=bad)
 
 
-SHARES = st.sampled_from([0.01, 0.1, 0.25, 0.5, 1.0])
+FRACTIONS = st.sampled_from([0.01, 0.1, 0.25, 0.5, 1.0])
 ROUND_STEPS = (ROUND_NS + round(WINDOW_S * S)) // STEP_NS
 
 
 @pytest.mark.slow
-@given(drawn=towns(), share=SHARES, seed=st.integers(0, 99))
-def test_good_version_reaches_every_working_device(drawn, share, seed):
+@given(drawn=towns(), fraction=FRACTIONS, seed=st.integers(0, 99))
+def test_good_version_reaches_every_working_device(drawn, fraction, seed):
     """Except if so many failed in the health window that the version may be the reason."""
-    fleet = town(drawn, share, seed, bad=False)
+    fleet = town(drawn, fraction, seed, bad=False)
     fleet.run(500 + ROUND_STEPS * (len(drawn) + 2))
     fallen = [
         each
@@ -281,13 +281,13 @@ def test_good_version_reaches_every_working_device(drawn, share, seed):
 
 
 @pytest.mark.long
-@given(drawn=towns(dying=0), share=SHARES, seed=st.integers(0, 99))
-def test_bad_version_stays_on_its_canaries(drawn, share, seed):
-    fleet = town(drawn, share, seed, bad=True)
+@given(drawn=towns(dying=0), fraction=FRACTIONS, seed=st.integers(0, 99))
+def test_bad_version_stays_on_its_canaries(drawn, fraction, seed):
+    fleet = town(drawn, fraction, seed, bad=True)
     fleet.run(500 + ROUND_STEPS * (len(drawn) + 2))
     rounds = max([each.machine.round for each in fleet.devices if each.machine], default=1)
     # Views differ only while devices boot: a device that sees no others yet is its own canary.
-    count = math.ceil(len(drawn) * share)
+    count = math.ceil(len(drawn) * fraction)
     early = sum(each.boots_at <= LATE_STEPS_MAX for each in fleet.devices)
     assert not fleet.running()
     if early == len(drawn):

@@ -143,7 +143,7 @@ def job(*stages, left_s=10.0, **options):
 
 
 def known(made):
-    return made.helpers._known["b"]
+    return made.helpers._worker_stats["b"]
 
 
 async def test_stage_that_must_run_here_is_never_sent_to_others(device):

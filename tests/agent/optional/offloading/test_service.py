@@ -107,8 +107,8 @@ def test_answer_of_another_shape_than_described_is_an_error():
 
 def test_any_version_answers_unless_the_program_names_one():
     """Devices change versions one after the other, so the newest may run nowhere yet."""
-    assert infer(FINE).wanted == "m"
-    assert infer(FINE, version="2").wanted == "5" * 64
+    assert infer(FINE).target == "m"
+    assert infer(FINE, version="2").target == "5" * 64
 
 
 @pytest.mark.parametrize(

@@ -156,9 +156,8 @@ def _show_sizes(backend: Backend, what: str) -> None:
         reasons = [reason for tensor in backend.inputs if (reason := _what_is_open(tensor))]
         if reasons:
             raise ModelUnusable(f"{what} {'. It '.join(reasons)} ({error.reason})") from None
-        if (
-            not backend.plain
-        ):  # the sample of a single-tensor model may still run, or will show the reason
+        # The sample of a single-tensor model may still run, or will show the reason.
+        if not backend.plain:
             raise ModelUnusable(f"{what} does not run on zeros: {error.reason}") from None
 
 

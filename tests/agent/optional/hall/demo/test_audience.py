@@ -64,7 +64,7 @@ def play(monkeypatch):
             demo.steps.append(Step("robots-crawl", happens, 1.0))
 
         async def with_fleet(_, work, *, shares):
-            demo.referees.append(Mock(violations=[], judged=1))
+            demo.referees.append(Mock(violations=[], checked=1))
             robot = {DEVICES[-1]: lambda: {"clients": 1 + (now_s() in client)}}
             await work(fleet_with({DEVICES[0]: camera} | robot), Mock(), Mock())
 
