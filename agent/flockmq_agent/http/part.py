@@ -39,7 +39,7 @@ class HttpPart(Part):
         reports = context.parts.require(StatusPart)
         history = context.parts.require(HistoryPart)
         sites = context.parts.find(ShowsOtherSites)
-        health = HealthCheck(config.device, lambda: reports.known.now)
+        health = HealthCheck(config.device, lambda: reports.device_problems.now)
         self._has_commands = bool(config.command)
         floor = config.floor
         self._plan = FloorPlan(floor.frame, floor.plan) if floor and floor.plan else None

@@ -126,7 +126,7 @@ class ReportedObstacles(StateWriter):
         outrank the reports that it has seen.
         """
         obstacle, (x_m, y_m, frame) = id_for(name), self._place(report)
-        reported = self._known(obstacle, by)
+        reported = self._find_reported(obstacle, by)
         newest, _ = (
             self._world.floor_state.shared.newest(obstacle) if report.is_shared else (None, 0)
         )
@@ -157,7 +157,7 @@ class ReportedObstacles(StateWriter):
 
     def _remove(self, name: str, by: str) -> None:
         """Remove this device's report of an obstacle, if it has one."""
-        reported = self._known(obstacle := id_for(name), by)
+        reported = self._find_reported(obstacle := id_for(name), by)
         if reported is not None and reported.event.state == "present":
             self._publish_removal(obstacle, reported)
         elif reported is None:
@@ -301,7 +301,7 @@ class ReportedObstacles(StateWriter):
                     self._publish(obstacle, event, reported, waited_ms)
                 self._deferred.pop(obstacle, None)
 
-    def _known(self, obstacle: str, by: str) -> _Reported | None:
+    def _find_reported(self, obstacle: str, by: str) -> _Reported | None:
         """Return what was last reported of an obstacle. Raises OperationRefused if `by` may not change it."""
         reported, stored = (
             self._reported.get(obstacle),

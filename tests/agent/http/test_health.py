@@ -96,7 +96,7 @@ async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
     disk = FullDisk(monkeypatch, tmp_path)
 
     def is_reported(device):
-        return "nothing can be stored" in str(device._parts.require(StatusPart).known.now)
+        return "nothing can be stored" in str(device._parts.require(StatusPart).device_problems.now)
 
     config = Config(
         device="a", state=str(tmp_path), broker=BrokerConfig(port=0), http=HttpConfig(port=0)

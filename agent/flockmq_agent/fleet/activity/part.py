@@ -64,11 +64,11 @@ class ActivityPart(Part):
             tuple(self._results_s),
             _why_no_results(event.report),
         )
-        unfinished = self._path.with_suffix(".next")
+        temporary = self._path.with_suffix(".next")
         try:
-            unfinished.write_bytes(msgspec.json.encode(activity))
-            unfinished.chmod(0o644)  # the watchdog runs as the agent's user
-            unfinished.replace(self._path)
+            temporary.write_bytes(msgspec.json.encode(activity))
+            temporary.chmod(0o644)  # the watchdog runs as the agent's user
+            temporary.replace(self._path)
         except OSError as error:
             self._error = f"{self._path} cannot be written: {error.strerror}"
         else:

@@ -146,7 +146,7 @@ class HistoryRecorder:
             field_sum = sums.get(field)
             if field_sum is not None:
                 field_sum.add(value)
-            elif self._claim_slot(f"{kind}/{device}/{name}/{field}", _is_item(field)):
+            elif self._acquire_slot(f"{kind}/{device}/{name}/{field}", _is_item(field)):
                 sums[field] = _Aggregate(value)
 
     def add_event(self, kind: str, level: str, text: str) -> None:
@@ -213,7 +213,7 @@ class HistoryRecorder:
 
     # On the event loop.
 
-    def _claim_slot(self, path: str, is_item: bool = False) -> bool:  # noqa: FBT001, FBT002 - only this class calls the method
+    def _acquire_slot(self, path: str, is_item: bool = False) -> bool:  # noqa: FBT001, FBT002 - only this class calls the method
         if path in self._paths:
             return True
         if len(self._paths) < (ITEMS_UNTIL if is_item else VALUES_MAX):
@@ -236,10 +236,10 @@ class HistoryRecorder:
         }
         for name, total in self._world.snapshot().counts.items():
             path = f"count/{name}"
-            if path in self._paths or (total and self._claim_slot(path)):
+            if path in self._paths or (total and self._acquire_slot(path)):
                 values[path] = ValueSummary(total, total, total)
         for (device, name), hourly in self._world.snapshot().hourly.items():
-            if self._claim_slot(path := f"hourly/{device}/{name}/count"):
+            if self._acquire_slot(path := f"hourly/{device}/{name}/count"):
                 values[path] = ValueSummary(hourly.count, hourly.count, hourly.count)
         self._sums = {}
         if values or self._events or self._stops:
