@@ -56,15 +56,15 @@ def _strip(names: list[str], random: Random) -> list[Edge]:
     return [(one, other) for at, one in enumerate(names) for other in names[at + 1 : at + 4]]
 
 
-def _hubs(names: list[str], _: Random) -> list[Edge]:
-    return [(names[0], names[1]), *[(hub, leaf) for hub in names[:2] for leaf in names[2:]]]
+def _relays(names: list[str], _: Random) -> list[Edge]:
+    return [(names[0], names[1]), *[(relay, leaf) for relay in names[:2] for leaf in names[2:]]]
 
 
 GRAPHS: Final[dict[str, Callable[[list[str], Random], list[Edge]]]] = {
     "dense": _dense,
     "rooms": _rooms,
     "strip": _strip,
-    "hubs": _hubs,
+    "relays": _relays,
 }
 PLANTS: Final = {
     "all-redundant": PlantedBug(
@@ -75,21 +75,21 @@ PLANTS: Final = {
         "", BroadcastTrees, "_push_updates", lambda _: lambda *_: None,
     ),
     "no-lifeline": PlantedBug(
-        "a hub does not notice that the other is silent",
+        "a relay does not notice that the other is silent",
         "", attachments.Attachments, "_due_ns", lambda _: lambda *_: None,
     ),
 }  # fmt: skip
 
 
 class Rovers(Watcher):
-    """A swarm whose trees have formed. In the graph `hubs`, the first two rovers are the hubs."""
+    """A swarm whose trees have formed. In the graph `relays`, the first two rovers are the relays."""
 
     def __init__(self, size: int, graph: str, seed: int) -> None:
         self._random = stream(seed, "rovers")
         self.names = [f"r{number:02}" for number in range(size)]
         self.edges = [(min(each), max(each)) for each in GRAPHS[graph](self.names, self._random)]
         media = dict.fromkeys(self.names, NEUTRAL)
-        if graph == "hubs":
+        if graph == "relays":
             media = dict.fromkeys(self.names, WIRELESS) | dict.fromkeys(self.names[:2], WIRED)
         self.network = Network(
             self.names, self.edges, seed, latency_ms=(1, 1.5), recording=False, watchers=[self], media=media

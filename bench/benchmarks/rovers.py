@@ -11,7 +11,7 @@ Each rover's agent plays the workload of `workload.py`, and each flockmq device 
 | `virtual-N` | the devices on virtual time, with TCP modelled, on any machine; delays up to 12 rovers |
 | `limit-N` | computed: one packet to each other rover for each step with news, with 40 bytes a message |
 
-With `-hubs`, as in `flockmq-10-hubs`, two rovers serve as hubs.
+With `-relays`, as in `flockmq-10-relays`, two rovers serve as relays.
 
 | figure | meaning |
 |---|---|
@@ -48,9 +48,9 @@ WARM_S: Final = 8.0
 """The time in which trees form, devices mute what they do not read, and links are measured."""
 ROWS: Final = (
     *("flockmq-5", "virtual-5", "mosquitto-5", "zenoh-5", "limit-5"),
-    *("flockmq-10", "flockmq-10-hubs", "virtual-10", "virtual-10-hubs"),
-    *("mosquitto-10", "zenoh-10", "limit-10", "virtual-11", "virtual-12", "virtual-17-hubs"),
-    *("virtual-20", "virtual-20-hubs", "mosquitto-20", "zenoh-20", "limit-20"),
+    *("flockmq-10", "flockmq-10-relays", "virtual-10", "virtual-10-relays"),
+    *("mosquitto-10", "zenoh-10", "limit-10", "virtual-11", "virtual-12", "virtual-17-relays"),
+    *("virtual-20", "virtual-20-relays", "mosquitto-20", "zenoh-20", "limit-20"),
 )
 QUICK_ROWS: Final = ("virtual-3", "limit-3")
 RATIOS: Final = {
@@ -63,8 +63,8 @@ RATIOS: Final = {
     "loss_10_moved_p99_ms": ("flockmq-10", "loss_moved_p99_ms"),
     "loss_10_new_p99_ms": ("flockmq-10", "loss_new_p99_ms"),
     "silent_gap_ms": ("flockmq-10", "silent_gap_ms"),
-    "silent_hubs_gap_ms": ("flockmq-10-hubs", "silent_gap_ms"),
-    "airtime_20_hubs": ("virtual-20-hubs", "airtime"),
+    "silent_relays_gap_ms": ("flockmq-10-relays", "silent_gap_ms"),
+    "airtime_20_relays": ("virtual-20-relays", "airtime"),
 }
 """By figure that has a target: its row, and its name there."""
 

@@ -79,8 +79,10 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "loss_10_moved_p99_ms": RatioTarget("a moved obstacle at 10 % loss: 99th percentile", 250),
         "loss_10_new_p99_ms": RatioTarget("the same for a new obstacle", 80),
         "silent_gap_ms": RatioTarget("longest delay while a link is silent", 500),
-        "silent_hubs_gap_ms": RatioTarget("the same for the link between two hubs", 500),
-        "airtime_20_hubs": RatioTarget("share of the channel for twenty rovers with two hubs", 0.5),
+        "silent_relays_gap_ms": RatioTarget("the same for the link between two relays", 500),
+        "airtime_20_relays": RatioTarget(
+            "share of the channel for twenty rovers with two relays", 0.5
+        ),
     },
     "mosquitto": {
         "one_client_vs_best_syncing": RatioTarget(

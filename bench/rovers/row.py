@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from bench.common.processes import BenchFailed
 
-__all__ = ["HUBS", "Row"]
+__all__ = ["RELAYS", "Row"]
 
 SIZES: Final = range(3, 101)
-HUBS: Final = 2
+RELAYS: Final = 2
 
 
 class Row(NamedTuple):
@@ -18,12 +18,12 @@ class Row(NamedTuple):
 
     system: str
     size: int
-    has_hubs: bool
+    has_relays: bool
 
     @classmethod
     def parse(cls, name: str) -> Row:
         """Return the row of a name. Raises BenchFailed."""
-        found = re.fullmatch(r"(flockmq|virtual|mosquitto|zenoh|limit)-(\d+)(-hubs)?", name)
+        found = re.fullmatch(r"(flockmq|virtual|mosquitto|zenoh|limit)-(\d+)(-relays)?", name)
         if (
             not found
             or int(found[2]) not in SIZES
@@ -31,10 +31,10 @@ class Row(NamedTuple):
         ):
             raise BenchFailed(
                 f"there is no row {name}; name flockmq, virtual, mosquitto, zenoh or limit with {SIZES[0]} to "
-                f"{SIZES[-1]} rovers, such as zenoh-10. The first two may have hubs, as in virtual-20-hubs"
+                f"{SIZES[-1]} rovers, such as zenoh-10. The first two may have relays, as in virtual-20-relays"
             )
         return cls(found[1], int(found[2]), bool(found[3]))
 
     def topology(self, rover: int) -> dict[str, bool]:
-        """Return the `[topology]` of a rover. All rovers have a radio, but hubs say that they have none."""
-        return {"wireless": rover >= HUBS} if self.has_hubs else {}
+        """Return the `[topology]` of a rover. All rovers have a radio, but relays say that they have none."""
+        return {"wireless": rover >= RELAYS} if self.has_relays else {}

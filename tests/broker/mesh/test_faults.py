@@ -42,16 +42,16 @@ def test_message_survives_restart_of_relay_before_it_was_forwarded(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("leaves", [4, 16])
-def test_message_reaches_all_leaves_after_restart_of_hub(leaves):
-    names = ["hub", "a", *(f"l{number}" for number in range(leaves))]
-    network = Network(names, [("hub", name) for name in names[1:]])
+def test_message_reaches_all_leaves_after_restart_of_centre(leaves):
+    names = ["centre", "a", *(f"l{number}" for number in range(leaves))]
+    network = Network(names, [("centre", name) for name in names[1:]])
     network.run(5_000)
     network.publish("a", "t", b"1", qos=1)
-    while b"1" not in network.payloads("hub"):
+    while b"1" not in network.payloads("centre"):
         network.run(0.1)
-    network.kill("hub")
+    network.kill("centre")
     network.run(100)
-    network.restart("hub")
+    network.restart("centre")
     network.run(10_000)
     assert all(new_payloads(network, name) == [b"1"] for name in names if name.startswith("l"))
 

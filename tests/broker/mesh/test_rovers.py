@@ -66,7 +66,7 @@ def test_updates_share_a_bundle_with_flooded_events_but_not_with_deferrable_ones
 def worst_gaps_ms(graph, seed, links):
     """Return the longest delays of new and of moved obstacles while the graph's first or last links fall silent."""
     rovers = Rovers(10, graph, seed)
-    edges = rovers.edges[:links] if graph == "hubs" else rovers.edges[-links:]
+    edges = rovers.edges[:links] if graph == "relays" else rovers.edges[-links:]
     runs = [rovers.measure_silence(edge) for edge in edges]
     return [max(ms for run in runs for ms in run[kind]) for kind in ("new", "moved")]
 
@@ -83,7 +83,7 @@ def test_silent_link_delays_a_move_briefly_and_a_new_obstacle_not_at_all(graph, 
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("plant", "graph"),
-    [("all-redundant", "rooms"), ("flood-alone", "rooms"), ("no-lifeline", "hubs")],
+    [("all-redundant", "rooms"), ("flood-alone", "rooms"), ("no-lifeline", "relays")],
 )
 def test_planted_bug_is_found(plant, graph):
     with planted(PLANTS[plant]):
@@ -92,16 +92,16 @@ def test_planted_bug_is_found(plant, graph):
 
 
 @pytest.mark.slow
-def test_slow_round_trips_between_the_hubs_do_not_prolong_their_silence():
-    rovers = Rovers(10, "hubs", 0)
+def test_slow_round_trips_between_the_relays_do_not_prolong_their_silence():
+    rovers = Rovers(10, "relays", 0)
     first, second = rovers.edges[0]
     rovers.network.devices[second].running._state.peers[first].rtt_ns = GAP_MS * 10**6
     assert rovers.measure_silence((first, second))["moved"][-1] < GAP_MS
 
 
 @pytest.mark.slow
-def test_spare_links_are_idle_again_once_the_link_between_hubs_is_back():
-    rovers = Rovers(10, "hubs", 0)
+def test_spare_links_are_idle_again_once_the_link_between_relays_is_back():
+    rovers = Rovers(10, "relays", 0)
 
     def frames():
         before = rovers.network.frames
@@ -114,7 +114,7 @@ def test_spare_links_are_idle_again_once_the_link_between_hubs_is_back():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("graph", ["dense", "hubs"])
+@pytest.mark.parametrize("graph", ["dense", "relays"])
 def test_every_obstacle_arrives_while_packets_and_frames_are_lost(graph):
     rovers = Rovers(10, graph, 0)
     rovers.network.conditions.retransmit = rovers.network.conditions.loss = 0.03

@@ -141,7 +141,7 @@ class Attachments:
         """Return when a link's unanswered probe becomes overdue, or when its next probe is due; otherwise None."""
         role = peer.role
         if role.asked_ns is not None:
-            # One slow answer raises the smoothed round trip for a minute, and a hub that splits too soon loses nothing.
+            # One slow answer raises the smoothed round trip for a minute. A relay that splits too soon loses nothing.
             rtt_ns = peer.window.least_rtt_ns if peer is self._lifeline else peer.rtt_ns or 0
             return None if role.is_overdue else role.asked_ns + ANSWER_MS * MS + rtt_ns
         if (role.sent.use == UPLINK and self._has_spares) or peer is self._lifeline:

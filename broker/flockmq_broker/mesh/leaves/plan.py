@@ -6,9 +6,9 @@ Wired devices that reach each other over short links form a *backbone*. It is na
 which they find by distance vector (RIP, RFC 2453). Each device tells its neighbours its *distance*, the round trip to
 that root. The sum of two devices' distances is an upper bound of the round trip between them over the backbone.
 
-A backbone may hang on one link, as that of two hubs does. If that *lifeline* falls silent, no other link announces what
-is missing, since all ways around it rest. So its end that is further from the root probes it like an uplink, and leaves
-the backbone while it is overdue. The leaves then see two backbones, and relay between them.
+A backbone may hang on one link, as that of two relays does. If that *lifeline* falls silent, no other link announces
+what is missing, since all ways around it rest. So its end that is further from the root probes it like an uplink, and
+leaves the backbone while it is overdue. The leaves then see two backbones, and relay between them.
 
 All round trips are the least of the last 20 s, so that a queue or a retransmission changes no role. A link stays
 ordinary until it is measured, and if its neighbour names no distance.

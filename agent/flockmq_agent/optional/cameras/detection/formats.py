@@ -36,7 +36,7 @@ JOINED: Final = "joined"
 """The name of the single output into which several outputs are concatenated."""
 TARGET_SIZE: Final = "orig_target_sizes"
 """The second input of D-FINE: width and height of the image that its boxes refer to."""
-HUB_PARTS: Final = ("pred_boxes", "logits")
+HUGGING_FACE_OUTPUTS: Final = ("pred_boxes", "logits")
 """The outputs of all detectors that Hugging Face exports."""
 IMAGENET: Final = ((123.675, 116.28, 103.53), (58.395, 57.12, 57.375))
 """Mean and deviation of red, green and blue in ImageNet."""
@@ -351,7 +351,7 @@ FORMATS: Final = {
         _queries_of("logits", "pred_boxes"),
         _decode_detr,
         *IMAGENET,
-        output_names=HUB_PARTS,
+        output_names=HUGGING_FACE_OUTPUTS,
     ),
     Format.RFDETR: FormatTraits(
         ImageFit.STRETCHED_SHARP,
@@ -360,13 +360,13 @@ FORMATS: Final = {
         *IMAGENET,
         may_name_nothing=True,
         output_names=("dets", "labels"),
-        other_output_names=HUB_PARTS,
+        other_output_names=HUGGING_FACE_OUTPUTS,
     ),
     Format.RTDETR: FormatTraits(
         ImageFit.STRETCHED_AS_PILLOW,
         _queries_of("logits", "pred_boxes", nothing=0),
         _decode_rtdetr,
-        output_names=HUB_PARTS,
+        output_names=HUGGING_FACE_OUTPUTS,
     ),
     Format.RTDETR_YOLO: FormatTraits(
         ImageFit.STRETCHED_SHARP, _rtdetr_yolo_classes, _decode_rtdetr_yolo
