@@ -172,7 +172,7 @@ class Rule:
         are_texts = isinstance(value, str) and isinstance(self._config.equals, str)
         return are_texts and is_id_field(self.path.field)
 
-    def misfit(self, value: Any) -> str:
+    def type_mismatch(self, value: Any) -> str:
         """Explain why a value has the wrong type for the condition; return an empty string if it may be valid."""
         equals = self._equals
         wants_text = isinstance(equals, str) or self._compares_ids(value)

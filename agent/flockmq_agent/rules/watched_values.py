@@ -117,12 +117,12 @@ class WatchedValues:
 
     def _compare(self, rule: Rule, key: AlertKey, watched: WatchedValue, at_ns: int) -> None:
         """Evaluate a rule's condition for a value. A value of the wrong type never ends a numeric condition."""
-        misfit, holds = rule.misfit(watched.value), rule.holds(watched.value)
-        if misfit:
-            self.type_errors[key] = f"{key[1]}/{key[2]} is {misfit}"
+        mismatch, holds = rule.type_mismatch(watched.value), rule.holds(watched.value)
+        if mismatch:
+            self.type_errors[key] = f"{key[1]}/{key[2]} is {mismatch}"
         else:
             self.type_errors.pop(key, None)
-        if holds is not None or not misfit:
+        if holds is not None or not mismatch:
             self.set_condition(key, watched, holds=holds, at_ns=at_ns)
 
     def check_silence(self, now_ns: int) -> None:
@@ -157,13 +157,13 @@ class WatchedValues:
     def end(self, rule: Rule, key: AlertKey) -> None:
         """Record that a value has ended, so that its alert ends."""
         # The mere absence of a value that this device has never had is no newer than an alert. A deletion is.
-        is_news = (
+        is_deletion = (
             key in self.watched or key in self._alerts.of_removed_devices or rule.path.is_regular
         )
         watched = self.watched.setdefault(key, WatchedValue(self._time.started_ns))
         self.restored.pop(key, None)
         if not watched.is_dismissed or watched.holds is None:
-            if is_news:
+            if is_deletion:
                 watched.received_ns = self._time.now_ns
             self.has_changed = True
             self.dismiss(key, watched, holds=False)

@@ -193,7 +193,7 @@ def test_versions_are_compared_as_text():
     rule = Rule(gas(when="sensor/+/+/version", above=None, until=None, equals="1.10"))
     assert (rule.holds("1.10"), rule.holds("1.1")) == (True, False)
     assert rule.holds("1.10.1") is False
-    assert not rule.misfit("1.10.1")
+    assert not rule.type_mismatch("1.10.1")
 
 
 def test_limit_is_named_with_all_its_digits():
@@ -257,7 +257,7 @@ def test_door_is_not_shut_because_its_sensor_is_unavailable():
 def test_word_for_no_value_ends_no_alert_about_a_switch_or_number(equals, word):
     rule = Rule(gas(above=None, until=None, equals=equals))
     assert rule.holds(word) is None
-    assert rule.misfit(word)
+    assert rule.type_mismatch(word)
 
 
 @pytest.mark.parametrize(
@@ -270,7 +270,7 @@ def test_word_for_no_value_ends_no_alert_about_a_switch_or_number(equals, word):
     ],
 )
 def test_text_that_means_true_or_false_is_named_beside_a_switch(equals, value, advice):
-    assert Rule(gas(above=None, until=None, equals=equals)).misfit(value) == advice
+    assert Rule(gas(above=None, until=None, equals=equals)).type_mismatch(value) == advice
 
 
 def test_total_of_the_fleet_and_state_of_a_device():

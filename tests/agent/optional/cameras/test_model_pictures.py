@@ -190,7 +190,7 @@ async def test_rule_holds_as_long_as_it_does_for_any_object_in_sight(workbench, 
         ):
             await see(second, results, *things)
             value = rule.value_in(PathEntry("pi", "m", newest(pi), 0))
-            assert (rule.holds(value), rule.misfit(value)) == (holds, ""), second
+            assert (rule.holds(value), rule.type_mismatch(value)) == (holds, ""), second
 
 
 @pytest.mark.slow
