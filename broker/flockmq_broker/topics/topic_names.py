@@ -159,11 +159,6 @@ def hourly_topic(*, site: str, device: str, name: str) -> str:
     return _join(f"flock/v1/{_id(site)}/hourly", device, name)
 
 
-def task_topic(*, site: str, device: str, task: str) -> str:
-    """Topic of a device's replica of a task set."""
-    return _join(f"flock/v1/{_id(site)}/task", device, task)
-
-
 def model_topic(*, site: str, name: str) -> str:
     """Topic of the manifest of a model's current version."""
     return _join(f"flock/v1/{_id(site)}/model", name)

@@ -97,7 +97,7 @@ def count(device, replicas, at=0, name="passed"):
 
 
 def tasks(device, value, at=0, name="patrol"):
-    topic = topic_names.task_topic(site=SITE, device=device, task=name)
+    topic = f"flock/v1/{SITE}/task/{device}/{name}"
     return delivered(device, clock(at), topic, to_task_set(value))
 
 

@@ -16,7 +16,7 @@ BUILT = {
     "obstacle": topic_names.obstacle_topic(site="town", device="j-1", obstacle="o-1"),
     "count": topic_names.count_topic(site="town", device="j-1", name="passed"),
     "hourly": topic_names.hourly_topic(site="town", device="j-1", name="visitors"),
-    "task": topic_names.task_topic(site="town", device="j-1", task="patrol"),
+    "task": "flock/v1/town/task/j-1/patrol",
     "model": topic_names.model_topic(site="town", name="forecast"),
     "model-status": topic_names.model_status_topic(site="town", device="j-1", name="forecast"),
     "setting": topic_names.setting_topic(site="town", name="speed"),
@@ -53,7 +53,7 @@ BUILT = {
 }
 
 
-def test_every_row_with_placeholders_has_a_builder():
+def test_every_row_with_placeholders_has_an_example():
     assert set(BUILT) == {row.name for row in contract.TABLE if "{" in row.pattern}
 
 

@@ -8,7 +8,7 @@ from flockmq_agent.http.page.limits import ELEMENTS_SHOWN, SHARED_MAX
 from flockmq_agent.http.page.shared_state import shared_record
 from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.world.tables import RECORDS_SHOWN
-from flockmq_broker.topics.topic_names import count_topic, task_topic
+from flockmq_broker.topics.topic_names import count_topic
 from tests.agent.http.page.pages import SITE
 
 
@@ -22,7 +22,7 @@ def replica(name, elements, additions):
     """Return topic and payload of a set, to which device `a` has added so many times."""
     dots = {element: [["a:1", number]] for number, element in enumerate(elements, 1)}
     payload = json.dumps({"elements": dots, "context": {"a:1": additions}})
-    return task_topic(site=SITE, device="a", task=name), payload.encode()
+    return f"flock/v1/{SITE}/task/a/{name}", payload.encode()
 
 
 def test_total_that_a_browser_would_round_is_sent_as_text():
