@@ -1,17 +1,24 @@
-"""`AmqttBroker`: amqtt's own broker, which reads its configuration and runs its plugins in a thread of its own.
+"""Embeds amqtt's broker, so that an existing amqtt configuration and its plugins work on a device.
 
-It creates each listener's address and TLS context, and its plugins admit each client. The connections themselves
-belong to the device's server (`listeners.py`), which also does what plugins ask for (`plugin_requests.py`).
+Only a device with an `[amqtt]` table uses this module. amqtt then decides who may connect and to which topics, while
+flockmq's own server (`clients/broker.py`) moves the messages:
 
-Assumes: the pinned release of amqtt, whose methods are overridden here and in `plugin_session.py`. On failure: if one
-of them is missing, amqtt's own delivery would run unnoticed, so `PluginError` ends the start.
+1. amqtt reads its configuration, loads the plugins, and works out each listener's address and TLS context.
+2. `_create_server_instance` binds that address, and hands the socket to the server (`listeners.py`).
+3. The server accepts a client there, and asks the plugins about its login and its topics (`client.py`).
+4. The client's packets are handled like those of any other. Plugins hear of them as events (`plugin_events.py`), and
+   whatever they publish, retain or subscribe goes back to the server (`plugin_requests.py`).
+
+The work is divided in this way because amqtt acknowledges a message before handing it on, whereas a device must store
+it first. amqtt has no public hook for that division, so this module and `plugin_session.py` override some private
+methods of its pinned release. If another release lacked one, amqtt's own delivery would run unnoticed. The constructor
+checks for that, and raises `PluginError`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -19,7 +26,6 @@ import amqtt
 from amqtt.broker import Broker
 from amqtt.contexts import ListenerType
 from amqtt.errors import BrokerError
-from amqtt.mqtt.packet import MQTTFixedHeader
 from amqtt.plugins.topic_checking import TopicAccessControlListPlugin, TopicTabooPlugin
 from amqtt.session import Session as AmqttSession
 
@@ -31,7 +37,7 @@ from flockmq_broker.server.admission.plugin_judge import PluginJudge
 from flockmq_broker.server.admission.topic_access import SUBSCRIBE
 from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
 from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, made_up_login
-from flockmq_broker.server.limits import READ_BYTES
+from flockmq_broker.server.clients.amqtt_port.stream_relay import relay_streams
 
 if TYPE_CHECKING:
     import ssl
@@ -58,12 +64,12 @@ _STATELESS: Final = {TopicAccessControlListPlugin, TopicTabooPlugin}
 """The topic plugins that always give the same answer to the same question."""
 
 
-def _switch_context(renewed: ssl.SSLContext, connection: ssl.SSLObject, *_: object) -> None:
-    connection.context = renewed
-
-
 class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
-    """amqtt's broker. Create it in amqtt's thread; the node calls its coroutines through `call`."""
+    """amqtt's broker, with its delivery of messages replaced by calls to the device's server.
+
+    It has a thread and an event loop of its own, so that a plugin that blocks cannot delay the mesh. Create it in that
+    thread. The node runs its coroutines through `call`.
+    """
 
     def __init__(
         self,
@@ -73,12 +79,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         router: Router,
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
-        for kind, names in _REQUIRED.items():
-            if missing := [name for name in names if not hasattr(kind, name)]:
-                raise PluginError(
-                    f"amqtt {amqtt.__version__} lacks {kind.__name__}.{missing[0]}; install the version that "
-                    "flockmq requires"
-                )
+        _check_amqtt_release()
         super().__init__(config)
         self.events = PluginEvents(self)
         manager = self.plugins_manager
@@ -102,15 +103,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self._own_loop = asyncio.get_running_loop()
         self._firing: asyncio.Task[None] | None = None
 
-    def call(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
-        """Run a coroutine in amqtt's thread."""
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._own_loop))
-
-    def _in_node(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._node_loop))
-
-    async def _request(self, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        await self._in_node(self._requests.run(partial(step, *arguments)))
+    # Start and stop.
 
     async def start(self) -> None:
         """Bind the listeners, start the plugins, and give the server the values and sessions that they restore."""
@@ -134,10 +127,18 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
                 self._firing.cancel()
         await super().shutdown()
 
+    async def take_restored(self, client_id: str) -> Restored:
+        """Remove and return the messages that plugins have queued for a client."""
+        if (stored := self.sessions.get(client_id)) is None:
+            return []
+        queue = stored[0].retained_messages
+        messages = [queue.get_nowait() for _ in range(queue.qsize())]
+        return [(message.topic, bytes(message.data), message.qos or 0) for message in messages]
+
     async def _session_monitor(self) -> None:
         """Do nothing, since the server ends sessions."""
 
-    # Listeners.
+    # Listeners: amqtt binds them, and the server accepts their clients.
 
     async def _create_server_instance(
         self,
@@ -161,6 +162,15 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         if ssl_context is not None:
             self._tls[listener_name] = ssl_context
 
+    async def _client_connected(
+        self, listener_name: str, reader: ReaderAdapter, writer: WriterAdapter
+    ) -> None:
+        """Join the streams of an external listener, which a plugin runs, to the server by a socket pair."""
+        relay_end, server_end = socket.socketpair()
+        peer, tls = writer.get_peer_info() or ("an unknown address", 0), writer.get_ssl_info()
+        await self._in_node(self._listeners.serve(server_end, listener_name, peer, tls))
+        await relay_streams(reader, writer, relay_end)
+
     def renew_certificates(self) -> dict[str, str]:
         """Give new connections the present files of each listener with TLS. Any thread may call it.
 
@@ -177,46 +187,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
                 serving.sni_callback = partial(_switch_context, renewed)
         return errors
 
-    async def _client_connected(
-        self, listener_name: str, reader: ReaderAdapter, writer: WriterAdapter
-    ) -> None:
-        """Join the streams of an external listener, which a plugin runs, to the server by a socket pair."""
-        here, there = socket.socketpair()
-        peer, tls = writer.get_peer_info() or ("an unknown address", 0), writer.get_ssl_info()
-        await self._in_node(self._listeners.serve(there, listener_name, peer, tls))
-        from_server, to_server = await asyncio.open_connection(sock=here)
-
-        async def pass_requests() -> None:
-            with suppress(Exception):  # the streams of a plugin may raise anything at their end
-                while (header := await MQTTFixedHeader.from_stream(reader)) is not None:
-                    size = header.remaining_length
-                    to_server.write(header.to_bytes() + (await reader.read(size) if size else b""))
-                    await to_server.drain()
-            with suppress(OSError):
-                to_server.write_eof()
-
-        requests = asyncio.create_task(pass_requests())
-        try:
-            with suppress(Exception):
-                while data := await from_server.read(READ_BYTES):
-                    writer.write(data)
-                    await writer.drain()
-                await writer.close()
-        finally:
-            requests.cancel()
-            to_server.close()
-
-    # Sessions that plugins have restored.
-
-    async def take_restored(self, client_id: str) -> Restored:
-        """Remove and return the messages that plugins have queued for a client."""
-        if (stored := self.sessions.get(client_id)) is None:
-            return []
-        queue = stored[0].retained_messages
-        messages = [queue.get_nowait() for _ in range(queue.qsize())]
-        return [(message.topic, bytes(message.data), message.qos or 0) for message in messages]
-
-    # Requests of the plugins.
+    # The methods that plugins call. Each acts on the device's server instead of amqtt's own sessions.
 
     async def internal_message_broadcast(
         self, topic: str, data: bytes, qos: int | None = None
@@ -253,3 +224,30 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self.events.set_filter(session, topic_filter, qos)
         await self._request(self._requests.subscribe, session, topic_filter, qos)
         return qos
+
+    # Calls between amqtt's thread and the node's.
+
+    def call(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+        """Run a coroutine in amqtt's thread."""
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._own_loop))
+
+    def _in_node(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+        """Run a coroutine in the node's thread, which alone may touch the server."""
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._node_loop))
+
+    async def _request(self, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        await self._in_node(self._requests.run(partial(step, *arguments)))
+
+
+def _check_amqtt_release() -> None:
+    """Raise PluginError if the installed amqtt lacks a method on which this module relies."""
+    for kind, names in _REQUIRED.items():
+        if missing := [name for name in names if not hasattr(kind, name)]:
+            raise PluginError(
+                f"amqtt {amqtt.__version__} lacks {kind.__name__}.{missing[0]}; install the version that "
+                "flockmq requires"
+            )
+
+
+def _switch_context(renewed: ssl.SSLContext, connection: ssl.SSLObject, *_: object) -> None:
+    connection.context = renewed
