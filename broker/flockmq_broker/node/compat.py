@@ -24,7 +24,7 @@ def _moved(path: str) -> property:
 
 
 class MovedMembers:
-    """Aliases for moved members of `Node`, which keep programs written for releases up to 0.9.0 working."""
+    """Aliases for moved members of `Node`, which keep programs written for releases up to 0.11.0 working."""
 
     migration: SessionMigration
 
@@ -32,6 +32,7 @@ class MovedMembers:
     rise_above = _moved("advance_incarnation")
     recall = _moved("read_back")
     is_passed_on = _moved("is_replicated")
+    judge_again = _moved("recheck_certificates")
     datagram_sender = _moved("datagrams.sender")
     datagram_receiver = _moved("datagrams.receiver")
     send_datagrams_with = _moved("datagrams.send_with")

@@ -194,10 +194,10 @@ class NodeCore:
         """Read the users file again, and apply it at once."""
         self._broker.reload_users()
 
-    def judge_again(self) -> None:
+    def recheck_certificates(self) -> None:
         """Close connections and links whose certificates are no longer valid."""
-        self._broker.judge_again()
-        self.links.judge_again()
+        self._broker.recheck_certificates()
+        self.links.recheck_certificates()
 
     # For programs in this process.
 

@@ -181,7 +181,7 @@ class CredentialUpdater:
             self._writes.retry()
             for topic in self._adopters:
                 self._adopt(topic, self._node.retained_value(topic) or b"")
-            self._node.judge_again()
+            self._node.recheck_certificates()
             await self._adopt_signers()
             self._warn()
             self._republish()
@@ -288,7 +288,7 @@ class CredentialUpdater:
         before = self._trust.revocations_pem
         is_new = self._trust.adopt_revocations(pem, self._site, run)
         if self._trust.revocations_pem != before:
-            self._node.judge_again()
+            self._node.recheck_certificates()
             self._republish_needed.set()
             for forget in self._authenticator.models.on_revocation if self._authenticator else ():
                 forget()

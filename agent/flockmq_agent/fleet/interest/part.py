@@ -81,6 +81,6 @@ class InterestPart(Part):
         self._interest = self._interest or FloorInterest(self._context)
         while True:
             if self._server is not None:
-                self._server.judge_again()
+                self._server.recheck_certificates()
             self._interest.renew()
             await asyncio.sleep(RENEW_S)

@@ -137,7 +137,11 @@ class RefusalEvidence:
             if not case.rounds:
                 case.since_ms = now_ms
             case.rounds += 1
-            given_up = [] if may_wait else self._judge(case, messages, now_ms, is_urgent=is_urgent)
+            given_up = (
+                []
+                if may_wait
+                else self._messages_to_give_up(case, messages, now_ms, is_urgent=is_urgent)
+            )
             if given_up:
                 self._note_verdict(message, now_ms)
                 return given_up
@@ -155,7 +159,7 @@ class RefusalEvidence:
         }
         return [m for m in messages if m.topic in verdicts and verdicts[m.topic].covers(m, now_ms)]
 
-    def _judge(
+    def _messages_to_give_up(
         self, case: _Case, messages: list[OutgoingMessage], now_ms: int, *, is_urgent: bool
     ) -> list[OutgoingMessage]:
         """Return the messages that the evidence covers at the end of a round."""

@@ -29,7 +29,7 @@ class AmqttLogin(NamedTuple):
     is_apart: bool
     """Whether the session belongs to that port: see `session_names.py` there."""
     is_guarded: bool
-    """Whether the device's own users and plugins have judged the login, too."""
+    """Whether the device's own users and plugins have checked the login, too."""
     is_remote: bool = False
     """Whether the client has come over an open network, so that it is no program of the device."""
 
@@ -57,7 +57,7 @@ class AdmittedClient(NamedTuple):
 
     @property
     def stays_on_device(self) -> bool:
-        """Whether the client's session must not migrate, since other devices may judge the client differently."""
+        """Whether the client's session must not migrate, since other devices may give the client other rights."""
         asks_plugins = self.access is not None and self.access.asks_plugins
         is_unguarded = self.amqtt is not None and not self.amqtt.is_guarded
         return self.plugin_user is not None or self.is_apart or asks_plugins or is_unguarded

@@ -178,12 +178,12 @@ class ClientAuthenticator:
         access, plugin_user = admitted.access, None
         try:
             if plugins.authenticates:
-                if not await plugins.judge.admits(client):
+                if not await plugins.authorizer.admits(client):
                     raise self.refuse("a plugin refuses it", address)
                 plugin_user = connect.username
             if plugins.checks_topics:
                 access = TopicAccess(
-                    partial(plugins.judge.may, client),
+                    partial(plugins.authorizer.may, client),
                     self._limits,
                     partial(self._rules, admitted),
                 )
@@ -194,7 +194,7 @@ class ClientAuthenticator:
         return admitted._replace(plugin_user=plugin_user, access=access)
 
     def put_off(self, failure: PluginFailedError, address: str) -> ClientRefusedError:
-        """Like `refuse`, for a login that a plugin has failed to judge. The client is told to try again."""
+        """Like `refuse`, for a login that a plugin has failed to check. The client is told to try again."""
         return self.refuse(f"a plugin failed: {failure}", address, REFUSED_UNAVAILABLE)
 
     def refuse(

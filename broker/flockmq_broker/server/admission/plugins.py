@@ -1,7 +1,7 @@
 """Runs the plugins of `[broker]`: amqtt's plugins for authentication and topic access.
 
-amqtt's plugin manager loads the configured plugins with their options, and starts and stops them. `plugin_judge.py`
-asks them. flockmq handles listeners, sessions and messages itself.
+amqtt's plugin manager loads the configured plugins with their options, and starts and stops them.
+`plugin_authorizer.py` asks them. flockmq handles listeners, sessions and messages itself.
 
 Decides: which plugins are accepted. They run in their own thread and event loop, since they may block:
 `FileAuthPlugin` takes 50 ms of CPU time per password.
@@ -27,7 +27,7 @@ from flockmq_broker.base.runtime.loop_thread import LoopThread
 from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.base.values.redaction import hide_secrets, root_reason
 from flockmq_broker.mqtt.client_packets import Connect
-from flockmq_broker.server.admission.plugin_judge import PluginJudge
+from flockmq_broker.server.admission.plugin_authorizer import PluginAuthorizer
 from flockmq_broker.server.statistics import Counters
 
 logger = get_logger(__name__)
@@ -94,7 +94,7 @@ class Plugins:
         counters: Count the plugins' failures.
     """
 
-    judge: PluginJudge
+    authorizer: PluginAuthorizer
     """Available after `start`."""
 
     def __init__(
@@ -140,7 +140,7 @@ class Plugins:
             self._thread.stop()
             names = ", ".join(self._plugins)
             raise PluginError(f"{names}: amqtt cannot start it: {root_reason(error)}") from None
-        self.judge = PluginJudge(
+        self.authorizer = PluginAuthorizer(
             self._manager,
             self._thread.call,
             self._counters,

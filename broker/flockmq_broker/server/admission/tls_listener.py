@@ -33,7 +33,7 @@ _ACCEPTS: Final = 16  # connections accepted per turn, at 20 us each
 _NO_FILE_S: Final = 0.2  # retry interval for `accept` while too many files are open
 
 
-class HandshakeJudge(Protocol):
+class HandshakeTrust(Protocol):
     """What the listener needs of a `Trust`."""
 
     def knows_neighbour_at(self, where: str) -> bool:
@@ -69,7 +69,7 @@ class TlsListener:
 
     def __init__(
         self,
-        trust: HandshakeJudge,
+        trust: HandshakeTrust,
         context: ssl.SSLContext,
         connections: ConnectionTable,
         make_protocol: Callable[[], asyncio.Protocol | ByteStream],

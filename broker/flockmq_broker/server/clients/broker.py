@@ -119,7 +119,7 @@ class EmbeddedBroker:
         self._links = links
         self.amqtt: PortHooks | None = None
         """amqtt's port, which starts and closes with this broker."""
-        self.has_guards = users is not None or bool(plugins or proxies)
+        self.has_access_control = users is not None or bool(plugins or proxies)
         """Whether users, plugins or proxies decide about plain clients."""
         self._amqtt_values = {
             name.removeprefix(AMQTT_VALUES): value
@@ -316,7 +316,7 @@ class EmbeddedBroker:
         self._rights.check_identities()
         self._rights.check_topics()
 
-    def judge_again(self) -> None:
+    def recheck_certificates(self) -> None:
         """Recheck all certificates: disconnect invalid ones, and end the sessions and wills of revoked members."""
         if self._bundle_authenticator is not None:
             for peer in self._bundle_authenticator.revoked_devices():

@@ -55,7 +55,7 @@ class DatagramServer:
         node.clients.listeners.serve_keys(lambda: KeyGrant(self._trust, self._add))
         node.datagrams.send_with(self._send)
 
-    def judge_again(self) -> None:
+    def recheck_certificates(self) -> None:
         """Forget the channels whose certificates are no longer valid."""
         for channel, certificate in self._certificates.items():
             if not self._trust.standing(certificate).is_accepted:

@@ -101,7 +101,7 @@ class _Node:
         """Return no models or settings, since these sites have none."""
         return []
 
-    def judge_again(self) -> None:
+    def recheck_certificates(self) -> None:
         """There are no connections."""
 
     def retained_value(self, topic: str) -> bytes | None:

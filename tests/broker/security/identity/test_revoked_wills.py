@@ -48,7 +48,7 @@ async def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(
         )
         fleet.revoke("b")
         own.trust.adopt_revocations(fleet.revoke("bert"))
-        a.judge_again()
+        a.recheck_certificates()
         assert not copies._neighbours
         await until(lambda: not a._broker._router.is_connected("c@bert"), "the thief's end")
         for each in sockets:

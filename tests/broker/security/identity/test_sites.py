@@ -250,7 +250,7 @@ class MeshOfOne:
     def subscribe(self, receiver, **_):
         """Receive nothing."""
 
-    def judge_again(self):
+    def recheck_certificates(self):
         """Close no connection."""
 
 

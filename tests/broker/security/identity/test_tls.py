@@ -208,7 +208,7 @@ async def test_links_of_a_revoked_device_are_closed(fleet, tmp_path, dialler):
         dial(nodes[dialler], "ba"[dialler], nodes[1 - dialler])
         await until(lambda: established(a) and established(b), "a link")
         assert a_tls.trust.adopt_revocations(fleet.revoke("b"))
-        a.judge_again()
+        a.recheck_certificates()
         await until(lambda: not established(a) and not established(b), "the end of the link")
         await until(lambda: a_tls.trust.statistics().refused, "another attempt")
     assert set(a_tls.trust.statistics().refused) == {"revoked"}

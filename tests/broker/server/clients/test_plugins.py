@@ -337,7 +337,7 @@ async def test_plugin_failure_affects_only_its_client(how, caplog, monkeypatch) 
             with monkeypatch.context() as patch:
                 if how == "hang":
                     for name in "_login_s", "_topic_s":
-                        patch.setattr(node.broker._plugins.judge, name, 0.01)
+                        patch.setattr(node.broker._plugins.authorizer, name, 0.01)
                 yield
 
         with failing():

@@ -315,5 +315,5 @@ async def test_stored_session_ends_when_its_certificate_is_revoked(tmp_path, res
             async with restart(node, tls=tls) as again:
                 assert list(again.broker.sessions) == ["one@desk"]
         else:
-            node.broker.judge_again()
+            node.broker.recheck_certificates()
             assert list(node.broker.sessions) == ["one@desk"]

@@ -33,7 +33,7 @@ from flockmq_broker.base.errors import PluginError
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.values.redaction import root_reason
 from flockmq_broker.mqtt import packets
-from flockmq_broker.server.admission.plugin_judge import PluginJudge
+from flockmq_broker.server.admission.plugin_authorizer import PluginAuthorizer
 from flockmq_broker.server.admission.topic_access import SUBSCRIBE
 from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
 from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, made_up_login
@@ -83,13 +83,15 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         super().__init__(config)
         self.events = PluginEvents(self)
         manager = self.plugins_manager
-        judges = {type(plugin) for plugin in manager.plugins if hasattr(plugin, "topic_filtering")}
-        self.checks_topics = bool(manager.is_topic_filtering_enabled() and judges)
-        self.asks_each_message = self.checks_topics and not judges <= _STATELESS
+        topic_plugins = {
+            type(plugin) for plugin in manager.plugins if hasattr(plugin, "topic_filtering")
+        }
+        self.checks_topics = bool(manager.is_topic_filtering_enabled() and topic_plugins)
+        self.asks_each_message = self.checks_topics and not topic_plugins <= _STATELESS
         """Whether a topic plugin may count messages, as for a quota. Each then costs a switch of threads."""
         # Logins may wait for each other's password hashes, so they get all the time that their connection has.
         limits = router.limits
-        self.judge = PluginJudge(
+        self.authorizer = PluginAuthorizer(
             manager,
             self.call,
             router.counters,
@@ -218,7 +220,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         topic_filter, qos = subscription[0], min(subscription[1], 2)
         if self._requests.crossing.filter_problem(session.served, topic_filter) or (
             self.checks_topics
-            and not await self._in_node(self.judge.may(session, SUBSCRIBE, topic_filter))
+            and not await self._in_node(self.authorizer.may(session, SUBSCRIBE, topic_filter))
         ):
             return packets.SUBACK_REFUSED
         self.events.set_filter(session, topic_filter, qos)

@@ -134,13 +134,13 @@ class AmqttClient:
         self._session: Session | None = None
         self._decisions_end: asyncio.TimerHandle | None = None
         self._is_remote = False
-        self._judges_each = self._broker.asks_each_message or (
+        self._asks_each_message = self._broker.asks_each_message or (
             self._broker.checks_topics and self._events.has_receiver
         )
         """Whether each message waits for the topic plugins. Stock amqtt runs the handlers of its receipt meanwhile, so
         that these can change the payload."""
-        self._judged: IncomingApplicationMessage | None = None
-        """With `_judges_each`: the message that is being published."""
+        self._pending_message: IncomingApplicationMessage | None = None
+        """With `_asks_each_message`: the message that is being published."""
         self._is_shown = False
         """Whether that message has been passed to those handlers."""
 
@@ -213,7 +213,7 @@ class AmqttClient:
 
     async def _ask_plugins(self, client: AdmittedClient, connect: Connect) -> AdmittedClient:
         port, broker, login, will = self._port, self._broker, self._login, connect.will
-        if not await broker.judge.admits(login):
+        if not await broker.authorizer.admits(login):
             if claimed_device(login.client_id) is not None and login.username is None:
                 self._tell_ports()
             raise self._refuse("a plugin of amqtt refuses it")
@@ -303,7 +303,7 @@ class AmqttClient:
             self._port.router.evict(stored, LossCause.NO_RIGHTS)
 
     async def _may(self, action: str, topic: str) -> bool:
-        is_allowed = await self._broker.judge.may(self._login, action, topic)
+        is_allowed = await self._broker.authorizer.may(self._login, action, topic)
         if self._decisions_end is None and self._session is not None:
             loop = asyncio.get_running_loop()
             self._decisions_end = loop.call_later(DECISION_S, self._forget_decisions)
@@ -369,13 +369,13 @@ class AmqttClient:
         self, session: Session, topic: str, payload: bytes, flags: int, packet_id: int
     ) -> bytes:
         """Return the payload to publish. Raises `AccessUndecidedError` if the publish must wait for the plugins."""
-        if self._judges_each and session.access is not None:
-            if self._judged is None:
-                self._judged = _message(topic, payload, flags, packet_id)
+        if self._asks_each_message and session.access is not None:
+            if self._pending_message is None:
+                self._pending_message = _message(topic, payload, flags, packet_id)
                 session.access.forget(PUBLISH, topic)
                 session.writable_topics.clear()
                 raise AccessUndecidedError
-            payload = bytes(self._judged.data)
+            payload = bytes(self._pending_message.data)
         if self._events.is_behind:
             raise AccessUndecidedError
         return payload
@@ -384,9 +384,9 @@ class AmqttClient:
         """Wait until the plugins' event queue has room, and they have decided about access to the topic."""
         if self._events.is_behind:
             await self._events.catch_up()
-        if self._judged is not None and self._events.has_receiver and not self._is_shown:
+        if self._pending_message is not None and self._events.has_receiver and not self._is_shown:
             self._is_shown = True
-            await self._events.show_first(self._login, self._judged)
+            await self._events.show_first(self._login, self._pending_message)
         access = None if self._session is None else self._session.access
         if access is None or await access.decide(PUBLISH, topic):
             await self._port.crossing.rules.decide(topic)
@@ -395,10 +395,10 @@ class AmqttClient:
         self, topic: str, payload: bytes, flags: int, packet_id: int, code: int
     ) -> None:
         """Note that a publish was handled or dropped, with this reason code."""
-        events, judged, was_shown = self._events, self._judged, self._is_shown
-        self._judged, self._is_shown = None, False
+        events, pending_message, was_shown = self._events, self._pending_message, self._is_shown
+        self._pending_message, self._is_shown = None, False
         if events.hears_messages or (events.reads_values and flags & packets.FLAG_RETAIN):
-            message = judged or _message(topic, payload, flags, packet_id)
+            message = pending_message or _message(topic, payload, flags, packet_id)
             is_allowed = not code and topic[0] != "$"
             events.on_message(self._login, message, is_allowed=is_allowed, was_shown=was_shown)
 

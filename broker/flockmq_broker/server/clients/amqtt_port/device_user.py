@@ -61,7 +61,7 @@ class DeviceUser:
         for password in self._passwords or (None,):
             login = made_up_login(CLIENT_ID, self._name, password)
             try:
-                if await self._broker.judge.admits(login, is_probe=True):
+                if await self._broker.authorizer.admits(login, is_probe=True):
                     self._login = login
                     return True
             except PluginFailedError as error:
@@ -72,8 +72,8 @@ class DeviceUser:
         if not self.is_decided:
             await self.log_in()
         if not self.is_decided:
-            self._broker.judge.report(CLIENT_ID, self._failure)
+            self._broker.authorizer.report(CLIENT_ID, self._failure)
             raise PluginFailedError(self._failure)
         if self.is_refused or not self._is_limited:
             return not self.is_refused
-        return await self._broker.judge.may(self._login, action, topic)
+        return await self._broker.authorizer.may(self._login, action, topic)

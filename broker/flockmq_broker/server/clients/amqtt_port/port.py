@@ -3,7 +3,7 @@
 | amqtt's thread                                    | the node's event loop                                    |
 |---------------------------------------------------|----------------------------------------------------------|
 | `amqtt_broker.py` binds the configured listeners  | `listeners.py` accepts their connections                 |
-| the plugins judge logins and topics               | `client.py` asks them; `Connection` serves the client    |
+| the plugins check logins and topics               | `client.py` asks them; `Connection` serves the client    |
 | `plugin_events.py` fires the plugins' events      | `crossing.py` applies `in` and `out` (`rules.py`)        |
 | the plugins publish, retain and subscribe         | `plugin_requests.py` passes that to the router           |
 
@@ -102,7 +102,7 @@ class AmqttPort:
         for secret in (None, secrets.token_hex(8)):
             with suppress(PluginFailedError):  # a plugin that needs its database does check logins
                 login = made_up_login("flockmq-check", secret, secret)
-                if await broker.judge.admits(login, is_probe=True):
+                if await broker.authorizer.admits(login, is_probe=True):
                     self.admits_strangers = True
                     return
 
@@ -111,7 +111,9 @@ class AmqttPort:
         server, router, crossing = self._server, self._server.router, self._crossing
         self.user = DeviceUser(broker, crossing.rules, name, passwords)
         await self.user.log_in()
-        equals_own_port = crossing.rules.is_open and (self._is_guarded or not server.has_guards)
+        equals_own_port = crossing.rules.is_open and (
+            self._is_guarded or not server.has_access_control
+        )
         self.names = SessionNames(
             router.sessions,
             has_same_rights=equals_own_port and self.admits_strangers and not broker.checks_topics,

@@ -67,7 +67,7 @@ async def test_certificate_keeps_its_role_and_a_revoked_one_is_refused(tmp_path,
             assert watcher.payloads("t") == [b"operator"]
             assert device.node.clients.counters.forbidden == 2
             device.node.admission.trust.adopt_revocations(fleet.revoke("viewer"))
-            device.node.clients.judge_again()
+            device.node.clients.recheck_certificates()
             await until(viewer.reader.at_eof, "the end of the viewer's connection")
         assert await is_refused(as_member(device, fleet, "viewer"))
         assert device.node.admission.trust.statistics().refused == {"revoked": 1}

@@ -1,4 +1,4 @@
-"""`PluginJudge`: asks amqtt's plugins about logins and topics, for `[broker] plugins` and `[amqtt]` alike.
+"""`PluginAuthorizer`: asks amqtt's plugins about logins and topics, for `[broker] plugins` and `[amqtt]` alike.
 
 Decides: how the answers are combined, which is as in amqtt's broker, and what a failure means. A plugin that raises an
 exception or does not answer in time has decided nothing: it admits nobody, and neither grants nor withdraws a right.
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 logger = get_logger(__name__)
 
 
-class PluginJudge:
+class PluginAuthorizer:
     """The authentication and topic-access plugins of one plugin manager.
 
     Args:
