@@ -116,14 +116,14 @@ class SiteSummary(msgspec.Struct, frozen=True, omit_defaults=True):
         return now_ms - self.at_ms > AWAY_MS
 
 
-_wanted: Final = msgspec.json.Decoder(SubscriptionInterest).decode
+_decode_interest: Final = msgspec.json.Decoder(SubscriptionInterest).decode
 _summary: Final = msgspec.json.Decoder(SiteSummary).decode
 
 
 def decode_interest(payload: bytes) -> SubscriptionInterest | None:
     """Decode a subscription interest; return None if the payload is invalid."""
     try:
-        interest = _wanted(payload)
+        interest = _decode_interest(payload)
         for topic_filter in interest.filters:
             check_topic_filter(topic_filter)
     except (ValueError, RecursionError):  # errors of msgspec and `TopicError` are ValueErrors

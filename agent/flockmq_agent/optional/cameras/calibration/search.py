@@ -100,9 +100,8 @@ def _by_sizes(matcher: Matcher, lens: Intrinsics, height_m: float) -> Guess:
     tilts = np.radians(np.arange(0, 71.0))[:, None]
     rays = (rays_of(lens, matcher.boxes[:, [0, edge]]) for edge in (1, 2))
     foot, head = (np.tan(tilts + np.arctan2(ray[:, 1], ray[:, 2])) for ray in rays)
-    fractions = np.log(
-        np.maximum(1 - head / np.maximum(foot, 1e-3), 1e-3)
-    )  # of the camera's height
+    # These are the logarithms of the objects' heights, as fractions of the camera's height.
+    fractions = np.log(np.maximum(1 - head / np.maximum(foot, 1e-3), 1e-3))
     usual = np.median(fractions, axis=1, keepdims=True)
     best = (
         np.where(foot > 0.01, np.minimum(abs(fractions - usual), 0.15), 0.15).mean(axis=1).argmin()

@@ -394,9 +394,8 @@ class Gateway:
             or not self._view.knows(partial_summary.by)
         ):
             return
-        if partial_summary.by not in self.election.others(
-            now_ns
-        ):  # a reachable gateway is about to hand over
+        # A reachable gateway is about to hand over, so its summary is not needed.
+        if partial_summary.by not in self.election.others(now_ns):
             self._other_partition = partial_summary, now_ns + AWAY_MS * MS
 
     def on_mesh(self, topic: str, payload: bytes, now_ns: int, clock: int = 0) -> None:

@@ -47,7 +47,7 @@ class _Event:
     acknowledged_ns: int | None = None
     news: dict[str, int] = field(default_factory=dict)
     previews: dict[str, int] = field(default_factory=dict)
-    known: dict[tuple[str, int], int] = field(default_factory=dict)
+    first_seen_ns: dict[tuple[str, int], int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -121,7 +121,7 @@ class EventLedger:
     def applied(self, device: str, key: str, origin: str, at_ns: int, *, rebuild: bool) -> None:
         """Record that another device received an event."""
         event = self._event(key, origin, at_ns)
-        event.known.setdefault((device, self._lives[device]), at_ns)
+        event.first_seen_ns.setdefault((device, self._lives[device]), at_ns)
         if rebuild:
             self.rebuilt += 1
         elif device in event.news:
@@ -251,7 +251,7 @@ class EventLedger:
                 continue
             for device in self._devices:
                 if device != event.origin:
-                    known_ns = event.known.get((device, fault.lives[device]))
+                    known_ns = event.first_seen_ns.get((device, fault.lives[device]))
                     if known_ns is None and expired_ns > before_ns:
                         return None
                     healed_ns = max(healed_ns, known_ns or expired_ns)
@@ -260,7 +260,7 @@ class EventLedger:
     def _missing_count(self, event: _Event) -> int:
         if event.acknowledged_ns is None:
             return 0
-        have = {device for device, _ in event.known}
+        have = {device for device, _ in event.first_seen_ns}
         return sum(device != event.origin and device not in have for device in self._devices)
 
     def _forget(self, seen_before_ns: int) -> None:

@@ -96,14 +96,14 @@ class _Graph:
             text_of(tensor, TENSOR_NAME): tensor for tensor in contents_of(graph, INITIALIZER)
         }
         self._producers: dict[str, _Node] = {}
-        self._readers = Counter[str]()
+        self._use_counts = Counter[str]()
         for encoded in contents_of(graph, NODE):
             node = _Node(
                 text_of(encoded, NODE_TYPE),
                 _names(encoded, NODE_INPUT),
                 {text_of(one, ATTRIBUTE_NAME): one for one in contents_of(encoded, NODE_ATTRIBUTE)},
             )
-            self._readers.update(node.inputs)
+            self._use_counts.update(node.inputs)
             self._producers |= dict.fromkeys(_names(encoded, NODE_OUTPUT), node)
             if node.kind == "Constant" and "value" in node.attributes:
                 value = next(contents_of(node.attributes["value"], ATTRIBUTE_TENSOR))
@@ -130,7 +130,7 @@ class _Graph:
         values = values.reshape(-1 if is_bias else len(values), 1 if is_bias else -1)
         values = values.T if is_transposed else values
         _, *quantisation = (name,) if is_float else nodes[-1].inputs
-        if any(self._readers[tensor_name] > 1 for tensor_name in (name, *quantisation[:1])):
+        if any(self._use_counts[tensor_name] > 1 for tensor_name in (name, *quantisation[:1])):
             raise NoLinearLayerError("its last layer shares its weights with another")
         if is_float:
             return StoredTensor(values)

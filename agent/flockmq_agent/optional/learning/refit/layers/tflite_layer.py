@@ -104,8 +104,8 @@ class _Graph:
             for operator in self._operators
             for at in range(operator.InputsLength())
         )
-        readers = Counter(self._buffer_of(index) for index in read if index >= 0)
-        return readers[self._buffer_of(self._unconverted(tensor))] > 1
+        use_counts = Counter(self._buffer_of(index) for index in read if index >= 0)
+        return use_counts[self._buffer_of(self._unconverted(tensor))] > 1
 
     def has_activation(self, name: str, operator: Any) -> bool:
         """Return whether an operator has a fused activation function."""
