@@ -38,7 +38,7 @@ BridgeFilterSets: TypeAlias = tuple[frozenset[Filter], frozenset[Filter]]
 """A bridge's `in` filters and `out` filters."""
 
 
-class _Crossing(NamedTuple):
+class _TopicRule(NamedTuple):
     """The combined effect of all filters on one topic."""
 
     qos: int | None
@@ -76,19 +76,19 @@ class BridgeFilters:
         self._is_internal = is_internal
         self._enters = [topic_matcher(matched_filter(rule.topic_filter)) for rule in inward]
         self._leaves = [(topic_matcher(rule.topic_filter), rule) for rule in outward]
-        self._crossings: dict[str, _Crossing] = {}
+        self._topic_rules: dict[str, _TopicRule] = {}
 
     def outward_qos(self, topic: str) -> int | None:
         """Return the highest QoS at which a topic is sent to the broker, or None if it is not sent."""
-        return self._crossing(topic).qos
+        return self._rule_for(topic).qos
 
     def is_retained_there(self, topic: str) -> bool:
         """Return whether the broker retains messages on a topic even though the mesh does not."""
-        return self._crossing(topic).retain
+        return self._rule_for(topic).retain
 
     def keep_s(self, topic: str) -> float:
         """Return how long messages of any QoS on a topic are stored for the broker; 0 if no filter sets `keep`."""
-        return self._crossing(topic).keep_s
+        return self._rule_for(topic).keep_s
 
     def keeps_some(self, topic_filter: str) -> bool:
         """Return whether any filter with `keep` overlaps `topic_filter`."""
@@ -98,37 +98,41 @@ class BridgeFilters:
 
     def is_logged(self, topic: str, qos: int) -> bool:
         """Return whether a message waits in the delivery log until the broker has it."""
-        crossing = self._crossing(topic)
-        return bool(crossing.keep_s or (qos and crossing.qos))
+        rule = self._rule_for(topic)
+        return bool(rule.keep_s or (qos and rule.qos))
 
     def is_logged_in(self, topic: str, qos: int, *, has_keep: bool) -> bool:
         """Return whether a message belongs in the given backlog: with `keep` if `has_keep`, else without."""
-        crossing = self._crossing(topic)
-        return has_keep if crossing.keep_s else bool(qos and crossing.qos and not has_keep)
+        rule = self._rule_for(topic)
+        return has_keep if rule.keep_s else bool(qos and rule.qos and not has_keep)
 
     def is_two_way(self, topic: str) -> bool:
         """Return whether a topic crosses in both directions."""
-        crossing = self._crossing(topic)
-        return crossing.enters and crossing.qos is not None
+        rule = self._rule_for(topic)
+        return rule.enters and rule.qos is not None
 
     def enters(self, topic: str) -> bool:
         """Return whether messages of the broker on a topic enter the mesh."""
-        return self._crossing(topic).enters
+        return self._rule_for(topic).enters
 
-    def _crossing(self, topic: str) -> _Crossing:
-        return self._crossings.get(topic) or remember(self._crossings, topic, self._match(topic))
+    def _rule_for(self, topic: str) -> _TopicRule:
+        return self._topic_rules.get(topic) or remember(
+            self._topic_rules, topic, self._match(topic)
+        )
 
-    def _match(self, topic: str) -> _Crossing:
+    def _match(self, topic: str) -> _TopicRule:
         # A filter `a/#` also matches `a` and `a/`, of which nothing is left without the prefix `a/`.
         is_prefix = len(topic) <= len(self.prefixes.local)
         if is_prefix or never_crosses(topic) or self._is_internal(topic):
-            return _Crossing(None, retain=False, enters=False)
+            return _TopicRule(None, retain=False, enters=False)
         matching = [rule for matches, rule in self._leaves if matches(topic)]
         enters = any(matches(topic) for matches in self._enters)
         # A two-way topic must not be retained there: it would come back as a retained value of the mesh.
         retain = not enters and any(rule.retain for rule in matching)
         keep_s = max((rule.keep_s for rule in matching), default=0.0)
-        return _Crossing(max((rule.qos for rule in matching), default=None), retain, enters, keep_s)
+        return _TopicRule(
+            max((rule.qos for rule in matching), default=None), retain, enters, keep_s
+        )
 
 
 def without_covered(filters: Iterable[Filter]) -> list[Filter]:

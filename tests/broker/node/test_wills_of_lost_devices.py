@@ -280,7 +280,10 @@ async def test_device_that_starts_again_publishes_no_will_a_second_time(tmp_path
 
 
 def test_wills_and_settled_keys_of_one_turn_fit_into_frames():
-    links, wills = (SimpleNamespace(receive_wills=lambda _: None), SimpleNamespace(crossing=None))
+    links, wills = (
+        SimpleNamespace(receive_wills=lambda _: None),
+        SimpleNamespace(topic_bridge=None),
+    )
     copies = WillReplicator(wills, links, "a", Limits(), secured=False)
     held = [
         RegisteredWill("s", "c", Will(topic, bytes(size_bytes), 1, retained=True), 60, 1)
@@ -303,7 +306,7 @@ def test_neighbours_are_sent_nothing_while_another_ones_answer_is_missing():
 
     links = SimpleNamespace(receive_wills=lambda _: None, send_wills=send_wills)
     copies = WillReplicator(
-        SimpleNamespace(all_wills=list, crossing=None), links, "a", Limits(), secured=False
+        SimpleNamespace(all_wills=list, topic_bridge=None), links, "a", Limits(), secured=False
     )
     for peer in ("b", "silent"):
         copies.on_link(peer, up=True)

@@ -83,8 +83,8 @@ class ClientHooks(Protocol):
         """Note that packets are sent."""
 
 
-class CrossingHooks(Protocol):
-    """The port's rules for messages, subscriptions and wills: see `Crossing`."""
+class TopicBridgeHooks(Protocol):
+    """The port's rules for messages, subscriptions and wills: see `TopicBridge`."""
 
     def publish(
         self,

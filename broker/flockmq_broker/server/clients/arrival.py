@@ -111,7 +111,7 @@ class Arrival:
         """Give the opened session this client's identity and rights, in place of those of its last connection."""
         client = self.client
         session.client, session.sent_id = client, self.client_id
-        self._router.records.on_admitted(session, has_amqtt=self._router.crossing is not None)
+        self._router.records.on_admitted(session, has_amqtt=self._router.topic_bridge is not None)
         session.writable_topics.clear()
         if client.access is not None:
             client.access.on_decided = partial(_write_allowed, self._router, session)

@@ -25,7 +25,7 @@ from flockmq_agent.fleet.network.embedded_amqtt.settings import (
     bypasses_access_control,
     read_settings,
 )
-from flockmq_broker.api.node import AmqttPort, CrossingFilter, CrossingRules
+from flockmq_broker.api.node import AmqttPort, ForwardingFilter, ForwardingRules
 from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason, time_limit
 from flockmq_broker.api.security import Anonymous
 
@@ -47,11 +47,11 @@ _LOGIN_RETRY_S: Final = 10.0
 """Interval at which a refused password is tried again. A plugin's database may have been away."""
 
 
-def _filters(entries: Crossings) -> list[CrossingFilter] | None:
+def _filters(entries: Crossings) -> list[ForwardingFilter] | None:
     if entries is EVERYTHING:
         return None
     return [
-        CrossingFilter(entry.filter, entry.qos, entry.retain, entry.keep_s) for entry in entries
+        ForwardingFilter(entry.filter, entry.qos, entry.retain, entry.keep_s) for entry in entries
     ]
 
 
@@ -70,7 +70,7 @@ class AmqttPart(Part):
         self._settings = read_settings(table, config)
         self._bypasses_access_control = bypasses_access_control(table, config)
         self._own = config.broker
-        self._rules = CrossingRules(
+        self._rules = ForwardingRules(
             _filters(table.inward),
             _filters(table.outward),
             is_public=bool(self._settings.public),

@@ -218,7 +218,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
     async def add_subscription(self, subscription: tuple[str, int], session: PluginSession) -> int:
         """Subscribe a session for a plugin. Return the code that a SUBACK would have."""
         topic_filter, qos = subscription[0], min(subscription[1], 2)
-        if self._requests.crossing.filter_problem(session.served, topic_filter) or (
+        if self._requests.topic_bridge.filter_problem(session.served, topic_filter) or (
             self.checks_topics
             and not await self._in_node(self.authorizer.may(session, SUBSCRIBE, topic_filter))
         ):

@@ -20,7 +20,7 @@ from flockmq_broker.storage.delivery_log.losses import CursorKind
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules, Rule
+    from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules, Rule
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
@@ -54,7 +54,7 @@ class Backlog:
     """
 
     def __init__(
-        self, router: Router, rules: CrossingRules, name: str, messages_s: float | None
+        self, router: Router, rules: ForwardingRules, name: str, messages_s: float | None
     ) -> None:
         self._router = router
         self._rules = rules

@@ -58,10 +58,10 @@ if TYPE_CHECKING:
     from flockmq_broker.server.admission.admitted_client import AmqttLogin
     from flockmq_broker.server.admission.authentication import ClientAuthenticator
     from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
-    from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
     from flockmq_broker.server.clients.amqtt_port.device_user import DeviceUser
     from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored
     from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
+    from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.links.port_notice import PortNotice
@@ -93,7 +93,7 @@ class PortContext:
     authenticator: ClientAuthenticator
     trust: Trust | None
     broker: AmqttBroker
-    crossing: Crossing
+    topic_bridge: TopicBridge
     requests: PluginRequests
     user: DeviceUser
     names: SessionNames
@@ -170,7 +170,7 @@ class AmqttClient:
         self._login.client_id = connect.client_id or f"amqtt/{secrets.token_hex(8)}"
         if self.hears_packets:
             self._events.on_connect_packet(self._login)
-        will, rules = connect.will, self._port.crossing.rules
+        will, rules = connect.will, self._port.topic_bridge.rules
         if will is not None and self._is_remote and rules.shuts_out_remote(will.topic):
             # A will may outlast its session, and then nothing tells where it came from.
             problem = f"{will.topic[:80]!r}, which is reserved for programs on the device"
@@ -228,7 +228,7 @@ class AmqttClient:
         if will is not None:  # cached for the later check of the will
             if access is not None:
                 await access.decide(PUBLISH, will.topic)
-            await port.crossing.rules.decide(will.topic)
+            await port.topic_bridge.rules.decide(will.topic)
         named = port.login._replace(username=connect.username or "", is_remote=self._is_remote)
         client = port.names.place(
             client._replace(access=access), named, connect.client_id, resumes=not connect.clean
@@ -271,7 +271,10 @@ class AmqttClient:
 
     async def _may_inherit(self, stored: Session) -> bool:
         """Return whether a client with other rights than its last one may read all of a stored session."""
-        crossing, earlier = self._port.crossing, self._port.requests.logins.get(stored.client_id)
+        topic_bridge, earlier = (
+            self._port.topic_bridge,
+            self._port.requests.logins.get(stored.client_id),
+        )
         was_near = self._is_remote and stored.record.is_near
         is_other = (
             self._broker.checks_topics
@@ -285,7 +288,7 @@ class AmqttClient:
         topics = stored.window.topics() | {
             message[1][2:].decode() for message in stored.queue.messages
         }
-        if was_near and any(map(crossing.rules.hides_from_remote, (*filters, *topics))):
+        if was_near and any(map(topic_bridge.rules.hides_from_remote, (*filters, *topics))):
             return False
         questions = [(SUBSCRIBE, topic_filter) for topic_filter in filters] + [
             (RECEIVE, topic) for topic in topics
@@ -329,7 +332,7 @@ class AmqttClient:
         if is_resumed:
             for topic_filter in list(session.subscriptions):
                 # `out` may have changed.
-                if topic_filter.startswith("$") and port.crossing.filter_problem(
+                if topic_filter.startswith("$") and port.topic_bridge.filter_problem(
                     session, topic_filter
                 ):
                     subscriptions.unsubscribe(router, session, topic_filter)
@@ -389,7 +392,7 @@ class AmqttClient:
             await self._events.show_first(self._login, self._pending_message)
         access = None if self._session is None else self._session.access
         if access is None or await access.decide(PUBLISH, topic):
-            await self._port.crossing.rules.decide(topic)
+            await self._port.topic_bridge.rules.decide(topic)
 
     def on_published(
         self, topic: str, payload: bytes, flags: int, packet_id: int, code: int

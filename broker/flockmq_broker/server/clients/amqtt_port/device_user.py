@@ -19,14 +19,18 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
-    from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules
+    from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules
 
 
 class DeviceUser:
     """The login with `username` of `[amqtt]`, and with one of the possible `passwords` in its file."""
 
     def __init__(
-        self, broker: AmqttBroker, rules: CrossingRules, name: str | None, passwords: Sequence[str]
+        self,
+        broker: AmqttBroker,
+        rules: ForwardingRules,
+        name: str | None,
+        passwords: Sequence[str],
     ) -> None:
         self.is_decided = not (passwords or broker.checks_topics)
         """Whether the device's rights are known."""

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from flockmq_broker.server.admission.admitted_client import AmqttLogin
-    from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
     from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
     from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
+    from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
     from flockmq_broker.server.clients.sessions.router import Router
 
 Restored: TypeAlias = list[tuple[str, bytes, int]]
@@ -39,8 +39,8 @@ class PluginRequests:
     _login: AmqttLogin
     _names: SessionNames
 
-    def __init__(self, router: Router, crossing: Crossing) -> None:
-        self.crossing = crossing
+    def __init__(self, router: Router, topic_bridge: TopicBridge) -> None:
+        self.topic_bridge = topic_bridge
         self.logins: dict[str, PluginSession] = {}
         """By the name of a session: how the plugins know it."""
         self._router = router
@@ -54,7 +54,7 @@ class PluginRequests:
     def start(self, login: AmqttLogin, names: SessionNames) -> None:
         """Begin to execute requests. Plugins publish with `login`, as an anonymous program of the device."""
         self._login, self._names = login, names
-        self._publisher.client = self.crossing.retainer.client = AdmittedClient(amqtt=login)
+        self._publisher.client = self.topic_bridge.retainer.client = AdmittedClient(amqtt=login)
         self._has_started.set()
 
     def close(self) -> None:
@@ -86,7 +86,7 @@ class PluginRequests:
             router.publisher.count_invalid(self._publisher, f"QoS {qos} on {topic[:80]!r}")
             return
         if topic.startswith("$"):
-            self.crossing.deliver(topic, payload, qos, retained=False)
+            self.topic_bridge.deliver(topic, payload, qos, retained=False)
             return
         await self._publish(self._publisher, topic, payload, qos, retained=False)
 
@@ -95,16 +95,16 @@ class PluginRequests:
         if qos not in {0, 1, 2} or not is_publishable(topic):
             return
         if topic.startswith("$"):
-            self.crossing.retain(topic, payload, qos)
+            self.topic_bridge.retain(topic, payload, qos)
         else:
-            await self._publish(self.crossing.retainer, topic, payload, qos, retained=True)
+            await self._publish(self.topic_bridge.retainer, topic, payload, qos, retained=True)
 
     async def _publish(
         self, publisher: Session, topic: str, payload: bytes, qos: int, *, retained: bool
     ) -> None:
         router = self._router
         while True:
-            await self.crossing.decide(topic)
+            await self.topic_bridge.decide(topic)
             try:
                 with suppress(Unfinished):  # a plugin gets no acknowledgement
                     router.publisher.publish(publisher, topic, payload, qos, retained=retained)
@@ -117,8 +117,8 @@ class PluginRequests:
 
     async def restore_value(self, topic: str, payload: bytes, qos: int) -> None:
         """Retain a value that a persistence plugin has restored. A value that the device has takes precedence."""
-        if is_publishable(topic) and topic not in self.crossing.values:
-            self.crossing.retain(topic, payload, qos, is_old=True)
+        if is_publishable(topic) and topic not in self.topic_bridge.values:
+            self.topic_bridge.retain(topic, payload, qos, is_old=True)
 
     async def subscribe(self, login: PluginSession, topic_filter: str, qos: int) -> None:
         """Subscribe a session for a plugin."""

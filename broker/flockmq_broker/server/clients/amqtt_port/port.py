@@ -4,7 +4,7 @@
 |---------------------------------------------------|----------------------------------------------------------|
 | `amqtt_broker.py` binds the configured listeners  | `listeners.py` accepts their connections                 |
 | the plugins check logins and topics               | `client.py` asks them; `Connection` serves the client    |
-| `plugin_events.py` fires the plugins' events      | `crossing.py` applies `in` and `out` (`rules.py`)        |
+| `plugin_events.py` fires the plugins' events      | `topic_bridge.py` applies `in` and `out` (`rules.py`)    |
 | the plugins publish, retain and subscribe         | `plugin_requests.py` passes that to the router           |
 
 `session_names.py` says when the two ports share their sessions.
@@ -24,13 +24,13 @@ from flockmq_broker.server.admission.topic_access import PluginFailedError
 from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
 from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
 from flockmq_broker.server.clients.amqtt_port.client import AmqttClient, PortContext
-from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
 from flockmq_broker.server.clients.amqtt_port.device_user import DeviceUser
 from flockmq_broker.server.clients.amqtt_port.listeners import Listeners
 from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests
 from flockmq_broker.server.clients.amqtt_port.plugin_session import made_up_login
 from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
 from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
+from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
 from flockmq_broker.server.clients.broker import AMQTT_VALUES
 from flockmq_broker.server.links.port_notice import PortNotice
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from amqtt.contexts import BrokerConfig
 
-    from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules
+    from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.clients.connection import Connection
     from flockmq_broker.server.clients.sessions.session import Session
@@ -66,7 +66,7 @@ class AmqttPort:
     def __init__(
         self,
         server: EmbeddedBroker,
-        rules: CrossingRules,
+        rules: ForwardingRules,
         name: str,
         *,
         public: Collection[str],
@@ -77,8 +77,10 @@ class AmqttPort:
         router = server.router
         rules.is_open = rules.is_open and messages_s is None
         values = PrivateValues(router.log.entries, AMQTT_VALUES, server.take_amqtt_values())
-        self._crossing = Crossing(router, rules, Backlog(router, rules, name, messages_s), values)
-        self._requests = PluginRequests(router, self._crossing)
+        self._topic_bridge = TopicBridge(
+            router, rules, Backlog(router, rules, name, messages_s), values
+        )
+        self._requests = PluginRequests(router, self._topic_bridge)
         proxies = server.proxies if is_guarded else None
         self._listeners = Listeners(router, proxies, self._connect, is_guarded=is_guarded)
         self.ports = self._listeners.ports
@@ -108,10 +110,10 @@ class AmqttPort:
 
     async def attach(self, broker: AmqttBroker, name: str | None, passwords: Sequence[str]) -> None:
         """Log in at the plugins as `username` of `[amqtt]`, and let the server serve amqtt's listeners."""
-        server, router, crossing = self._server, self._server.router, self._crossing
-        self.user = DeviceUser(broker, crossing.rules, name, passwords)
+        server, router, topic_bridge = self._server, self._server.router, self._topic_bridge
+        self.user = DeviceUser(broker, topic_bridge.rules, name, passwords)
         await self.user.log_in()
-        equals_own_port = crossing.rules.is_open and (
+        equals_own_port = topic_bridge.rules.is_open and (
             self._is_guarded or not server.has_access_control
         )
         self.names = SessionNames(
@@ -129,7 +131,7 @@ class AmqttPort:
             server.admission.authenticator,
             server.admission.trust,
             broker,
-            crossing,
+            topic_bridge,
             self._requests,
             self.user,
             self.names,
@@ -140,8 +142,8 @@ class AmqttPort:
             PortNotice(0),
         )
         server.amqtt, router.on_removed = self, self._on_removed
-        router.use_crossing(crossing)
-        crossing.start(broker.events, self._name)
+        router.use_topic_bridge(topic_bridge)
+        topic_bridge.start(broker.events, self._name)
 
     async def start(self) -> None:
         """Accept clients. The server calls this when it has started."""
@@ -149,12 +151,12 @@ class AmqttPort:
         sends_away = self._has_moved_server and not context.equals_own_port
         context.notice = PortNotice(server.link_port, server.port if sends_away else 0)
         self._requests.start(context.login, context.names)
-        self._crossing.show_stored_values()
+        self._topic_bridge.show_stored_values()
         await self._listeners.start()
 
     async def close(self) -> None:
         """Close all listeners and connections, and ignore the plugins' further requests. Idempotent."""
-        self._crossing.close()
+        self._topic_bridge.close()
         self._requests.close()
         await self._listeners.close()
 

@@ -45,7 +45,7 @@ _DECISIONS_MAX: Final = 65_536
 """Topics whose decisions are kept, more than can be retained. Beyond it, the older half is forgotten."""
 
 
-class CrossingFilter(NamedTuple):
+class ForwardingFilter(NamedTuple):
     """An entry of `in` or `out`."""
 
     filter: str
@@ -68,11 +68,11 @@ class Rule(NamedTuple):
     """Whether each of the fleet's messages is retained for amqtt's clients, even without a retain flag."""
 
 
-_EVERYTHING: Final = (CrossingFilter("#", 2),)
+_EVERYTHING: Final = (ForwardingFilter("#", 2),)
 _CLOSED: Final = Rule()
 
 
-class CrossingRules:
+class ForwardingRules:
     """The rules of one port.
 
     Args:
@@ -84,8 +84,8 @@ class CrossingRules:
 
     def __init__(
         self,
-        inward: Sequence[CrossingFilter] | None,
-        outward: Sequence[CrossingFilter] | None,
+        inward: Sequence[ForwardingFilter] | None,
+        outward: Sequence[ForwardingFilter] | None,
         *,
         is_public: bool,
         has_user: bool,
@@ -185,10 +185,10 @@ class CrossingRules:
         if self._refreshing is not None:
             self._refreshing.cancel()
 
-    def _has_local(self, entry: CrossingFilter) -> bool:
+    def _has_local(self, entry: ForwardingFilter) -> bool:
         return entry.filter.startswith(_LOCAL) or entry is _EVERYTHING[0]
 
-    def _matching(self, entries: Sequence[CrossingFilter], topic: str) -> list[CrossingFilter]:
+    def _matching(self, entries: Sequence[ForwardingFilter], topic: str) -> list[ForwardingFilter]:
         is_local = topic.startswith(_LOCAL)
         return [
             entry

@@ -32,7 +32,7 @@ from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.device_topics import RELEASE_TOPIC
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
+    from flockmq_broker.server.clients.amqtt_interface import TopicBridgeHooks
 
 logger = get_logger(__name__)
 
@@ -73,7 +73,7 @@ class ClientPublisher:
         self._counters = counters
         self._sessions = sessions
         self._secured = secured
-        self.crossing: CrossingHooks | None = None  # takes the messages of amqtt's clients
+        self.topic_bridge: TopicBridgeHooks | None = None  # takes the messages of amqtt's clients
         # The session that is publishing right now, if it may skip its own messages (No Local, or a bridge).
         self._publishing: Session | None = None
         # By clock: the publishers, among such sessions, of messages that the mesh has not routed back yet.
@@ -116,12 +116,12 @@ class ClientPublisher:
             properties = with_sender(properties, _publisher(session))
         self._publishing = session if session is not None and session.skips_own else None
         try:
-            if self.crossing is None or session is None or session.client.amqtt is None:
+            if self.topic_bridge is None or session is None or session.client.amqtt is None:
                 clock = self._ingress.client_publish(
                     topic, payload, qos, retained=retained, properties=properties, since_ns=since_ns
                 )
             else:
-                clock = self.crossing.publish(
+                clock = self.topic_bridge.publish(
                     session, topic, payload, qos, retained, properties, since_ns
                 )
             if clock:
@@ -171,8 +171,10 @@ class ClientPublisher:
         )
         is_of_links = first_level(topic) == LINKS
         # At amqtt's port these are ordinary topics, or requests to its plugins. Neither enters the fleet.
-        crossing = None if session is None or session.client.amqtt is None else self.crossing
-        is_private = crossing is not None and (is_of_links or crossing.is_request(topic))
+        topic_bridge = (
+            None if session is None or session.client.amqtt is None else self.topic_bridge
+        )
+        is_private = topic_bridge is not None and (is_of_links or topic_bridge.is_request(topic))
         if not (reports_state or is_private) and (
             topic[:1] == "$" or is_of_links or topic == CLIENTS_TOPIC
         ):

@@ -22,7 +22,7 @@ from flockmq_broker.topics.topic_names import forbidden_character
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
+    from flockmq_broker.server.clients.amqtt_interface import TopicBridgeHooks
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sys_topics import SysTopics
@@ -34,7 +34,7 @@ class ValueSources(Protocol):
 
     ingress: Ingress
     sys_topics: SysTopics
-    crossing: CrossingHooks | None
+    topic_bridge: TopicBridgeHooks | None
     is_outdated: Callable[[str], bool] | None
 
 
@@ -70,9 +70,9 @@ def _initial_values(
         *router.sys_topics.matching(topic_filter),
     )
     values = [InitialValue(*fields) for fields in matching]
-    if router.crossing is None:
+    if router.topic_bridge is None:
         return values
-    return router.crossing.initial_values(session, topic_filter, options, values)
+    return router.topic_bridge.initial_values(session, topic_filter, options, values)
 
 
 def _queue(ingress: Ingress, session: Session, values: list[InitialValue], options: int) -> None:

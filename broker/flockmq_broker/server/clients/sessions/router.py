@@ -30,7 +30,7 @@ from flockmq_broker.mqtt.packets import (
 from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
 from flockmq_broker.security.identity.member import Holder
 from flockmq_broker.server.admission.topic_access import TopicAccess
-from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
+from flockmq_broker.server.clients.amqtt_interface import TopicBridgeHooks
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
 from flockmq_broker.server.clients.queues.queued_message import (
     HAS_PROPERTIES,
@@ -177,15 +177,17 @@ class Router:
         self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
         self.migration: MigrationHooks | None = None  # None: sessions do not migrate
-        self.crossing: CrossingHooks | None = None  # None: the device has no amqtt
-        self.narrows = False  # whether the crossing selects the subscribers of each message
+        self.topic_bridge: TopicBridgeHooks | None = None  # None: the device has no amqtt
+        self.restricts_targets = (
+            False  # whether the topic bridge selects the subscribers of each message
+        )
         self.connected_at_amqtt = 0  # these sessions do not count towards `sessions_max`
         self.on_removed: Callable[[Session], None] = lambda _: None  # called with each session
 
-    def use_crossing(self, crossing: CrossingHooks) -> None:
+    def use_topic_bridge(self, topic_bridge: TopicBridgeHooks) -> None:
         """Apply the rules of amqtt's port to its clients."""
-        self.crossing = self.publisher.crossing = self.wills.crossing = crossing
-        self.backlogs.hides = crossing.hides
+        self.topic_bridge = self.publisher.topic_bridge = self.wills.topic_bridge = topic_bridge
+        self.backlogs.hides = topic_bridge.hides
 
     def start(self) -> None:
         """Start the timers of wills and sessions, and close a stored `$past/` cursor that is no longer configured."""
@@ -236,8 +238,8 @@ class Router:
         targets, field = self.trie.match(topic, named)
         if to is not None:
             targets = to
-        elif self.narrows and (targets or retained) and self.crossing is not None:
-            targets = self.crossing.select(targets, topic, payload, qos, retained, source)
+        elif self.restricts_targets and (targets or retained) and self.topic_bridge is not None:
+            targets = self.topic_bridge.select(targets, topic, payload, qos, retained, source)
         if not targets:
             if topic == CLIENTS_TOPIC:  # no filter matches it: brokers talk to each other there
                 self._on_notice(payload, source or ("", 0, False))
@@ -334,8 +336,8 @@ class Router:
         if not result.unfinished:
             if self.publisher.unrouted:
                 self.publisher.forget_routed()
-            if self.narrows and self.crossing is not None:
-                self.crossing.forget_routed()
+            if self.restricts_targets and self.topic_bridge is not None:
+                self.topic_bridge.forget_routed()
         self.writes.flush(result)
 
     def all_access(self) -> list[TopicAccess]:

@@ -48,8 +48,8 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
     unless the client has asked for fewer. The options are those of MQTT 5; in MQTT 3.1.1 there is only the QoS.
     For filters that begin in the past, see `past_subscriptions.py`.
     """
-    crossing = None if session.client.amqtt is None else router.crossing
-    if crossing is not None and (problem := crossing.filter_problem(session, topic_filter)):
+    topic_bridge = None if session.client.amqtt is None else router.topic_bridge
+    if topic_bridge is not None and (problem := topic_bridge.filter_problem(session, topic_filter)):
         router.counters.subscriptions_refused += 1
         _remark(router, session, f"{topic_filter[:80]!r} is refused: {problem}")
         return SUBACK_REFUSED
@@ -65,7 +65,9 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
             _remark(router, session, f"{topic_filter[:80]!r} is incomplete: {past.gaps}")
         topic_filter = past.topic_filter
     matched = matched_filter(topic_filter)
-    is_usable = crossing is not None or (is_valid_filter(matched) and first_level(matched) != LINKS)
+    is_usable = topic_bridge is not None or (
+        is_valid_filter(matched) and first_level(matched) != LINKS
+    )
     if not is_usable or (
         topic_filter not in session.subscriptions and not _find_room(router, session, topic_filter)
     ):

@@ -52,7 +52,7 @@ from flockmq_broker.storage.store.session_journal import (
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
+    from flockmq_broker.server.clients.amqtt_interface import TopicBridgeHooks
 
 logger = get_logger(__name__)
 
@@ -99,7 +99,7 @@ class Wills:
         """The callback for the answers in each notice that reports clients as connected."""
         self.on_resumed: Callable[[str, str], None] = lambda *_: None
         """The callback for the former device and the name of each session that has continued from its replica."""
-        self.crossing: CrossingHooks | None = None
+        self.topic_bridge: TopicBridgeHooks | None = None
         """Applies the rules of amqtt's port to the wills of its clients."""
         self.has_met_others = False
         """Whether this device has had a link since its start."""
@@ -315,8 +315,8 @@ class Wills:
             self._finish(registered_will)
             return
         try:
-            if self.crossing is not None and self.crossing.has_will(registered_will):
-                self.crossing.publish_will(registered_will)
+            if self.topic_bridge is not None and self.topic_bridge.has_will(registered_will):
+                self.topic_bridge.publish_will(registered_will)
             else:
                 self._ingress.client_publish(
                     will.topic,

@@ -229,8 +229,8 @@ class WillReplicator:
         messages = []
         changes = WillChanges(everything, [], settled[:KEYS_MAX])
         size_bytes = 0
-        if (crossing := self._wills.crossing) is not None:
-            wills = [will for will in wills if not crossing.keeps_will(will)]
+        if (topic_bridge := self._wills.topic_bridge) is not None:
+            wills = [will for will in wills if not topic_bridge.keeps_will(will)]
         for copy in map(self._copy, wills):
             if _size_bytes(copy) > MESSAGE_BYTES_MAX or classify(copy.topic).route is Route.LOCAL:
                 continue

@@ -177,7 +177,7 @@ async def test_guarded_port_has_the_limits_of_flockmqs_own(tmp_path, is_guarded)
     ):
         sender.send(publish("t", bytes(2_000_000), 1, retain=True))
         await sender.expect(packets.PUBACK)
-        assert ("t" in device.node.clients.router.crossing.values) != is_guarded
+        assert ("t" in device.node.clients.router.topic_bridge.values) != is_guarded
         assert (device._amqtt._port._listeners.connections.limits == Limits()) == is_guarded
 
 

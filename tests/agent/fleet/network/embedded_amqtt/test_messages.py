@@ -192,7 +192,7 @@ async def test_plugin_sees_the_fleets_messages_and_publishes_to_it(tmp_path):
         ({}, {"open/x", "shut/x"}),
     ],
 )
-async def test_filters_and_the_users_rights_limit_what_crosses(tmp_path, table, crossing):
+async def test_filters_and_the_users_rights_limit_what_crosses(tmp_path, table, topic_bridge):
     if password := (table := dict(table)).pop("password", None):
         table["password_file"] = tmp_path / "password"
         table["password_file"].write_text(password)
@@ -212,7 +212,7 @@ async def test_filters_and_the_users_rights_limit_what_crosses(tmp_path, table, 
             await asyncio.sleep(1)
         assert no.got == []
         for topic in "open/x", "shut/x":
-            both = [b"in", b"out"] if topic in crossing else []
+            both = [b"in", b"out"] if topic in topic_bridge else []
             assert inside.payloads(topic) == (both or [b"in"])
             assert outside.payloads(topic) == (both or [b"out"])
             assert late.payloads(topic) == inside.payloads(topic)[-1:]

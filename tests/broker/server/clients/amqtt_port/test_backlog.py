@@ -6,13 +6,17 @@ from contextlib import asynccontextmanager
 import pytest
 
 from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
-from flockmq_broker.server.clients.amqtt_port.rules import CrossingFilter, CrossingRules
+from flockmq_broker.server.clients.amqtt_port.rules import ForwardingFilter, ForwardingRules
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from tests.broker.node.fleet import start
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.interpreted]
 
-OUT = [CrossingFilter("kept", 0, keep_s=60), CrossingFilter("low", 0), CrossingFilter("t/#", 2)]
+OUT = [
+    ForwardingFilter("kept", 0, keep_s=60),
+    ForwardingFilter("low", 0),
+    ForwardingFilter("t/#", 2),
+]
 
 
 class Port:
@@ -20,7 +24,7 @@ class Port:
 
     def __init__(self, router, messages_s):
         self.router, self.got, self.times_s = router, [], []
-        self.rules = CrossingRules(None, OUT, is_public=False, has_user=False)
+        self.rules = ForwardingRules(None, OUT, is_public=False, has_user=False)
         self.backlog = Backlog(router, self.rules, "amqtt", messages_s)
         self._began_s = asyncio.get_running_loop().time()
 

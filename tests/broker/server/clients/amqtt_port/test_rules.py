@@ -6,16 +6,16 @@ import pytest
 
 from flockmq_broker.server.admission.topic_access import AccessUndecidedError
 from flockmq_broker.server.clients.amqtt_port import rules as module
-from flockmq_broker.server.clients.amqtt_port.rules import CrossingFilter, CrossingRules, Rule
+from flockmq_broker.server.clients.amqtt_port.rules import ForwardingFilter, ForwardingRules, Rule
 
 BOTH_WAYS, CLOSED = Rule(2, 2), Rule(None, None)
 
 
 def rules_of(inward=None, outward=None, *, is_public=False, has_user=False):
     inward, outward = (
-        each and [CrossingFilter(*entry) for entry in each] for each in (inward, outward)
+        each and [ForwardingFilter(*entry) for entry in each] for each in (inward, outward)
     )
-    return CrossingRules(inward, outward, is_public=is_public, has_user=has_user)
+    return ForwardingRules(inward, outward, is_public=is_public, has_user=has_user)
 
 
 class User:

@@ -7,7 +7,7 @@ import pytest
 from amqtt.plugins.base import BasePlugin
 
 from flockmq_broker.mqtt import properties
-from flockmq_broker.server.clients.amqtt_port import crossing, private_values
+from flockmq_broker.server.clients.amqtt_port import private_values, topic_bridge
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
     at_amqtt,
@@ -120,7 +120,7 @@ async def test_out_with_retain_keeps_the_last_message_without_a_subscriber(tmp_p
 async def test_message_too_large_for_the_fleet_deletes_only_a_value_that_it_replaces(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(crossing, "MESSAGE_BYTES_MAX", 100)
+    monkeypatch.setattr(topic_bridge, "MESSAGE_BYTES_MAX", 100)
     large = bytes(101)
     async with (
         node_with(tmp_path) as device,

@@ -1,4 +1,4 @@
-"""`Crossing`: filters the messages between amqtt's clients and the fleet, as a bridge's topic rules would.
+"""`TopicBridge`: filters the messages between amqtt's clients and the fleet, as a bridge's topic rules would.
 
 One router has the sessions of both ports. Those of amqtt's port are called *inside*, and all other subscribers
 *outside*. A message *crosses* if `rules.py` lets it pass from one side to the other.
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
     from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
     from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
-    from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules, Rule
+    from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules, Rule
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.clients.sessions.trie import Targets
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
@@ -93,7 +93,7 @@ def _is_remote(subscriber: object) -> bool:
     )
 
 
-class Crossing(MessageTap):
+class TopicBridge(MessageTap):
     """Applies the forwarding rules of one port.
 
     It also subscribes to the filters of `out` whose messages the plugins listen to, or which the port must retain. So
@@ -101,7 +101,7 @@ class Crossing(MessageTap):
     """
 
     def __init__(
-        self, router: Router, rules: CrossingRules, backlog: Backlog, values: PrivateValues
+        self, router: Router, rules: ForwardingRules, backlog: Backlog, values: PrivateValues
     ) -> None:
         self.rules = rules
         self._own: dict[int, bool] = {}
@@ -143,7 +143,7 @@ class Crossing(MessageTap):
         router.cursor_filters += router.trie.count - before
         is_limited = self.rules.is_public or not self.rules.is_open
         if self._events or self._table or self._backlog or is_limited:
-            router.narrows = True
+            router.restricts_targets = True
         self._spawn(self._drain(is_stored=bool(self._backlog)))
 
     def close(self) -> None:
@@ -217,7 +217,7 @@ class Crossing(MessageTap):
             )
         finally:
             self._returning = None
-        if self._router.narrows:
+        if self._router.restricts_targets:
             self._own[clock] = returns
         if not is_whole and is_silent:
             self.retain(topic, payload, qos, stores=True)
@@ -272,7 +272,7 @@ class Crossing(MessageTap):
     ) -> None:
         """Report a message that is too large for the fleet. If it is retained, delete the fleet's older value."""
         if retained and any(self._ingress.retained_matching(topic)):
-            self._router.narrows, self._returning = True, False
+            self._router.restricts_targets, self._returning = True, False
             try:
                 clock = self._ingress.client_publish(topic, b"", min(qos, 1), retained=True)
                 self._own[clock] = False
@@ -359,7 +359,7 @@ class Crossing(MessageTap):
         """Hide the server's `$SYS` statistics from the inside, once a plugin or client publishes its own there."""
         if topic.startswith(f"{STATISTICS}/") and not topic.startswith(BRIDGE_STATES):
             self.rules.hide_statistics()
-            self._router.narrows = True
+            self._router.restricts_targets = True
 
     # Wills.
 
