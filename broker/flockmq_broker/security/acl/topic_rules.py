@@ -7,7 +7,7 @@
     pattern write boards/%c/#     for every client; %c is its client id, and %u its user name
 
 A client's `topic` lines decide first, and the patterns only if none of those lines allows or denies the access. Within
-each of the two groups `deny` wins. What no line allows is forbidden. Rules only narrow what a role may do
+each of the two groups `deny` wins. What no line allows is forbidden. Rules only restrict what a role may do
 (`rights.py`). A line that denies the topic of an observer's scans also denies writing its other spellings, and one
 that denies the release of this device also denies that of named robots. A line that denies a reading such as `Temp_1`
 also denies its copy under the derived id.

@@ -11,14 +11,14 @@ from flockmq_broker.security.identity.member import Holder, Identity, Role
 from flockmq_broker.security.users.users_file import User
 from flockmq_broker.server.admission.topic_access import TopicAccess
 
-APART_SUFFIX: Final = "@port:amqtt"
+AMQTT_ONLY_SUFFIX: Final = "@port:amqtt"
 """The end of the name of a session that only amqtt's port serves."""
 _USER_PART: Final = re.compile(r".*@user:([^@]*)(@plugin:.*|@[^@]+)?", re.DOTALL)
 
 
 def user_of_session(name: str) -> str:
     """Return the local user in a name that `AdmittedClient.session_name` has made; empty if there is none."""
-    match = _USER_PART.fullmatch(name.removesuffix(APART_SUFFIX))
+    match = _USER_PART.fullmatch(name.removesuffix(AMQTT_ONLY_SUFFIX))
     return unquote(match[1]) if match else ""
 
 
@@ -26,7 +26,7 @@ class AmqttLogin(NamedTuple):
     """A login at amqtt's port: see `clients/amqtt_port/port.py`."""
 
     username: str
-    is_apart: bool
+    is_amqtt_only: bool
     """Whether the session belongs to that port: see `session_names.py` there."""
     is_guarded: bool
     """Whether the device's own users and plugins have checked the login, too."""
@@ -51,16 +51,16 @@ class AdmittedClient(NamedTuple):
     """None at flockmq's own port."""
 
     @property
-    def is_apart(self) -> bool:
+    def is_amqtt_only(self) -> bool:
         """Whether the client's session belongs to amqtt's port."""
-        return self.amqtt is not None and self.amqtt.is_apart
+        return self.amqtt is not None and self.amqtt.is_amqtt_only
 
     @property
     def stays_on_device(self) -> bool:
         """Whether the client's session must not migrate, since other devices may give the client other rights."""
         asks_plugins = self.access is not None and self.access.asks_plugins
         is_unguarded = self.amqtt is not None and not self.amqtt.is_guarded
-        return self.plugin_user is not None or self.is_apart or asks_plugins or is_unguarded
+        return self.plugin_user is not None or self.is_amqtt_only or asks_plugins or is_unguarded
 
     def identities(self, device: str) -> tuple[Identity | None, ...]:
         """Return the identities that must all permit the client's actions. None stands for a local program."""
@@ -91,7 +91,7 @@ class AdmittedClient(NamedTuple):
             name += f"@{self.holder.identity.name}"
         if name == client_id and "@" in client_id:
             name += "@"
-        return name + APART_SUFFIX if self.is_apart else name
+        return name + AMQTT_ONLY_SUFFIX if self.is_amqtt_only else name
 
     def described(self, client_id: str) -> str:
         """Describe the client's identity, for logs and status output."""

@@ -107,7 +107,7 @@ class TopicBridgeHooks(Protocol):
         retained: bool,  # noqa: FBT001 - by position, for speed
         source: MessageSource | None,
     ) -> Targets[Any]:
-        """Narrow the subscribers of a routed message."""
+        """Restrict the subscribers of a routed message."""
 
     def forget_routed(self) -> None:
         """Forget who has published this turn's messages, now that all of them are routed."""

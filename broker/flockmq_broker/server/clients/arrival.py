@@ -14,7 +14,7 @@ from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.mqtt.reason_codes import SUCCESS
 from flockmq_broker.server.admission.topic_access import PluginFailedError
-from flockmq_broker.server.clients.sessions.topic_rights import narrow_session, review_refusals
+from flockmq_broker.server.clients.sessions.topic_rights import restrict_session, review_refusals
 from flockmq_broker.server.links.link import claimed_device
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, SlotKind
 from flockmq_broker.server.transport.sockets import is_local, peer_address
@@ -68,11 +68,11 @@ class Arrival:
             self.name, self.client, self.address, clean=self.connect.clean
         )
 
-    async def narrow_session(self) -> bool:
+    async def restrict_session(self) -> bool:
         """Apply the client's present rights to the session that it resumes. Return False if a plugin fails."""
         if self.client.access is not None and not self.connect.clean:
             try:
-                await narrow_session(self._router, self.name, self.client.access)
+                await restrict_session(self._router, self.name, self.client.access)
             except PluginFailedError:
                 return False
         return True

@@ -230,7 +230,7 @@ class AmqttClient:
                 await access.decide(PUBLISH, will.topic)
             await port.topic_bridge.rules.decide(will.topic)
         named = port.login._replace(username=connect.username or "", is_remote=self._is_remote)
-        client = port.names.place(
+        client = port.names.with_login(
             client._replace(access=access), named, connect.client_id, resumes=not connect.clean
         )
         restored: Restored = []

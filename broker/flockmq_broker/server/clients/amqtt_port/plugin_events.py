@@ -36,7 +36,7 @@ from flockmq_broker.base.values.redaction import root_reason
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.mqtt.client_packets import MQTT_PACKET_BYTES_MAX, QOS_MASK, FieldReader
 from flockmq_broker.mqtt.limits import MIB
-from flockmq_broker.server.admission.admitted_client import APART_SUFFIX
+from flockmq_broker.server.admission.admitted_client import AMQTT_ONLY_SUFFIX
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -313,7 +313,7 @@ class PluginEvents:
     def on_queued(self, absent: Session, topic: str, payload: bytes, qos: int) -> None:
         """Note that a message is queued for an absent client."""
         if BrokerEvents.RETAINED_MESSAGE in self._handled_events:
-            client_id = absent.sent_id.removesuffix(APART_SUFFIX)
+            client_id = absent.sent_id.removesuffix(AMQTT_ONLY_SUFFIX)
             self._add_effect(
                 client_id, RetainedApplicationMessage(None, topic, payload, qos), is_listed=False
             )

@@ -146,7 +146,7 @@ class PluginRequests:
         if login.served is not None and not login.served.is_removed:
             return login.served
         router, client_id = self._router, server_id(login.client_id)
-        client = self._names.place(AdmittedClient(), self._login, client_id, resumes=True)
+        client = self._names.with_login(AdmittedClient(), self._login, client_id, resumes=True)
         name = client.session_name(client_id)
         if (session := router.sessions.get(name)) is None:
             session = router.create_session(name, clean=False)

@@ -135,7 +135,7 @@ class AmqttPort:
             self._requests,
             self.user,
             self.names,
-            AmqttLogin("", is_apart=True, is_guarded=self._is_guarded),
+            AmqttLogin("", is_amqtt_only=True, is_guarded=self._is_guarded),
             self._public,
             equals_own_port,
             slots,

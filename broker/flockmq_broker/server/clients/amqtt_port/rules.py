@@ -6,7 +6,7 @@ subscribes to each topic that enters and publishes what `out` matches. Release 0
 were written for it keep working.
 
 The topics below `local/` can release a robot. So they cross only by a filter that names them, or by the default filters
-for the clients that are programs of the device. `rule` is for those, and `for_remote` narrows it for the others.
+for the clients that are programs of the device. `rule` is for those, and `for_remote` restricts it for the others.
 
 Assumes: the node's event loop. On failure: `AccessUndecidedError` until the plugins have answered about a topic. A
 plugin that fails leaves it undecided, so its messages wait.
@@ -95,7 +95,7 @@ class ForwardingRules:
         self.is_public = is_public
         self.outward = _EVERYTHING if outward is None else outward
         self.denials = 0
-        """How often the user's rights have narrowed a rule."""
+        """How often the user's rights have restricted a rule."""
         self.last_denied = ""
         self._inward = _EVERYTHING if inward is None else inward
         self._has_statistics = True
@@ -165,7 +165,7 @@ class ForwardingRules:
         return is_default and (topic_filter == "#" or topic_filter.startswith((_LOCAL, "+/")))
 
     def for_remote(self, topic: str, rule: Rule) -> Rule:
-        """Narrow the rule of a topic for a client that is no program of the device."""
+        """Restrict the rule of a topic for a client that is no program of the device."""
         if self.shuts_out_remote(topic):
             rule = rule._replace(inward_qos=None)
         return rule._replace(outward_qos=None) if self.hides_from_remote(topic) else rule

@@ -1,9 +1,9 @@
 """`SessionNames`: decides whether a client of amqtt's port has a session of its own, or that of flockmq's port.
 
 With `guarded = true`, a client id names the same session at both ports and on all devices, so a client may move between
-them. Otherwise the port's sessions are *apart*, as in release 0.8.0: their names end with APART_SUFFIX, and they stay
-on their device. They are also apart if plugins, rules or a public listener give some of the port's clients other
-rights, since a shared session would bypass those.
+them. Otherwise the port's sessions are *amqtt-only*, as in release 0.8.0: their names end with AMQTT_ONLY_SUFFIX, and
+they stay on their device. They are also amqtt-only if plugins, rules or a public listener give some of the port's
+clients other rights, since a shared session would bypass those.
 
 A client that returns finds its session even if an upgrade, `guarded` or a new listener has changed that choice. It
 keeps a shared one until a client of flockmq's port uses it.
@@ -36,15 +36,15 @@ class SessionNames:
         self._sessions = sessions
         self._is_shared = is_shared
 
-    def place(
+    def with_login(
         self, client: AdmittedClient, login: AmqttLogin, client_id: str, *, resumes: bool
     ) -> AdmittedClient:
-        """Return a client with its login, whose `is_apart` is decided."""
-        apart = client._replace(amqtt=login._replace(is_apart=True))
-        shared = client._replace(amqtt=login._replace(is_apart=False))
+        """Return a client with its login, whose `is_amqtt_only` is decided."""
+        amqtt_only = client._replace(amqtt=login._replace(is_amqtt_only=True))
+        shared = client._replace(amqtt=login._replace(is_amqtt_only=False))
         may_share = self.has_same_rights and not login.is_remote
-        if not may_share or apart.session_name(client_id) in self._sessions:
-            return apart
+        if not may_share or amqtt_only.session_name(client_id) in self._sessions:
+            return amqtt_only
         stored = self._sessions.get(shared.session_name(client_id)) if resumes else None
         is_heir = stored is not None and not (stored.clean or stored.record.is_at_own_port)
-        return shared if self._is_shared or is_heir else apart
+        return shared if self._is_shared or is_heir else amqtt_only

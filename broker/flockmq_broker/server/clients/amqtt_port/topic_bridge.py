@@ -36,7 +36,7 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, TOPIC_BYTES_MAX
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter, is_well_formed
 from flockmq_broker.security.acl.permissions import is_control_topic, needs_signature
-from flockmq_broker.server.admission.admitted_client import APART_SUFFIX
+from flockmq_broker.server.admission.admitted_client import AMQTT_ONLY_SUFFIX
 from flockmq_broker.server.admission.topic_access import AccessUndecidedError, until_answered
 from flockmq_broker.server.clients.amqtt_interface import InitialValue
 from flockmq_broker.server.clients.amqtt_port.backlog import read_forever
@@ -80,7 +80,7 @@ _FIRST_SUBSCRIBER_S: Final = 60.0
 def is_inside(subscriber: object) -> bool:
     """Return whether a subscriber is a session of amqtt's port. After a restart, only its name can tell."""
     return isinstance(subscriber, Session) and (
-        subscriber.client.amqtt is not None or subscriber.client_id.endswith(APART_SUFFIX)
+        subscriber.client.amqtt is not None or subscriber.client_id.endswith(AMQTT_ONLY_SUFFIX)
     )
 
 
@@ -88,7 +88,7 @@ def _is_remote(subscriber: object) -> bool:
     """Return whether a subscriber is a session of amqtt's port whose client is not known as a program of the device."""
     return (
         isinstance(subscriber, Session)
-        and subscriber.client_id.endswith(APART_SUFFIX)
+        and subscriber.client_id.endswith(AMQTT_ONLY_SUFFIX)
         and not subscriber.record.is_near
     )
 
@@ -368,7 +368,7 @@ class TopicBridge(MessageTap):
         topic = registered_will.will.topic
         is_private = first_level(topic) == LINKS or self.is_request(topic)
         return (
-            is_private or registered_will.session.endswith(APART_SUFFIX)
+            is_private or registered_will.session.endswith(AMQTT_ONLY_SUFFIX)
         ) and not registered_will.neighbour
 
     def keeps_will(self, registered_will: RegisteredWill) -> bool:

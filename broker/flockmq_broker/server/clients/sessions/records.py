@@ -62,7 +62,7 @@ class SessionRecords:
         if holder is not None:
             record = replace(record, certificate_serial=holder.certificate.serial)
         if has_amqtt:
-            is_near = login is not None and login.is_apart and not login.is_remote
+            is_near = login is not None and login.is_amqtt_only and not login.is_remote
             record = replace(record, is_at_own_port=login is None, is_near=is_near)
         self._set(session, record)
 

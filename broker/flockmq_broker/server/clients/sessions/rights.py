@@ -25,7 +25,7 @@ from flockmq_broker.server.admission.topic_access import (
     PluginFailedError,
     until_answered,
 )
-from flockmq_broker.server.clients.sessions.topic_rights import narrow_session, review_refusals
+from flockmq_broker.server.clients.sessions.topic_rights import restrict_session, review_refusals
 from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ class SessionRights:
             ]:
                 if not await access.decide(PUBLISH, registered_will.will.topic):
                     wills.discard(registered_will)
-            await narrow_session(self._router, name, access)
+            await restrict_session(self._router, name, access)
             if session.access is access:
                 review_refusals(self._router, session, access)
 

@@ -234,7 +234,7 @@ class Router:
         through which the message came in. Work queues get no history, since those jobs were done on other devices.
         The `global_id` is for the sessions' `DeliveryTracker`. `to` replaces the topic's subscribers.
         """
-        # 1. Find the subscribers. The rules of amqtt's port may narrow them.
+        # 1. Find the subscribers. The rules of amqtt's port may restrict them.
         targets, field = self.trie.match(topic, named)
         if to is not None:
             targets = to

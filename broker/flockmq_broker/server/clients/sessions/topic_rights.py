@@ -30,7 +30,7 @@ _BACKOFF: Final = 1.1
 time for which it was gone, and at most after `plugin_outage_s`."""
 
 
-async def narrow_session(router: Router, name: str, access: TopicAccess) -> None:
+async def restrict_session(router: Router, name: str, access: TopicAccess) -> None:
     """Withhold what its client may not get in the session with this name, if there is one.
 
     The session may change while the answers are awaited. On return it has nothing that was not checked.
@@ -42,14 +42,14 @@ async def narrow_session(router: Router, name: str, access: TopicAccess) -> None
     while (session := router.sessions.get(name)) is not None:
         unanswered = [question for question in _questions(session) if question not in answers]
         if not unanswered:
-            _narrow(router, session, access, answers)
+            _restrict(router, session, access, answers)
             return
         for question in unanswered:
             answers[question] = await access.decide(*question)
 
 
 def review_refusals(router: Router, session: Session, access: TopicAccess) -> None:
-    """Keep asking about what `narrow_session` has withheld from a connected client, until nothing is left."""
+    """Keep asking about what `restrict_session` has withheld from a connected client, until nothing is left."""
     if _has_refusals(session, access) and access.review is None:
         access.review = start_task(_review(router, session, access), "checking refused rights")
 
@@ -61,7 +61,7 @@ async def _review(router: Router, session: Session, access: TopicAccess) -> None
         await asyncio.sleep(interval_s)
         access.forget_decisions()
         with suppress(PluginFailedError):
-            await narrow_session(router, session.client_id, access)
+            await restrict_session(router, session.client_id, access)
         if access.refused.is_in_doubt:
             interval_s = limits.plugin_retry_s
         else:
@@ -91,7 +91,7 @@ def _is_subscribed(subscriptions: dict[str, int], suspended: set[str], topic: st
     )
 
 
-def _narrow(
+def _restrict(
     router: Router, session: Session, access: TopicAccess, answers: dict[tuple[str, str], bool]
 ) -> None:
     filters, refused = session.subscriptions, access.refused
