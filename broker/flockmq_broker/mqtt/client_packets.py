@@ -197,20 +197,22 @@ def parse_connect(body: bytes) -> Connect:
     client_id = reader.text()
     will, will_problem = None, ""
     if flags & 0x04:
-        passed_on, delay_s = b"", 0
+        forwarded_properties, delay_s = b"", 0
         if mqtt5:
-            passed_on, delay_s = parse_will_properties(reader.property_block())
+            forwarded_properties, delay_s = parse_will_properties(reader.property_block())
         try:
             topic = decode_topic(reader.field())
             will_problem = topic_problem(topic)
         except OversizedPublishError as error:
             topic, will_problem = "", str(error)
-        if len(passed_on) > PROPERTIES_BYTES_MAX:
-            will_problem = f"{topic!r} with properties of {len(passed_on)} bytes, over the limit"
+        if len(forwarded_properties) > PROPERTIES_BYTES_MAX:
+            will_problem = (
+                f"{topic!r} with properties of {len(forwarded_properties)} bytes, over the limit"
+            )
         payload = reader.field()
         if not will_problem:
             qos, retained = flags >> 3 & 3, bool(flags & 0x20)
-            will = Will(topic, payload, qos, retained, passed_on, delay_s)
+            will = Will(topic, payload, qos, retained, forwarded_properties, delay_s)
     username = reader.text() if flags & 0x80 else None
     password = reader.field() if flags & 0x40 else None
     reader.end("a CONNECT")

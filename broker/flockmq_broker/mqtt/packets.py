@@ -336,7 +336,7 @@ def read_publish(
         OversizedPublishError: The topic, the properties or the payload are too long.
         MalformedPacket: The packet violates section 3.3.
     """
-    packet_id, size, passed_on = 0, 0, b""
+    packet_id, size, forwarded_properties = 0, 0, b""
     try:
         end = (body[0] << 8 | body[1]) + 2
         topic_data = body[2:end]
@@ -365,7 +365,7 @@ def read_publish(
             if not alias and not resolve(topic_data, UNKNOWN_ALIAS):
                 raise OversizedPublishError(_long_properties(size), packet_id)
         elif size:
-            passed_on, alias = properties.parse_message_properties(body[start:end])
+            forwarded_properties, alias = properties.parse_message_properties(body[start:end])
         if alias or not topic_data:
             topic_data = resolve(topic_data, alias)
     # A refusal names the packet id, to be acknowledged, and the topic, whose retained value is now outdated.
@@ -379,7 +379,7 @@ def read_publish(
         size = len(body) - end
         reason = f"a message of {size} bytes, over the limit of {MESSAGE_BYTES_MAX}"
         raise OversizedPublishError(reason, packet_id, topic)
-    return topic, body[end:], packet_id, passed_on
+    return topic, body[end:], packet_id, forwarded_properties
 
 
 def _long_properties(size: int) -> str:

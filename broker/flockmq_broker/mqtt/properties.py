@@ -275,10 +275,10 @@ def parse_will_properties(block: bytes) -> tuple[bytes, int]:
             raise MalformedPacket("a will delay twice", PROTOCOL_ERROR)
         else:
             delay_s = value
-    passed_on, alias = parse_message_properties(bytes(message))
+    forwarded_properties, alias = parse_message_properties(bytes(message))
     if alias:
         raise MalformedPacket("a topic alias in a will", PROTOCOL_ERROR)
-    return passed_on, delay_s
+    return forwarded_properties, delay_s
 
 
 def _parse_message_properties(block: bytes) -> tuple[bytes, int]:
