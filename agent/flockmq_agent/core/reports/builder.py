@@ -145,7 +145,7 @@ def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> 
     counted = world.statistics()
     alive = set(snapshot.alive(time.monotonic_ns()))
     report = node_report(statistics, uptime_s)
-    report["crowds"]["readings"] = world.crowd()
+    report["crowds"]["readings"] = world.readings.dominant_prefix(world.device)
     report["left_out"] = dict(counted.left_out)
     return report | {
         "site": world.site,

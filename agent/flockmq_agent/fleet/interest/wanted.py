@@ -167,7 +167,7 @@ class Surroundings:
         )
 
     def _ahead_m(self) -> float:
-        own = self._world.own_pose
+        own = self._world.floor_state.own_pose
         return AHEAD_S * math.hypot(*own.velocity_mps) if own else 0.0
 
     def _slack_m(self, device: str) -> float:
@@ -218,7 +218,7 @@ class Surroundings:
         for need in needs:
             if isinstance(need.where, Sector) and need.where.range_m == math.inf:
                 moment = FloorMoment(
-                    world.floors(), need.frame, world.device, now_ns, world.own_pose
+                    world.floors(), need.frame, world.device, now_ns, world.floor_state.own_pose
                 )
                 if (pose := moment.pose) is None:
                     continue
@@ -231,7 +231,7 @@ class Surroundings:
 
     def _areas(self, needs: Iterable[Need], least_m: float, now_ns: int) -> Iterator[_Area]:
         """Yield the ground that each need may soon be about, however the device turns."""
-        world, own = self._world, self._world.own_pose
+        world, own = self._world, self._world.floor_state.own_pose
         for need in needs:
             moment = FloorMoment(world.floors(), need.frame, world.device, now_ns, own)
             frame, pose = moment.floor.frame, moment.pose

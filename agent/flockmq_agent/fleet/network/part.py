@@ -99,7 +99,7 @@ class NetworkPart(Part):
         delivers that as a deletion, but keeps no tombstone.
         """
         if self.trust is not None and not message.payload:
-            self._context.world.forget_deleted(message.topic)
+            self._context.world.store.remove_tombstone(message.topic)
 
     def _on_status(self, message: Delivered, outcome: object) -> None:
         self._forget_dropped(message, outcome)
@@ -115,7 +115,7 @@ class NetworkPart(Part):
     def _hide_revoked(self) -> None:
         if self.credentials is not None:
             revoked = self.credentials.revoked_devices
-            self._context.world.hide_revoked(revoked, are_events_signed=self._signs_all)
+            self._context.world.revocation.set_revoked(revoked, are_events_signed=self._signs_all)
 
     def _on_reported(self, _: ReportEvent) -> None:
         world = self._context.world

@@ -158,4 +158,4 @@ class ReadingsReplica:
         """Remove readings, unless they have been replaced."""
         stored_versions = self.versions(device)
         names = [name for name, version in versions.items() if stored_versions.get(name) == version]
-        self._world.remove_readings(device, names)
+        self._world.store.remove_readings(device, names)

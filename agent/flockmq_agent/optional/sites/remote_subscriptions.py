@@ -211,7 +211,7 @@ class RemoteSites:
             if not self._cache.put(message, now_ns):
                 continue
             if topic in self._used:
-                self._world.apply_remote_reading(topic, payload, now_ns)
+                self._world.remote_readings.apply(topic, payload, now_ns)
             if site in self._watchers:
                 watched.setdefault(site, []).append(message)
             named = SITE_LEVELS - is_summary  # `flock/v1/+/summary` means all sites

@@ -241,7 +241,7 @@ class RecordedDevice:
         world = self._world
         if message.topic == self._floor_config.pose_topic(world.site, world.device):
             self._poses.add_payload(message.payload, self._now_ns)
-            world.own_pose = self._poses.own
+            world.floor_state.set_own_pose(self._poses.own)
 
     def _decide(self, now_ns: int) -> ModelRun:
         decisions = []

@@ -156,7 +156,11 @@ class Command:
         world, basis = self._world, self.origin.basis if self.origin else None
         if basis is None or self._result.value is None:
             basis = FloorBasis(
-                world.floors(), world.device, world.own_pose, now_ns, basis.moments if basis else ()
+                world.floors(),
+                world.device,
+                world.floor_state.own_pose,
+                now_ns,
+                basis.moments if basis else (),
             )
         named = self._requires.sources(basis, now_ns)
         ground = self._checked[1] if self._checked and self._checked[0] is basis else None

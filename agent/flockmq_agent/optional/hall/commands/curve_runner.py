@@ -29,7 +29,9 @@ class CurveRunner:
         """Give the command the curve's value on the present floor."""
         world, curve, now_ns = self._world, self._curve, time.monotonic_ns()
         world.expire_until(now_ns)
-        basis = FloorBasis(world.floors(), world.device, world.own_pose, now_ns, [curve.need])
+        basis = FloorBasis(
+            world.floors(), world.device, world.floor_state.own_pose, now_ns, [curve.need]
+        )
         if (input_value := curve.read(basis)) is None:
             why = basis.moments[curve.need].explain(curve.field)
             self._command.on_failure(f"the curve has no input: {why}")

@@ -164,7 +164,9 @@ class StopLog:
         if used and not event.why:
             return used
         world, frame = self._world, used.floor.frame if used else self._frame
-        return FloorMoment(world.floors(), frame, world.device, time.monotonic_ns(), world.own_pose)
+        return FloorMoment(
+            world.floors(), frame, world.device, time.monotonic_ns(), world.floor_state.own_pose
+        )
 
     def _has_details(self, record: StopRecord) -> bool:
         return record.state != "go" and self._used_bytes < DETAILED_BYTES_MAX
