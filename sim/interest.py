@@ -61,7 +61,7 @@ PLANTS: Final = {
 
 
 class InterestRun:
-    """One seed. Each origin publishes numbers on a topic with its own name, and narrow events at QoS 1."""
+    """One seed. Each origin publishes numbers on a topic with its own name, and unflooded events at QoS 1."""
 
     def __init__(self, seed: int, devices: int = 10, origins: int = 3) -> None:
         self._random, self._names = stream(seed, "interest"), graphs.names(devices)

@@ -20,8 +20,8 @@ from bench.warehouse.stand_ins import Topics
 from bench.warehouse.wires import DelayedPipe, frames_to
 from flockmq_broker.mesh.interest.peer_mutes import RENEW_MS, PeerMutes, mute_key
 from flockmq_broker.mesh.wire import control, frame
+from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.mesh.wire.narrow import is_narrow
 from flockmq_broker.security.signing.strength import TagStrength
 
 if TYPE_CHECKING:
@@ -121,7 +121,8 @@ class Backbone:
         return [
             (listener, self._ways[origin][listener])
             for listener, mutes in self._mutes.items()
-            if listener not in {origin, sender} and not (is_narrow(header) and mutes.covers(header))
+            if listener not in {origin, sender}
+            and not (has_limited_fanout(header) and mutes.covers(header))
         ]
 
     def _handle(self, sender: str, message: object) -> None:

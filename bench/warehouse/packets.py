@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import decode_body
-from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.packing import unpack
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ def _purpose(header: Header, body: bytes) -> str:
     levels = max(decode_body(header, body), key=lambda each: len(each.payload)).topic.split("/")
     kind = levels[3] if levels[0] == "flock" else "command"
     if kind in _SAMPLED:
-        if is_narrow(header):
+        if has_limited_fanout(header):
             return "reports on links" if kind == "tracks" else "poses, results, commands"
         return "samples, or not sampled"
     return _CLASSES.get(kind, "heartbeats, status")

@@ -11,7 +11,7 @@ from flockmq_agent.contract.limits import DEFERRED_REPORT_MS
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.device import Device
 from flockmq_broker.mesh.events import DeliveryEvent
-from flockmq_broker.mesh.wire.narrow import UPDATE, WIDE, mark_of
+from flockmq_broker.mesh.wire.fanout import FULL_FANOUT, UPDATE, mark_of
 from tests.agent.operations.one_device import OneDevice
 from tests.agent.operations.swarm import LOCAL, merged, swarm
 from tests.support.power import Disk
@@ -59,7 +59,9 @@ async def test_only_a_new_obstacle_or_kind_is_no_update():
 
 
 @virtual
-@pytest.mark.parametrize(("devices", "marks"), [(8, [WIDE, WIDE]), (9, [WIDE, UPDATE])])
+@pytest.mark.parametrize(
+    ("devices", "marks"), [(8, [FULL_FANOUT, FULL_FANOUT]), (9, [FULL_FANOUT, UPDATE])]
+)
 async def test_only_a_large_fleet_sends_moves_along_the_tree(devices, marks):
     async with swarm("a") as fleet:
         node, headers = fleet.device("a").node, []

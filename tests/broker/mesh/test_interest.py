@@ -1,4 +1,4 @@
-"""Samples, mutes and narrow bundles."""
+"""Samples, mutes and limited fan-out."""
 
 import pytest
 from msgspec.structs import replace

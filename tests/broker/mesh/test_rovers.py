@@ -6,7 +6,13 @@ import pytest
 
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL
 from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
-from flockmq_broker.mesh.wire.narrow import NARROW, UPDATE, WIDE, mark_of, marked_stamp
+from flockmq_broker.mesh.wire.fanout import (
+    FULL_FANOUT,
+    LIMITED_FANOUT,
+    UPDATE,
+    mark_of,
+    marked_stamp,
+)
 from sim.faults.plants import planted
 from sim.network import Network
 from sim.randomness import stream
@@ -52,12 +58,12 @@ def test_announcing_links_survive_each_failure_that_the_whole_graph_does(seed):
 
 @pytest.mark.parametrize(
     ("marks", "bundles"),
-    [([UPDATE, WIDE, UPDATE], [WIDE]), ([UPDATE, UPDATE], [UPDATE]), ([UPDATE, NARROW], [UPDATE, NARROW])],
+    [([UPDATE, FULL_FANOUT, UPDATE], [FULL_FANOUT]), ([UPDATE, UPDATE], [UPDATE]), ([UPDATE, LIMITED_FANOUT], [UPDATE, LIMITED_FANOUT])],
 )  # fmt: skip
 def test_updates_share_a_bundle_with_flooded_events_but_not_with_deferrable_ones(marks, bundles):
     mesh = Network(["a"], []).devices["a"].running
     for mark in marks:
-        route = {"priority": 1, "floods": mark == WIDE, "is_update": mark == UPDATE}
+        route = {"priority": 1, "floods": mark == FULL_FANOUT, "is_update": mark == UPDATE}
         mesh.publish("o", b"", 0, qos=1, lifetime_ms=5_000, **route)
     mesh.finish_bundles(0)
     assert [mark_of(each.header) for each in mesh.events] == bundles
@@ -123,8 +129,8 @@ def test_every_obstacle_arrives_while_packets_and_frames_are_lost(graph):
 
 @pytest.mark.parametrize(
     ("counter", "mark", "marked"),
-    [(3, WIDE, 3), (3, UPDATE, UPDATE), (3, NARROW, NARROW), (UPDATE, NARROW, NARROW), (0x8001, NARROW, 0x8001),
-     (UPDATE, WIDE, 0x8000), (NARROW, WIDE, 0x8000), (NARROW, UPDATE, 0x8000)],
+    [(3, FULL_FANOUT, 3), (3, UPDATE, UPDATE), (3, LIMITED_FANOUT, LIMITED_FANOUT), (UPDATE, LIMITED_FANOUT, LIMITED_FANOUT), (0x8001, LIMITED_FANOUT, 0x8001),
+     (UPDATE, FULL_FANOUT, 0x8000), (LIMITED_FANOUT, FULL_FANOUT, 0x8000), (LIMITED_FANOUT, UPDATE, 0x8000)],
 )  # fmt: skip
 def test_marked_stamp_never_decreases_and_never_encodes_a_mode_by_chance(counter, mark, marked):
     assert marked_stamp(7 << 16 | counter, mark) == 7 << 16 | marked

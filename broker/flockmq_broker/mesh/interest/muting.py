@@ -13,8 +13,8 @@ from flockmq_broker.mesh.interest.arrivals import Arrivals
 from flockmq_broker.mesh.interest.peer_mutes import RENEW_MS, mute_key
 from flockmq_broker.mesh.limits import MS, MUTES_MAX, WORK_REQUEST
 from flockmq_broker.mesh.wire.control import Mutes
+from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -89,7 +89,7 @@ class Muting:
                     has_unknown = True
                 else:
                     record.last_seen_ns = now_ns
-        return has_unknown and is_narrow(header)
+        return has_unknown and has_limited_fanout(header)
 
     def on_datagram(self, origin: str, topic: str, now_ns: int, *, follows_loss: bool) -> None:
         """Note a subscribed value that came as a datagram."""
@@ -112,7 +112,7 @@ class Muting:
                 self._state.timers_changed = True
 
     def learn(self, origin: str, messages: list[Message], now_ns: int) -> None:
-        """Register the topics of a downsampled ("narrow") bundle as candidates for muting."""
+        """Register the topics of a downsampled bundle as candidates for muting."""
         for message in messages[: MUTES_MAX - len(self._topics)]:
             topic = _Topic(origin, message.topic, now_ns)
             self._topics.setdefault(mute_key(origin, topic.hash), topic)

@@ -24,7 +24,7 @@ from flockmq_broker.mesh.leaves.shared_frames import AwaitedLanes
 from flockmq_broker.mesh.limits import MS, WORK_REQUEST
 from flockmq_broker.mesh.ticks import next_tick_ns
 from flockmq_broker.mesh.wire.control import Attachment
-from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -117,7 +117,11 @@ class Attachments:
     def on_own_bundle(self, stored: EncodedBundle, now_ns: int) -> None:
         """Probe the uplinks when this device sends a latest value that a device behind them reads."""
         header = stored.header
-        if header.topics and is_narrow(header) and not self.uplinks[0].mutes.covers(header):
+        if (
+            header.topics
+            and has_limited_fanout(header)
+            and not self.uplinks[0].mutes.covers(header)
+        ):
             self.probe(now_ns)
 
     def on_new_bundle(self, stored: EncodedBundle) -> None:

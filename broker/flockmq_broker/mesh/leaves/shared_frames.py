@@ -18,7 +18,7 @@ from flockmq_broker.mesh.wire.bundle import (
     TELEMETRY_PRIORITY,
     URGENT_PRIORITY,
 )
-from flockmq_broker.mesh.wire.narrow import NARROW, is_narrow, mark_of
+from flockmq_broker.mesh.wire.fanout import LIMITED_FANOUT, has_limited_fanout, mark_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -55,9 +55,9 @@ def is_bookkeeping(stored: EncodedBundle) -> bool:
     header = stored.header
     priority = header.lane >> 1
     if priority == URGENT_PRIORITY:
-        return mark_of(header) == NARROW
+        return mark_of(header) == LIMITED_FANOUT
     if priority == TELEMETRY_PRIORITY:
-        return not is_narrow(header)
+        return not has_limited_fanout(header)
     if priority != NORMAL_PRIORITY or not header.lane & RELIABLE or not stored.messages:
         return False
     return all(

@@ -30,7 +30,7 @@ from flockmq_broker.mesh.peer.traffic_classes import (
     is_timely,
 )
 from flockmq_broker.mesh.wire.bundle import RELIABLE
-from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -296,7 +296,7 @@ class Outbox:
 
     def _supersedes(self, newer: EncodedBundle, older: EncodedBundle) -> bool:
         """Return whether a best-effort bundle has newer values for all topics of another one of its stream."""
-        if is_narrow(newer.header) and not is_narrow(older.header):
+        if has_limited_fanout(newer.header) and not has_limited_fanout(older.header):
             return False  # devices behind the neighbour may get only the older one
         return newer.position > older.position and set(older.header.topics) <= set(
             newer.header.topics

@@ -44,8 +44,8 @@ from flockmq_broker.mesh.wire.bundle import (
     lane_of,
 )
 from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC, counted_stamp, uncounted_stamp
+from flockmq_broker.mesh.wire.fanout import FULL_FANOUT, LIMITED_FANOUT, marked_stamp
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.mesh.wire.narrow import NARROW, WIDE, marked_stamp
 from flockmq_broker.mesh.wire.pieces import (
     PIECES_TOPIC,
     cut_piece,
@@ -107,8 +107,9 @@ class _OpenBundle:
         """The messages to deliver to local subscribers."""
         self.is_counted = True
         """Whether the bundle's messages are included in the counts of missing messages; see `wire/counting.py`."""
-        self.mark = WIDE
-        """The forwarding mode: WIDE, or NARROW or UPDATE for a bundle that takes fewer links (`wire/narrow.py`)."""
+        self.mark = FULL_FANOUT
+        """The forwarding mode: FULL_FANOUT, or LIMITED_FANOUT or UPDATE for a bundle that takes fewer links
+        (`wire/fanout.py`)."""
         self.may_sync_later = False
         self.turn = 0
         """The turn in which the bundle was published, if it waits behind a large message."""
@@ -204,7 +205,7 @@ class BundleBuilder:
         size: int,
         published_ns: int = 0,
         *,
-        mark: int = WIDE,
+        mark: int = FULL_FANOUT,
         may_sync_later: bool = False,
     ) -> None:
         """Add a message of about `size` bytes to its lane's open bundle. `published_ns` is when its lifetime began.
@@ -233,7 +234,7 @@ class BundleBuilder:
             or bundle.size + size > BUNDLE_BYTES_MAX
             or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
-            or (mark != bundle.mark and NARROW in (mark, bundle.mark))
+            or (mark != bundle.mark and LIMITED_FANOUT in (mark, bundle.mark))
             or is_counted is not bundle.is_counted
             or (
                 (bundle.opened_ns or published_ns)
@@ -249,7 +250,7 @@ class BundleBuilder:
             if not may_sync_later:
                 bundle.may_sync_later = False
             if mark != bundle.mark:
-                bundle.mark = WIDE
+                bundle.mark = FULL_FANOUT
         bundle.messages.append(message)
         bundle.size += size
         if lifetime_ms > bundle.lifetime_ms:  # noqa: PLR1730 - `max` costs each message 0.25 us more

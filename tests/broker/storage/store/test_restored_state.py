@@ -11,7 +11,7 @@ from flockmq_broker.mesh.events import Forgotten, MeshChanges, OwnBundle, Relaye
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX, STREAMS_MAX
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
 from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY, Header, encode_header, lane_of
-from flockmq_broker.mesh.wire.narrow import NARROW
+from flockmq_broker.mesh.wire.fanout import LIMITED_FANOUT
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
@@ -62,7 +62,7 @@ def test_clocks_of_devices_that_are_gone_are_dropped(tmp_path):
 def test_fetched_event_of_a_disk_whose_clock_was_ahead_ends_no_live_one(tmp_path):
     def event(position, at_ms):
         lane = lane_of(URGENT_PRIORITY, reliable=True)
-        header = Header("a", lane, *position, 1, at_ms << 16 | NARROW, 10_000, 4)
+        header = Header("a", lane, *position, 1, at_ms << 16 | LIMITED_FANOUT, 10_000, 4)
         return OwnBundle(lane, position, encode_header(header), b"body")
 
     expired, live, fetched = event((9, 2), 1), event((9, 3), 20_000), event((1, 2), 90_000)

@@ -42,7 +42,7 @@ from flockmq_broker.mesh.wire.bundle import (
     decode_header,
     lane_of,
 )
-from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.storage.store.tables.bulk_insert import insert_rows
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ def _without_expired(bundles: list[OwnBundle]) -> list[OwnBundle]:
     last_ms = {header.incarnation: wall_ms_of(header.clock) for header in headers}
     return [
         own._replace(body=b"")
-        if is_narrow(header)
+        if has_limited_fanout(header)
         and wall_ms_of(header.clock) + header.lifetime_ms < last_ms[header.incarnation]
         else own
         for own, header in zip(bundles, headers, strict=True)
