@@ -66,6 +66,6 @@ def _eviction_order(register: Register[Payload] | None) -> tuple[int, int]:
     if register is None:
         return 0, 0
     if isinstance(register.value, Obstacle) and register.value.state == "gone":
-        return 0, register.stamp[1]
+        return 0, register.version[1]
     is_on = isinstance(register.value, Alert) and register.value.state == "on"
-    return bool(register.payload) + is_on, register.stamp[1]
+    return bool(register.payload) + is_on, register.version[1]

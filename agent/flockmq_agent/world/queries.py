@@ -143,7 +143,7 @@ class WorldQueries:
     def deleted_clock(self, topic: str) -> int | None:
         """Return the hybrid clock of a retained value's deletion; None if it is present, unknown or evicted."""
         register = self.store.retained.get(topic)
-        return register.stamp[1] if register is not None and register.value is None else None
+        return register.version[1] if register is not None and register.value is None else None
 
     def newest(self, topic: str, now_ns: int) -> Iterator[tuple[str, bytes, int]]:
         """Yield topic, payload and QoS of the newest reading on a topic, or of a result within its lifetime.
@@ -163,7 +163,7 @@ class WorldQueries:
     def newest_clock(self, topic: str) -> int:
         """Return the hybrid clock of the newest reading or result on a topic; 0 if there is none."""
         register = self.store.best_effort.get(topic)
-        return 0 if register is None else register.stamp[1]
+        return 0 if register is None else register.version[1]
 
 
 def _add_to_digest(state: blake2b, topic: str, payload: bytes) -> None:

@@ -80,7 +80,7 @@ class Revocation:
             ):
                 key, published_ns = (ids["device"], ids["id"]), entry.weight[0] - event.ttl_ms * _MS
                 store.floor.set_obstacle(
-                    key, Seen(*key, event, entry.register.stamp[1]), published_ns
+                    key, Seen(*key, event, entry.register.version[1]), published_ns
                 )
         for topic, entry in store.retained.items():
             class_name, ids = classify(topic).name, parse(topic)

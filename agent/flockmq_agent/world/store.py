@@ -163,4 +163,4 @@ def view_key(ids: dict[str, str]) -> str | tuple[str, ...]:
 def expiry_clock(register: Register[Payload]) -> int:
     """Return when an obstacle's newest event expires by its observer's hybrid clock, on which all devices agree."""
     assert isinstance(register.value, Obstacle)
-    return register.stamp[1] + (register.value.ttl_ms << LOGICAL_BITS)
+    return register.version[1] + (register.value.ttl_ms << LOGICAL_BITS)

@@ -231,7 +231,7 @@ class ReadingView:
         self.newest.set(shown, reading)
         if reading is None:
             self._deleted_ns[key] = now_ns
-        if register is not None and register.stamp[2] == device:
+        if register is not None and register.version[2] == device:
             self._registers[device][name] = register
         else:
             self._registers[device].pop(name, None)
@@ -276,7 +276,7 @@ class ReadingView:
         return list(self._names.get(device, ()))
 
     def registers(self, device: str) -> Mapping[str, Register[Any]]:
-        """Return stamp and payload of the readings and deletions that a device has published itself, by name."""
+        """Return the registers of the readings and deletions that a device has published itself, by name."""
         return self._registers.get(device, {})
 
     def is_deleted(self, device: str, name: str) -> bool:

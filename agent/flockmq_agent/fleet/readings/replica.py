@@ -82,9 +82,9 @@ class ReadingsReplica:
         """Return the versions of a device's readings that are below `before`."""
         registers = self._world.readings.registers(device)
         return {
-            name: register.stamp[:2]
+            name: register.version[:2]
             for name, register in registers.items()
-            if register.stamp < before
+            if register.version < before
         }
 
     def is_full(self, device: str) -> bool:
@@ -107,7 +107,7 @@ class ReadingsReplica:
         """Return a copy of a reading that the world has."""
         register = self._world.readings.registers(device)[name]
         age_ms = (now_ns - self._world.readings.published_ns((device, name))) // _MS
-        return Reading(device, name, register.stamp[:2], register.payload, min(age_ms, AT_MS_MAX))
+        return Reading(device, name, register.version[:2], register.payload, min(age_ms, AT_MS_MAX))
 
     def merge(self, reading: Reading, at_ns: int) -> bool:
         """Merge a copy whose age was taken at `at_ns`, and return whether the world now has it or a newer one.
@@ -124,7 +124,7 @@ class ReadingsReplica:
         )
         self._world.apply(message, at_ns - reading.age_ms * _MS)
         register = self._world.readings.registers(device).get(name)
-        return register is not None and register.stamp[:2] >= reading.version
+        return register is not None and register.version[:2] >= reading.version
 
     def merge_own(self, reading: Reading, now_ns: int) -> None:
         """Merge a copy of one of this device's readings from an earlier start.

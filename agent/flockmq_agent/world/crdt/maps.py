@@ -76,7 +76,9 @@ class NewestMap(Generic[ValueT]):
             self._entries[key] = WeightedEntry(register, weight)
             heappush(self._by_weight, (weight, key))
             return True
-        newer = register.stamp > stored.register.stamp or register.is_newer_than(stored.register)
+        newer = register.version > stored.register.version or register.is_newer_than(
+            stored.register
+        )
         heavier = weight > stored.weight
         if newer or heavier:
             self._entries[key] = WeightedEntry(

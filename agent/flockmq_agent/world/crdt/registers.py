@@ -1,7 +1,7 @@
 """Last-writer-wins register: keeps the newest of several values.
 
 Values are ordered by (rank, clock, origin), exactly like the broker's retained map, so that both always agree. Every
-write should have its own stamp. If two have the same, as from a device cloned with its disk, the greater payload
+write should have its own version. If two have the same, as from a device cloned with its disk, the greater payload
 wins, so that devices still agree. Source: Shapiro et al. 2011, LWW-register; the clock is hybrid logical (Kulkarni et
 al. 2014).
 """
@@ -13,16 +13,16 @@ import msgspec
 ValueT = TypeVar("ValueT")
 
 
-Stamp = tuple[int, int, str]
-"""When a value was written: (rank, clock, origin); the greater is newer. The writer's application chooses the rank,
-the clock is hybrid logical, and the origin makes the stamp unique.
+RegisterVersion = tuple[int, int, str]
+"""The order of the writes to a register: (rank, clock, origin); the greater is newer. The writer's application chooses
+the rank, the clock is hybrid logical, and the origin makes the version unique.
 """
 
 
 class Register(msgspec.Struct, Generic[ValueT], frozen=True, gc=False):
-    """A value with its stamp and payload."""
+    """A value with its version and payload."""
 
-    stamp: Stamp
+    version: RegisterVersion
     payload: bytes
     """The payload as published; empty if this register is the tombstone of a deletion."""
     value: ValueT | None
@@ -30,9 +30,9 @@ class Register(msgspec.Struct, Generic[ValueT], frozen=True, gc=False):
 
     def is_newer_than(self, other: "Register[ValueT]") -> bool:
         """Return whether this register replaces `other`."""
-        if self.stamp == other.stamp:
+        if self.version == other.version:
             return self.payload > other.payload
-        return self.stamp > other.stamp
+        return self.version > other.version
 
     def join(self, other: "Register[ValueT]") -> "Register[ValueT]":
         """Return the newer of the two."""

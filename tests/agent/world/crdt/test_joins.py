@@ -19,10 +19,10 @@ NUMBERS = st.integers(0, 5)
 
 g_counters = st.dictionaries(REPLICAS, NUMBERS).map(GCounter)
 pn_counters = st.builds(PnCounter, g_counters, g_counters)
-stamps = st.tuples(st.integers(0, 2), st.integers(0, 3), st.sampled_from("ab"))
+versions = st.tuples(st.integers(0, 2), st.integers(0, 3), st.sampled_from("ab"))
 registers = st.builds(
-    lambda stamp, payload: Register(stamp, payload, payload or None),
-    stamps,
+    lambda version, payload: Register(version, payload, payload or None),
+    versions,
     st.sampled_from([b"", b"x", b"y"]),
 )
 
@@ -75,16 +75,16 @@ def test_register_keeps_the_newest_value(values, random):
     joined = shuffled[0]
     for value in shuffled[1:]:
         joined = joined.join(value)
-    assert joined == max(values, key=stamp_of)
+    assert joined == max(values, key=version_of)
 
 
-def stamp_of(register):
-    return (*register.stamp, register.payload)
+def version_of(register):
+    return (*register.version, register.payload)
 
 
 def test_registers_are_ordered_by_rank_then_clock_then_origin():
     ordered = [(0, 9, "z"), (1, 0, "a"), (1, 0, "b"), (1, 1, "a")]
-    values = [Register(stamp, b"x", 1) for stamp in ordered]
+    values = [Register(version, b"x", 1) for version in ordered]
     assert all(newer.is_newer_than(older) for older, newer in pairwise(values))
     assert not values[0].is_newer_than(values[0])
 
@@ -265,7 +265,7 @@ def test_bounded_map_does_not_depend_on_order_or_repetition(puts, entries_max, r
 @pytest.mark.slow
 @given(histories(), st.integers(1, 5), st.randoms(use_true_random=False))
 def test_values_agree_if_weights_grow(puts, entries_max, random):
-    puts = [(key, register, stamp_of(register)) for key, register, _ in puts]
+    puts = [(key, register, version_of(register)) for key, register, _ in puts]
     shuffled = random.sample(puts, len(puts)) + random.sample(puts, min(len(puts), 3))
     straight, other = _map_of(puts, entries_max), _map_of(shuffled, entries_max)
     assert _contents(straight) == _contents(other)
@@ -277,7 +277,7 @@ def test_values_agree_if_weights_grow(puts, entries_max, random):
 
 
 def test_full_map_keeps_the_heaviest_keys_in_every_order():
-    """The quick case of the two tests above. Of equal stamps, the greater payload wins."""
+    """The quick case of the two tests above. Of equal versions, the greater payload wins."""
     writes = [("x", 1, b"old"), ("x", 4, b"a"), ("x", 4, b"b"), ("y", 2, b"y"), ("z", 3, b"z")]
     puts = [(key, Register((0, at, ""), data, 1), (at, 0, "")) for key, at, data in writes]
     for order in permutations(puts):
