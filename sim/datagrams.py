@@ -37,30 +37,32 @@ class DatagramNetwork(Network):
         outgoing = self.devices[name].running.datagram_sender.outgoing
         super().turn(name)
         for datagram in outgoing:
-            self._transmit(name, datagram, is_wish=False)
+            self._transmit(name, datagram, is_interest=False)
         outgoing.clear()
 
     def _poll(self, _: None) -> None:
         for name, device in self.devices.items():
             if device.mesh is not None:
-                for wish in device.mesh.datagram_receiver.due_wishes(self.now_ns):
-                    self._transmit(name, wish, is_wish=True)
+                for interest in device.mesh.datagram_receiver.due_interests(self.now_ns):
+                    self._transmit(name, interest, is_interest=True)
         self.after(POLL_MS, self._poll, None)
 
-    def _transmit(self, source: str, datagram: Datagram, *, is_wish: bool) -> None:
+    def _transmit(self, source: str, datagram: Datagram, *, is_interest: bool) -> None:
         self.datagrams.append((source, datagram.data))
         random = self._air.random
         for _ in range(1 + (random.random() < self.air.duplicate)):
             if random.random() >= self.air.loss:
-                self.at(self.now_ns + self._air.delay_ns(), self._land, (source, datagram, is_wish))
+                self.at(
+                    self.now_ns + self._air.delay_ns(), self._land, (source, datagram, is_interest)
+                )
 
     def _land(self, what: tuple[str, Datagram, bool]) -> None:
-        source, (channel, data), is_wish = what
+        source, (channel, data), is_interest = what
         mesh = self.devices[channel.device].mesh
         if mesh is None:
             return
-        if not is_wish:
+        if not is_interest:
             mesh.datagram_receiver.receive(source, data, source, self.now_ns)
             self.turn(channel.device)
         elif answer := mesh.datagram_sender.receive(data, source, self.now_ns):
-            self._transmit(channel.device, answer, is_wish=False)
+            self._transmit(channel.device, answer, is_interest=False)

@@ -113,7 +113,7 @@ class LeafRun:
         for origin in ORIGINS:
             network.devices[origin].running.sample(origin, 2_000)
             for robot in [each for each in ROBOTS if each != origin]:
-                network.devices[robot].running.wishes.add(origin, origin, NEVER_NS)
+                network.devices[robot].running.interests.add(origin, origin, NEVER_NS)
                 if has_datagrams:
                     number, cipher = ROBOTS.index(robot), _NoCipher()
                     network.open_channel(

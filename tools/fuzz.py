@@ -50,7 +50,7 @@ def one_input(data: bytes) -> None:
     mesh.publish("t", b"x", NOW_NS, qos=1, retained=True)
     mesh.link_up("b", NOW_NS)
     mesh.receive("b", HELLO, NOW_NS)
-    mesh.wishes.add("j-1-1", "a/b", 1 << 62)
+    mesh.interests.add("j-1-1", "a/b", 1 << 62)
     sender, receiver = mesh.datagram_sender, mesh.datagram_receiver
     sender.add(make_channel("j-1-1", SECRET, is_origin=True), NOW_NS)
     receiver.add(make_channel("j-1-1", SECRET, is_origin=False))

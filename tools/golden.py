@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from flockmq_broker.bridge.hubs.session import FRAME, HubSession, announcement
-from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
+from flockmq_broker.mesh.datagrams.channel import Interest, encode_interest
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
@@ -322,13 +322,15 @@ def envelopes() -> dict[str, str]:
 
 
 def datagrams() -> dict[str, str]:
-    """Return the secret of a channel, a wish, its answer, and the record of `timed.json` as a datagram."""
+    """Return the secret of a channel, an interest, its answer, and the record of `timed.json` as a datagram."""
     secret = bytes(range(SECRET_BYTES))
     origin = make_channel("j-2-2", secret, is_origin=True)
     receiver = make_channel("j-1-1", secret, is_origin=False)
     return {
         "secret": secret.hex(),
-        "wish": receiver.seal(encode_wish(Wish(123_456_789, False, [text_hash("a/b")]))).data.hex(),
+        "wish": receiver.seal(
+            encode_interest(Interest(123_456_789, False, [text_hash("a/b")]))
+        ).data.hex(),
         "answer": origin.seal(b"").data.hex(),
         "value": origin.seal(bundles()["timed"][1][0]).data.hex(),
     }

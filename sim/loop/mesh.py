@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, classify
 from flockmq_broker.mesh.events import DeliveryEvent
+from flockmq_broker.mesh.interest.interests import Interests
 from flockmq_broker.mesh.interest.sampler import Sampler
-from flockmq_broker.mesh.interest.wishes import Wishes
 from flockmq_broker.mesh.limits import MS, TICK_MS
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import Lease, with_lease
@@ -121,7 +121,7 @@ class StandInNode:
         )
         self.deliver: Callable[[Sequence[Delivered]], None] = lambda _: None
         self.reads: Callable[[str], bool] = lambda _: True
-        self.wishes, self._sampler, self.muted_topics = Wishes(), Sampler(), 0
+        self.interests, self._sampler, self.muted_topics = Interests(), Sampler(), 0
         self._withheld: dict[str, list[tuple[float, StandInNode, Delivered]]] = {}
         """By topic: where the last message was not sent, and when it would have arrived."""
         self.retained: dict[str, Delivered] = {}

@@ -235,7 +235,7 @@ class MeshTimers:
         if state.log.has_skips_to_store or state.has_fetched_skips:
             state.store_skips()
         previews.run_housekeeping(state, now_ns)
-        state.wishes.expire(now_ns)
+        state.interests.expire(now_ns)
         self._muting.on_timer(now_ns)
         self._attachments.forget_unread()
         state.hole_search.expire(now_ns)

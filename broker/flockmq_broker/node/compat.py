@@ -29,6 +29,7 @@ class MovedMembers:
     migration: SessionMigration
 
     border = _moved("site_filter")
+    wishes = _moved("interests")
     rise_above = _moved("advance_incarnation")
     recall = _moved("read_back")
     is_passed_on = _moved("is_replicated")

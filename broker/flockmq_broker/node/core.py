@@ -81,7 +81,7 @@ class NodeCore:
         self._problems, self._gap_subscribers = problems, gap_subscribers
         self._extensions, self._neighbours = extensions, list(neighbours)
         self._tasks: list[asyncio.Task[None]] = []
-        self.wishes = mesh.wishes
+        self.interests = mesh.interests
         """This device's subscriptions to the latest-value topics of other devices."""
         self.read_back = mesh.read_back
         self.fleet_size = 1

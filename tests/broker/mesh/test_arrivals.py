@@ -1,4 +1,4 @@
-"""When the next value of a wished topic is overdue, and when datagrams alone suffice for it."""
+"""When the next value of a topic of interest is overdue, and when datagrams alone suffice for it."""
 
 from flockmq_broker.mesh.interest.arrivals import DISTRUST_MS, OVERDUE_MS, Arrivals
 from flockmq_broker.mesh.limits import MS

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
+from flockmq_broker.mesh.datagrams.channel import Interest, encode_interest
 from flockmq_broker.mesh.datagrams.receiver import SILENT_MS
-from flockmq_broker.mesh.datagrams.sender import CHANNELS_MAX, WISH_MS, DatagramSender
-from flockmq_broker.mesh.interest.wishes import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Wishes
+from flockmq_broker.mesh.datagrams.sender import CHANNELS_MAX, INTEREST_MS, DatagramSender
+from flockmq_broker.mesh.interest.interests import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Interests
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.security.signing.strength import TagStrength
@@ -25,7 +25,7 @@ from tests.broker.security.identity.fleet import FleetIdentities
 def row(seed=0, *, is_cut=False, topics=("t",), **options):
     network = DatagramNetwork("abc", [("a", "b"), ("b", "c")], seed, **options)
     for topic in topics:
-        mesh(network).wishes.add("a", topic, NEVER_NS)
+        mesh(network).interests.add("a", topic, NEVER_NS)
     network.open_channel(*ends(1))
     network.run(1_000)
     if is_cut:
@@ -48,8 +48,8 @@ def record_of(network, name, topic="t"):
     near, far = ends(99, "spy")
     sender = mesh(network, name).datagram_sender
     sender.add(near, network.now_ns)
-    wish = Wish(network.now_ns, False, mesh(network).wishes.topics("a"))
-    sender.receive(far.seal(encode_wish(wish)).data, None, network.now_ns)
+    interest = Interest(network.now_ns, False, mesh(network).interests.topics("a"))
+    sender.receive(far.seal(encode_interest(interest)).data, None, network.now_ns)
     mesh(network, name).publish(topic, b"genuine", network.now_ns, lifetime_ms=500)
     mesh(network, name).finish_bundles(network.now_ns)
     data = sender.outgoing[-1].data
@@ -95,7 +95,7 @@ def test_values_come_once_in_order_and_with_their_true_age_and_other_topics_lose
 
 def test_relay_that_gets_datagrams_still_forwards():
     network = row(topics=(), latency_ms=(30, 30))
-    mesh(network, "b").wishes.add("a", "t", NEVER_NS)
+    mesh(network, "b").interests.add("a", "t", NEVER_NS)
     network.open_channel(*ends(2, "b"))
     scan(network, 10)
     assert len(network.payloads("b")) == len(network.payloads("c")) == 10
@@ -130,10 +130,10 @@ def test_only_wanted_latest_values_are_delivered(options):
 @pytest.mark.parametrize("is_dead", [False, True])
 def test_origin_stops_when_the_subscription_ends(is_dead):
     network = row()
-    mesh(network).wishes.add("a", "t", network.now_ns)
+    mesh(network).interests.add("a", "t", network.now_ns)
     if is_dead:
         network.kill("c")
-    network.run(WISH_MS + 1)
+    network.run(INTEREST_MS + 1)
     network.datagrams.clear()
     send(network)
     assert network.datagrams == []
@@ -169,7 +169,7 @@ def test_tags_permissions_and_the_name_of_the_origin_are_checked(tmp_path):
         topics=("t", foreign),
         make_authenticator=lambda name: identities.seals(name, TagStrength.MAC),
     )
-    mesh(network).wishes.add("b", "t", NEVER_NS)
+    mesh(network).interests.add("b", "t", NEVER_NS)
     record = record_of(network, "a")
     for wrong in (
         record.replace(b"genuine", b"altered"),
@@ -186,12 +186,12 @@ def test_tags_permissions_and_the_name_of_the_origin_are_checked(tmp_path):
 def test_only_a_new_authentic_subscription_gets_an_answer_and_moves_the_address():
     sender, (near, far) = DatagramSender(), ends(1)
     sender.add(near, 0)
-    first, second = (far.seal(encode_wish(Wish(5, False, []))).data for _ in range(2))
+    first, second = (far.seal(encode_interest(Interest(5, False, []))).data for _ in range(2))
     assert len(sender.receive(first, "here", 0).data) < len(first)
     damaged = [
         second[:at] + bytes([second[at] ^ 1]) + second[at + 1 :] for at in range(len(second))
     ]
-    reflected = near.seal(encode_wish(Wish(5, False, []))).data
+    reflected = near.seal(encode_interest(Interest(5, False, []))).data
     for data in (first, reflected, *damaged, *(second[:at] for at in range(len(second)))):
         assert sender.receive(data, "elsewhere", 0) is None
     assert near.address == "here"
@@ -204,7 +204,9 @@ def test_new_keys_replace_the_old_ones_with_their_first_use():
 
     def works(number):
         return bool(
-            sender.receive(pairs[number][1].seal(encode_wish(Wish(5, False, []))).data, None, 0)
+            sender.receive(
+                pairs[number][1].seal(encode_interest(Interest(5, False, []))).data, None, 0
+            )
         )
 
     for near, _ in pairs:
@@ -221,26 +223,26 @@ def test_expiring_message_of_a_user_keeps_no_report_of_its_turn_off_datagrams():
 
 
 def test_channels_and_subscriptions_are_limited():
-    sender, wishes = DatagramSender(), Wishes()
+    sender, interests = DatagramSender(), Interests()
     for number in range(CHANNELS_MAX + 5):
         sender.add(ends(number, f"d{number}")[0], number)
     assert len(sender.receivers) == CHANNELS_MAX
-    assert sum(wishes.add(f"d{number}", "0", 1) for number in range(99)) == ORIGINS_MAX
-    assert sum(wishes.add("d0", str(number), 2) for number in range(99)) == TOPICS_MAX
-    wishes.expire(1)
-    assert wishes.origins() == ["d0"]
+    assert sum(interests.add(f"d{number}", "0", 1) for number in range(99)) == ORIGINS_MAX
+    assert sum(interests.add("d0", str(number), 2) for number in range(99)) == TOPICS_MAX
+    interests.expire(1)
+    assert interests.origins() == ["d0"]
 
 
 def test_stalest_subscription_is_evicted_for_a_new_one():
-    wishes, later_ns = Wishes(), 2 * STALE_MS * MS
+    interests, later_ns = Interests(), 2 * STALE_MS * MS
     for number in range(ORIGINS_MAX):
-        wishes.add(f"d{number}", "0", number)
+        interests.add(f"d{number}", "0", number)
     for number in range(1, TOPICS_MAX):
-        wishes.add("d0", str(number), later_ns)
-    before = set(wishes.origins())
-    assert wishes.add("new", "0", later_ns)
-    assert before ^ set(wishes.origins()) == {"d1", "new"}
-    assert [wishes.add("d0", topic, later_ns) for topic in "xy"] == [True, False]
+        interests.add("d0", str(number), later_ns)
+    before = set(interests.origins())
+    assert interests.add("new", "0", later_ns)
+    assert before ^ set(interests.origins()) == {"d1", "new"}
+    assert [interests.add("d0", topic, later_ns) for topic in "xy"] == [True, False]
 
 
 @pytest.mark.slow
@@ -271,16 +273,16 @@ def test_receiver_of_an_earlier_release_gets_a_long_value_whole():
     network, (near, far) = row(topics=()), ends(2)
     sender = mesh(network, "a").datagram_sender
     sender.add(near, network.now_ns)
-    wish = Wish(network.now_ns, False, [text_hash("t")])
-    sender.receive(far.seal(encode_wish(wish)).data, None, network.now_ns)
+    interest = Interest(network.now_ns, False, [text_hash("t")])
+    sender.receive(far.seal(encode_interest(interest)).data, None, network.now_ns)
     network.publish("a", "t", Random(0).randbytes(5_000), lifetime_ms=500)
     assert len(network.datagrams[-1][1]) > 5_000
 
 
 def once(**options):
-    """Return a row in which c has had time to mute a sampled topic that it wishes for."""
+    """Return a row in which c has had time to mute a sampled topic in which it has an interest."""
     network = row(topics=())
-    mesh(network).wishes.add("a", "t", NEVER_NS, **options)
+    mesh(network).interests.add("a", "t", NEVER_NS, **options)
     mesh(network, "a").sample("t", 2_000)
     scan(network, 40, lifetime_ms=2_500)
     return network

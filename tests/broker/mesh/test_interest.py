@@ -36,8 +36,8 @@ def scan(network, count, at="c"):
     return len(network.payloads(at)) - before
 
 
-def wish(network, name="c", until_ns=NEVER_NS):
-    mesh(network, name).wishes.add("a", "t", until_ns)
+def add_interest(network, name="c", until_ns=NEVER_NS):
+    mesh(network, name).interests.add("a", "t", until_ns)
     mesh(network, name).muting.needs_review = True
     network.turn(name)
     network.run(50)
@@ -46,7 +46,7 @@ def wish(network, name="c", until_ns=NEVER_NS):
 def test_subscription_fetches_every_message_through_a_relay_until_it_ends():
     network = muted()
     assert scan(network, 18) == 1
-    wish(network, until_ns=network.now_ns + 2_000 * MS)
+    add_interest(network, until_ns=network.now_ns + 2_000 * MS)
     assert scan(network, 18) == 18
     scan(network, 30)
     assert scan(network, 18, "b") == 1
@@ -55,7 +55,7 @@ def test_subscription_fetches_every_message_through_a_relay_until_it_ends():
 def test_last_value_reaches_everybody_once_and_with_its_true_age():
     ages = Ages("c")
     network = muted(watchers=[ages])
-    wish(network, "b")
+    add_interest(network, "b")
     scan(network, 5)
     network.run(1_000)
     last = network.payloads("a")[-1]
@@ -74,7 +74,7 @@ def test_users_message_on_a_muted_topic_reaches_everybody():
 @pytest.mark.slow
 def test_ring_that_breaks_serves_a_reader_from_its_muted_side_at_once():
     network = muted("abcdefgh", graphs.ring)
-    wish(network)
+    add_interest(network)
     network.partition([("a", "b")])
     network.run(100)
     assert scan(network, 10) == 10
@@ -103,7 +103,7 @@ def test_device_that_reads_a_topic_only_after_its_expiry_mutes_it(monkeypatch):
 
     parent = mesh(network, "b")
     parent._tree.graft("a", parent._state.peers["c"])
-    wish(network, "b")
+    add_interest(network, "b")
     scan(network, 30)
     assert mesh(network, "c").muting.is_unread("a", "t")
 
@@ -158,7 +158,7 @@ def test_value_counts_as_a_sample_only_while_its_topic_is_muted_and_still_publis
     assert muting.has_only_sample("t", now_ns)
     assert not muting.has_only_sample("other", now_ns)
     assert not muting.has_only_sample("t", now_ns + 2_500 * MS)
-    wish(network, "b")
+    add_interest(network, "b")
     assert muting.has_only_sample("t", network.now_ns), "the origin may not know of the wish yet"
     scan(network, 45, "b")
     assert not muting.has_only_sample("t", network.now_ns)
@@ -185,7 +185,7 @@ def test_topics_stay_muted_beyond_the_lifetime_of_one_mute_list():
 
 def test_last_value_is_not_repeated_in_a_new_incarnation():
     network = muted()
-    wish(network, "b")
+    add_interest(network, "b")
     scan(network, 5)
     mesh(network, "a").raise_incarnation_above(mesh(network, "a").incarnation)
     network.run(1_000)

@@ -75,7 +75,7 @@ def gap_ms(kind, jitter_ms, links="ar rb ad db", silent="{parent}b", before_sile
     if kind == "scan":
         radio.mesh("a").sample(kind, 1_500)
     if kind != "reading":
-        reader._state.wishes.add("a", kind, network.now_ns + 60_000 * MS)
+        reader._state.interests.add("a", kind, network.now_ns + 60_000 * MS)
 
     def send(seconds):
         for step in range(10 * seconds):

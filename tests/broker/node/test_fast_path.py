@@ -187,13 +187,13 @@ async def test_lost_datagram_ends_the_mute_before_the_tick(row):
     secret = bytes(range(SECRET_BYTES))
     row.a.datagrams.sender.add(make_channel("b", secret, is_origin=True), time.monotonic_ns())
     row.b.datagrams.receiver.add(make_channel("a", secret, is_origin=False))
-    row.b.wishes.add("a", REPORT, NEVER_NS)
+    row.b.interests.add("a", REPORT, NEVER_NS)
     row.a.sample(REPORT, 2_000)
     row.a.datagrams.send_with((air := []).append)
 
     async def scan(*, is_lost=False):
-        for wish in row.b.datagrams.receiver.due_wishes(time.monotonic_ns()):
-            row.a.datagrams.sender.receive(wish.data, None, time.monotonic_ns())
+        for interest in row.b.datagrams.receiver.due_interests(time.monotonic_ns()):
+            row.a.datagrams.sender.receive(interest.data, None, time.monotonic_ns())
         await relay(row)
         if not is_lost:
             row.b.datagrams.receive("a", air[-1].data, None)

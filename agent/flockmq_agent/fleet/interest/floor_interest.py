@@ -99,12 +99,13 @@ class FloorInterest:
         self.without_room = {
             origin
             for origin, topic, twice in needed
-            if origin != node.device and not node.wishes.add(origin, topic, until_ns, twice=twice)
+            if origin != node.device
+            and not node.interests.add(origin, topic, until_ns, twice=twice)
         }
         for topic, origin in islice(
             interest.nearby.items(), max(NEARBY_WISHES_MAX - len(needed), 0)
         ):
-            node.wishes.add(origin, topic, until_ns)
+            node.interests.add(origin, topic, until_ns)
 
     def on_report(self, topic: str, origin: str) -> None:
         """Sample a report of this device, and follow a sudden move of any observer without delay."""

@@ -1,6 +1,6 @@
 """The wire format of datagrams: `u32 channel, u64 number, ciphertext`. The first twelve bytes are the nonce.
 
-A receiver sends subscriptions ("wishes"), and an origin sends TIMED records, whole or in fragments. Each direction has
+A receiver sends interests, and an origin sends TIMED records, whole or in fragments. Each direction has
 its own key, and numbers that only rise, so nothing can be replayed or reflected. An overtaken datagram is dropped, too.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-from flockmq_broker.mesh.interest.wishes import TOPICS_MAX
+from flockmq_broker.mesh.interest.interests import TOPICS_MAX
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
 DATAGRAM_BYTES_MAX: Final = 8_192
@@ -21,9 +21,9 @@ drop IP fragments."""
 OVERHEAD_BYTES: Final = 28
 """The bytes that the nonce and the authentication tag add to each datagram."""
 _NONCE: Final = struct.Struct(">IQ")
-_WISH: Final = struct.Struct(">Q?")
+_INTEREST: Final = struct.Struct(">Q?")
 _TAKES_FRAGMENTS: Final = 0
-"""A reserved topic hash that encodes the flag `Wish.takes_fragments`, since release 0.6.0 accepts no additional
+"""A reserved topic hash that encodes the flag `Interest.takes_fragments`, since release 0.6.0 accepts no additional
 field."""
 
 Address: TypeAlias = Any
@@ -99,8 +99,8 @@ def channel_of(data: bytes) -> int:
     return int.from_bytes(data[:4], "big")
 
 
-class Wish(NamedTuple):
-    """A receiver's subscription ("wish"): all topics that it wants from one origin as datagrams."""
+class Interest(NamedTuple):
+    """A receiver's interest: all topics that it wants from one origin as datagrams."""
 
     sent_ns: int
     """The receiver's monotonic time."""
@@ -111,18 +111,24 @@ class Wish(NamedTuple):
     """Whether the receiver can reassemble PART records. The flag is not sent if all TOPICS_MAX topics are used."""
 
 
-def encode_wish(wish: Wish) -> bytes:
-    """Encode a datagram subscription ("wish")."""
-    topics = [*wish.topics, _TAKES_FRAGMENTS][:TOPICS_MAX] if wish.takes_fragments else wish.topics
-    return _WISH.pack(wish.sent_ns, wish.resets) + struct.pack(f">{len(topics)}Q", *topics)
+def encode_interest(interest: Interest) -> bytes:
+    """Encode an interest."""
+    topics = (
+        [*interest.topics, _TAKES_FRAGMENTS][:TOPICS_MAX]
+        if interest.takes_fragments
+        else interest.topics
+    )
+    return _INTEREST.pack(interest.sent_ns, interest.resets) + struct.pack(
+        f">{len(topics)}Q", *topics
+    )
 
 
-def decode_wish(plain: bytes) -> Wish:
-    """Decode a datagram subscription ("wish"), or raise `InvalidFrameError`."""
-    count, rest = divmod(len(plain) - _WISH.size, 8)
+def decode_interest(plain: bytes) -> Interest:
+    """Decode an interest, or raise `InvalidFrameError`."""
+    count, rest = divmod(len(plain) - _INTEREST.size, 8)
     if rest or not 0 <= count <= TOPICS_MAX or plain[0] >> 7:
         raise InvalidFrameError("datagram request with an invalid size or stamp")
-    sent_ns, resets = _WISH.unpack_from(plain)
-    hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _WISH.size))
+    sent_ns, resets = _INTEREST.unpack_from(plain)
+    hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _INTEREST.size))
     topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_FRAGMENTS]
-    return Wish(sent_ns, resets, topics, len(topics) < count)
+    return Interest(sent_ns, resets, topics, len(topics) < count)

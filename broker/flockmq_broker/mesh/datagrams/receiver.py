@@ -1,14 +1,14 @@
-"""The receiving end of datagram channels: renews this device's subscriptions ("wishes"), and delivers what arrives.
+"""The receiving end of datagram channels: renews this device's interests, and delivers what arrives.
 
-A wish also keeps firewalls open, tells the origin this device's address, and carries the time of sending, by which the
-origin dates its bundles. Channels do not depend on links, so the first report after an outage needs no handshake.
+An interest also keeps firewalls open, tells the origin this device's address, and carries the time of sending, by which
+the origin dates its bundles. Channels do not depend on links, so the first report after an outage needs no handshake.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
+from flockmq_broker.mesh.datagrams.channel import Interest, encode_interest
 from flockmq_broker.mesh.interest.arrivals import OVERDUE_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.spread.log import EncodedBundle
@@ -19,19 +19,19 @@ from flockmq_broker.mesh.wire.packing import unpack
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
-    from flockmq_broker.mesh.interest.wishes import Wishes
+    from flockmq_broker.mesh.interest.interests import Interests
     from flockmq_broker.mesh.spread.delivery import BundleDelivery
 
 POLL_MS: Final = 100
-"""How often `due_wishes` is polled, and so how soon an unanswered subscription is repeated: the period of one scan."""
+"""How often `due_interests` is polled, and so how soon an unanswered interest is repeated: the period of one scan."""
 REPEAT_MS: Final = 500
-"""How often an answered subscription is repeated. An origin learns a new address of this device within this time."""
+"""How often an answered interest is repeated. An origin learns a new address of this device within this time."""
 FLOWING_REPEAT_MS: Final = 1_500
-"""How often a subscription is renewed while values arrive. It lasts for 5 s, so two in a row may be lost."""
+"""How often an interest is renewed while values arrive. It lasts for 5 s, so two in a row may be lost."""
 SILENT_MS: Final = 2_000
 """The time without a datagram after which a channel counts as down. It equals the time-out of a link."""
 HURRIED_MS: Final = 60_000
-"""For how long into an outage subscriptions are resent at every poll: the estimated time to cross a dead spot."""
+"""For how long into an outage interests are resent at every poll: the estimated time to cross a dead spot."""
 
 
 class _Origin:
@@ -39,25 +39,25 @@ class _Origin:
 
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
-        self.last_seen_ns = self.wished_ns = self.value_ns = -HURRIED_MS * MS
+        self.last_seen_ns = self.renewed_ns = self.value_ns = -HURRIED_MS * MS
         self.topics: list[int] = []
-        """The topics of the last subscription that was sent."""
+        """The topics of the last interest that was sent."""
         self.must_reset = False
         self.fragments = FragmentAssembler()
 
-    def is_wish_due(self, now_ns: int) -> bool:
-        """Return whether it is time to repeat an unchanged subscription."""
+    def is_renewal_due(self, now_ns: int) -> bool:
+        """Return whether it is time to repeat an unchanged interest."""
         if now_ns - self.value_ns < OVERDUE_MS * MS:
-            return now_ns - self.wished_ns >= FLOWING_REPEAT_MS * MS
-        is_unanswered = now_ns - HURRIED_MS * MS < self.last_seen_ns < self.wished_ns
-        return is_unanswered or now_ns - self.wished_ns >= REPEAT_MS * MS
+            return now_ns - self.renewed_ns >= FLOWING_REPEAT_MS * MS
+        is_unanswered = now_ns - HURRIED_MS * MS < self.last_seen_ns < self.renewed_ns
+        return is_unanswered or now_ns - self.renewed_ns >= REPEAT_MS * MS
 
 
 class DatagramReceiver:
     """Subscribes to other devices' latest values over datagram channels, and delivers the values that arrive."""
 
-    def __init__(self, wishes: Wishes, delivery: BundleDelivery) -> None:
-        self._wishes, self._delivery = wishes, delivery
+    def __init__(self, interests: Interests, delivery: BundleDelivery) -> None:
+        self._interests, self._delivery = interests, delivery
         self._origins: dict[str, _Origin] = {}
         self.refused = 0
 
@@ -74,15 +74,15 @@ class DatagramReceiver:
         origin = self._origins.get(device)
         return origin is not None and now_ns - origin.last_seen_ns < SILENT_MS * MS
 
-    def due_wishes(self, now_ns: int) -> list[Datagram]:
-        """Return the subscription datagrams ("wishes") to send now."""
+    def due_interests(self, now_ns: int) -> list[Datagram]:
+        """Return the interest datagrams to send now."""
         due = []
         for device, origin in self._origins.items():
-            topics = self._wishes.topics(device)
-            if origin.must_reset or topics != origin.topics or origin.is_wish_due(now_ns):
-                wish = Wish(now_ns, origin.must_reset, topics, takes_fragments=True)
-                origin.wished_ns, origin.must_reset, origin.topics = now_ns, False, topics
-                due.append(origin.channel.seal(encode_wish(wish)))
+            topics = self._interests.topics(device)
+            if origin.must_reset or topics != origin.topics or origin.is_renewal_due(now_ns):
+                interest = Interest(now_ns, origin.must_reset, topics, takes_fragments=True)
+                origin.renewed_ns, origin.must_reset, origin.topics = now_ns, False, topics
+                due.append(origin.channel.seal(encode_interest(interest)))
         return due
 
     def receive(self, device: str, data: bytes, address: Address, now_ns: int) -> None:
@@ -120,5 +120,5 @@ class DatagramReceiver:
             return
         stored = EncodedBundle(header, head, body, sent_ns + remaining_ms * MS, 1)
         follows_loss, origin.channel.has_missed = origin.channel.has_missed, False
-        topics = self._wishes.topics(header.origin)
+        topics = self._interests.topics(header.origin)
         self._delivery.deliver_early(stored, topics, now_ns, follows_loss=follows_loss)

@@ -1,4 +1,4 @@
-"""The sending end of datagram channels: answers subscriptions ("wishes"), and sends own bundles to the subscribers.
+"""The sending end of datagram channels: answers interests, and sends own bundles to the subscribers.
 
 Nothing is queued or repeated. A receiver that misses bundles asks its links for them (`interest/arrivals.py`).
 """
@@ -12,7 +12,7 @@ from flockmq_broker.mesh.datagrams.channel import (
     OVERHEAD_BYTES,
     UNFRAGMENTED_BYTES_MAX,
     channel_of,
-    decode_wish,
+    decode_interest,
 )
 from flockmq_broker.mesh.interest.arrivals import OVERDUE_MS
 from flockmq_broker.mesh.limits import MS
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 CHANNELS_MAX: Final = 256
 """The maximum number of channels: one for each device of a large site. The least recently renewed one is evicted."""
-WISH_MS: Final = 5_000
-"""How long a subscription lasts without renewal. It outlasts a slow Wi-Fi roam, but must end, because the kernel queues
+INTEREST_MS: Final = 5_000
+"""How long an interest lasts without renewal. It outlasts a slow Wi-Fi roam, but must end, because the kernel queues
 what is sent to a host that has gone."""
 NS_PER_BYTE: Final = 10_000
 """The rate limit of a channel, as time per byte: 100 kB/s, or fifteen times an observer's reports. It is needed because
@@ -38,13 +38,13 @@ BURST_MS: Final = 200
 
 
 class _Receiver:
-    """A device that has the keys of a channel, and its last subscription."""
+    """A device that has the keys of a channel, and its last interest."""
 
     def __init__(self, channel: Channel, now_ns: int) -> None:
         self.channel = channel
         self.clock: PeerClock | None = None
         self.topics: set[int] = set()
-        self.wished_ns = self.busy_until_ns = now_ns
+        self.renewed_ns = self.busy_until_ns = now_ns
         self.value_ns = -OVERDUE_MS * MS
         self.takes_fragments = False
         self._fragment_number = 0
@@ -80,7 +80,7 @@ class DatagramSender:
             if other.channel.device == channel.device and other.clock is None:
                 del receivers[number]
         if len(receivers) >= CHANNELS_MAX:
-            del receivers[min(receivers, key=lambda number: receivers[number].wished_ns)]
+            del receivers[min(receivers, key=lambda number: receivers[number].renewed_ns)]
         receivers[channel.number] = _Receiver(channel, now_ns)
 
     def remove(self, channel: Channel) -> None:
@@ -88,14 +88,14 @@ class DatagramSender:
         self.receivers.pop(channel.number, None)
 
     def receive(self, data: bytes, address: Address, now_ns: int) -> Datagram | None:
-        """Process a subscription datagram. Return its acknowledgement; None if it is invalid or values are flowing."""
+        """Process an interest datagram. Return its acknowledgement; None if it is invalid or values are flowing."""
         receiver = self.receivers.get(channel_of(data))
         if receiver is None:
             self.refused += 1
             return None
         channel = receiver.channel
         try:
-            wish = decode_wish(channel.open(data, address))
+            interest = decode_interest(channel.open(data, address))
         except frame.InvalidFrameError:
             self.refused += 1
             return None
@@ -103,11 +103,11 @@ class DatagramSender:
             for other in list(self.receivers.values()):
                 if other.channel.device == channel.device and other is not receiver:
                     self.remove(other.channel)
-        if receiver.clock is None or wish.resets:
-            receiver.clock = PeerClock(wish.sent_ns, now_ns)
-        receiver.clock.hear(wish.sent_ns, now_ns)
-        receiver.topics, receiver.wished_ns = set(wish.topics), now_ns
-        receiver.takes_fragments = wish.takes_fragments
+        if receiver.clock is None or interest.resets:
+            receiver.clock = PeerClock(interest.sent_ns, now_ns)
+        receiver.clock.hear(interest.sent_ns, now_ns)
+        receiver.topics, receiver.renewed_ns = set(interest.topics), now_ns
+        receiver.takes_fragments = interest.takes_fragments
         return None if now_ns - receiver.value_ns < OVERDUE_MS * MS else channel.seal(b"")
 
     def offer(self, stored: EncodedBundle, now_ns: int) -> None:
@@ -116,7 +116,7 @@ class DatagramSender:
         if not (topics and 0 < remaining_ms < frame.NO_EXPIRY):
             return
         for receiver in self.receivers.values():
-            has_ended = now_ns - receiver.wished_ns > WISH_MS * MS
+            has_ended = now_ns - receiver.renewed_ns > INTEREST_MS * MS
             if has_ended or receiver.clock is None or receiver.topics.isdisjoint(topics):
                 continue
             sent_ns = receiver.clock.at_least_ns(stored.counted_from_ns(remaining_ms))

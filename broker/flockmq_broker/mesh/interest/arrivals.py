@@ -15,7 +15,7 @@ DISTRUST_MS: Final = 5_000
 
 
 class Arrivals:
-    """Tracks when each subscribed topic's next value is due, by `mute_key`. `Wishes` limits the number of topics."""
+    """Tracks when each subscribed topic's next value is due, by `mute_key`. `Interests` limits the number of topics."""
 
     def __init__(self) -> None:
         self._datagram_due_ns: dict[int, int] = {}

@@ -50,7 +50,7 @@ class Muting:
     def __init__(self, state: MeshState, tree: BroadcastTrees) -> None:
         self._state, self._tree = state, tree
         self.readers: list[Callable[[str], bool]] = []
-        """Predicates that say whether this device needs every message of a topic. Topics in `Wishes` need none."""
+        """Predicates that say whether this device needs every message of a topic. Topics in `Interests` need none."""
         self.needs_review = False
         """Whether a muted topic may be needed again after a new reader, subscription or link, or a lost datagram."""
         self.muted: set[int] = set()
@@ -94,7 +94,7 @@ class Muting:
     def on_datagram(self, origin: str, topic: str, now_ns: int, *, follows_loss: bool) -> None:
         """Note a subscribed value that came as a datagram."""
         topic_hash = text_hash(topic)
-        if self._state.wishes.wants_twice(origin, topic_hash):
+        if self._state.interests.wants_twice(origin, topic_hash):
             return
         key = mute_key(origin, topic_hash)
         if self.arrivals.on_datagram(key, now_ns):
@@ -106,7 +106,7 @@ class Muting:
     def expect_next(self, header: Header, now_ns: int) -> None:
         """Note a best-effort bundle from a link, so that a leaf notices if the next subscribed value is overdue."""
         for topic_hash in header.topics:
-            if self._state.wishes.has(header.origin, topic_hash) and self.arrivals.on_link_copy(
+            if self._state.interests.has(header.origin, topic_hash) and self.arrivals.on_link_copy(
                 mute_key(header.origin, topic_hash), now_ns
             ):
                 self._state.timers_changed = True
@@ -172,7 +172,7 @@ class Muting:
 
     def _is_needed(self, key: int, now_ns: int) -> bool:
         topic = self._topics[key]
-        if self._state.wishes.has(topic.origin, topic.hash):
+        if self._state.interests.has(topic.origin, topic.hash):
             return not self.arrivals.needs_no_link(key) or self._is_relayed(key)
         for reads in self.readers:
             if reads(topic.name):

@@ -1,4 +1,4 @@
-"""Keeps a datagram channel to each origin that this device has wishes for, and drives the mesh's receiver.
+"""Keeps a datagram channel to each origin in which this device has an interest, and drives the mesh's receiver.
 
 It asks the origin through the mesh where it is, and fetches keys there. It does so again while the channel is silent,
 since the origin may have restarted. The old keys stay in use until then. On failure: the links carry the same values,
@@ -136,16 +136,16 @@ class DatagramClient:
     def states(self) -> dict[str, str]:
         """Return, for each wanted origin, why no datagrams come from it; empty if they do."""
         if self._is_padded:
-            return dict.fromkeys(self._node.wishes.origins(), "this device's links are padded")
+            return dict.fromkeys(self._node.interests.origins(), "this device's links are padded")
         return {name: "" if feed.works() else feed.why_not for name, feed in self._feeds.items()}
 
     async def run(self) -> None:
-        """Follow the node's wishes until cancelled."""
+        """Follow the node's interests until cancelled."""
         try:
             while not self._is_padded:
-                await self._follow(self._node.wishes.origins())
-                for wish in self._node.datagrams.receiver.due_wishes(time.monotonic_ns()):
-                    self._feeds[wish.channel.device].send(wish)
+                await self._follow(self._node.interests.origins())
+                for interest in self._node.datagrams.receiver.due_interests(time.monotonic_ns()):
+                    self._feeds[interest.channel.device].send(interest)
                 await asyncio.sleep(POLL_MS / 1000 if self._feeds else CHECK_S)
         finally:
             await self._follow([])

@@ -331,11 +331,11 @@ def test_wishes_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_hal
     async def script(hall):
         hall.fleet.cut("robot")
         await hall.scan(100)
-        assert hall.robot.node.wishes.origins() == ["near"]
+        assert hall.robot.node.interests.origins() == ["near"]
         await hall.fleet.heal()
         assert (await hall.scan(18))[FAR] <= 2
         await asyncio.sleep(15)
-        assert not hall.robot.node.wishes.origins()
+        assert not hall.robot.node.interests.origins()
 
     monkeypatch.setattr("flockmq_agent.fleet.interest.wanted.SILENT_NS", 3 * 10**9)
     in_hall(script)

@@ -1,4 +1,4 @@
-"""This device's subscriptions ("wishes") to each origin's latest-value topics. They expire unless renewed."""
+"""This device's interests: the latest-value topics that it wants from each origin. They expire unless renewed."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ warehouse has about 15 around it."""
 TOPICS_MAX: Final = 64
 """The maximum number of subscribed topics per origin. Their hashes take 512 bytes of a datagram."""
 STALE_MS: Final = 3_000
-"""In a full table, a new subscription evicts one that expires at least this much earlier. That is three renewal
-intervals, so a subscription that is still being renewed is never evicted."""
+"""In a full table, a new interest evicts one that expires at least this much earlier. That is three renewal
+intervals, so an interest that is still being renewed is never evicted."""
 
 
-class Wishes:
-    """The expiry time of each subscription, by origin and topic hash."""
+class Interests:
+    """The expiry time of each interest, by origin and topic hash."""
 
     def __init__(self) -> None:
         self._until_ns: dict[str, dict[int, int]] = {}
         self._twice: set[tuple[str, int]] = set()
 
     def add(self, origin: str, topic: str, until_ns: int, *, twice: bool = False) -> bool:
-        """Add or renew a subscription. Return False if the table is full and has no stale entry to evict.
+        """Add or renew an interest. Return False if the table is full and has no stale entry to evict.
 
         With `twice`, the values always take the links too, since the reader cannot wait until a loss is noticed.
         """
         origins = self._until_ns
         if origin not in origins and len(origins) >= ORIGINS_MAX:
             ends_ns, stalest = min(
-                [(max(wishes.values()), name) for name, wishes in origins.items()]
+                [(max(interests.values()), name) for name, interests in origins.items()]
             )
             if until_ns - ends_ns < STALE_MS * MS:
                 return False
@@ -53,13 +53,13 @@ class Wishes:
         return True
 
     def expire(self, now_ns: int) -> None:
-        """Remove the subscriptions that have expired."""
+        """Remove the interests that have expired."""
         for origin, topics in list(self._until_ns.items()):
             for key in [key for key, until_ns in topics.items() if until_ns <= now_ns]:
                 del topics[key]
             if not topics:
                 del self._until_ns[origin]
-        self._twice = {wish for wish in self._twice if self.has(wish[0], wish[1])}
+        self._twice = {interest for interest in self._twice if self.has(interest[0], interest[1])}
 
     def has(self, origin: str, topic_hash: int) -> bool:
         """Return whether this device subscribes to an origin's topic."""
