@@ -44,7 +44,7 @@ class Meaning(NamedTuple):
     """What a pose says about its time."""
 
     age_ms: float
-    stamp: object
+    timestamp: object
 
 
 def read_frame(fields: Mapping[str, Any], of: _Subject = "pose") -> str:
@@ -84,13 +84,13 @@ def read_age_ms(fields: Mapping[str, Any], keys: Mapping[str, float] = AGE_KEYS)
     return oldest_ms
 
 
-def read_stamp(fields: Mapping[str, Any]) -> object:
+def read_timestamp(fields: Mapping[str, Any]) -> object:
     """Return the time stamp, or None. It is on the sender's clock, so it tells only whether a message is repeated."""
-    stamp = fields.get("timestamp")
+    timestamp = fields.get("timestamp")
     is_set = (
-        any(stamp.values()) if isinstance(stamp, dict) else stamp
+        any(timestamp.values()) if isinstance(timestamp, dict) else timestamp
     )  # ROS leaves an unset one at zero
-    return stamp if is_set else None
+    return timestamp if is_set else None
 
 
 def check_localised(fields: Mapping[str, Any]) -> None:

@@ -112,7 +112,7 @@ def items_of(fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
                 yield name[:KEY_CHARACTERS_MAX], content
 
 
-def former_stamps(fields: Mapping[str, Any]) -> dict[str, object]:
+def former_timestamps(fields: Mapping[str, Any]) -> dict[str, object]:
     """Return the time stamps that are set, by key."""
     return {
         key: value

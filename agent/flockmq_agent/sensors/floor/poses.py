@@ -18,11 +18,15 @@ from flockmq_agent.contract.position_keys import (
     check_localised,
     read_age_ms,
     read_frame,
-    read_stamp,
+    read_timestamp,
 )
 from flockmq_agent.contract.text.non_finite import is_non_finite, non_finite_fields
 from flockmq_agent.core.config.tables.floor import position_problem, wrapped
-from flockmq_agent.sensors.floor.earlier_keys import ambiguous_in_pose, former_stamps, says_invalid
+from flockmq_agent.sensors.floor.earlier_keys import (
+    ambiguous_in_pose,
+    former_timestamps,
+    says_invalid,
+)
 from flockmq_agent.sensors.floor.headings import HeadingCheck
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.hall import NO_HALL, Hall
@@ -58,7 +62,7 @@ class PoseReader:
             PlacementError: A field is missing, is no number or is evidently in another unit, or the frame is another.
         """
         check_localised(fields)
-        named, meaning = read_frame(fields), Meaning(read_age_ms(fields), read_stamp(fields))
+        named, meaning = read_frame(fields), Meaning(read_age_ms(fields), read_timestamp(fields))
         if not _is_in(frame, named):
             raise PlacementError(
                 f'the pose is in the frame {named!r:.40}; give it in "{frame}", or set frame in [floor]'
@@ -137,7 +141,7 @@ class PoseHistory:
             with suppress(PlacementError):
                 self._was_known &= _is_in(self._config.frame, read_frame(fields))
             return
-        if self._repetitions.is_repeated(pose, meaning.stamp, at_ns):
+        if self._repetitions.is_repeated(pose, meaning.timestamp, at_ns):
             return
         at_ns -= int((meaning.age_ms + more_ms) * 1e6)
         before, self._was_known = self.own if self._was_known else None, True
@@ -160,13 +164,13 @@ class PoseHistory:
         Raises:
             PlacementError: A key calls the pose invalid, or is read and is a flaw.
         """
-        choices, stamps = (
+        choices, timestamps = (
             self._config.ambiguous_keys,
-            {} if meaning.stamp else former_stamps(fields),
+            {} if meaning.timestamp else former_timestamps(fields),
         )
         keys = [
             *ambiguous_in_pose(fields, self._config.frame, meaning.age_ms),
-            *self._repetitions.ambiguous(pose, stamps, at_ns),
+            *self._repetitions.ambiguous(pose, timestamps, at_ns),
         ]
         self.ambiguous = [key for key in keys if key.key not in choices]
         read = [key for key in keys if choices.get(key.key) == "read"]

@@ -22,7 +22,7 @@ from flockmq_agent.contract.position_keys import (
     PlacementError,
     read_age_ms,
     read_frame,
-    read_stamp,
+    read_timestamp,
 )
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation, Sighting
 from flockmq_agent.sensors.floor.earlier_keys import (
@@ -30,7 +30,7 @@ from flockmq_agent.sensors.floor.earlier_keys import (
     ambiguous_in_pose,
     ambiguous_in_sighting,
     former_frame,
-    former_stamps,
+    former_timestamps,
     with_documented_keys,
 )
 from flockmq_agent.sensors.floor.placement import check_polygon
@@ -183,11 +183,11 @@ def scan_of(
     sightings = [sighting for _, sighting in read]
     places = [(sighting.kind, sighting.x_m, sighting.y_m) for sighting in sightings]
     if repetitions and repetitions.is_repeated(
-        (len(entries), places), read_stamp(scan), arrived_ns
+        (len(entries), places), read_timestamp(scan), arrived_ns
     ):
         raise RepeatedScanError
     if repetitions:
-        of_scan += repetitions.ambiguous(places, former_stamps(scan), arrived_ns)
+        of_scan += repetitions.ambiguous(places, former_timestamps(scan), arrived_ns)
     covers = faults.optional(_covers, scan.get("covers"), frame, pose, config.extent_m)
     ambiguous = tuple(_ambiguous(of_scan, read, frame, age_ms))
     floor = faults.added_to(FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=ambiguous))

@@ -20,11 +20,11 @@ from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.contract.position_keys import (
     SIGHTING_AGE_KEYS,
     PlacementError,
-    read_stamp,
     read_text,
+    read_timestamp,
 )
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
-from flockmq_agent.sensors.floor.earlier_keys import former_stamps
+from flockmq_agent.sensors.floor.earlier_keys import former_timestamps
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.mqtt.positions.results import ResultReader
 
 SILENT: Final = "the source has sent nothing new within hold_s"
-STAMPS_MAX: Final = 4 * TRACKS_MAX
+TIMESTAMPS_MAX: Final = 4 * TRACKS_MAX
 """The ids whose last time stamp is remembered, so that repeating an ended one does not bring it back. An estimate."""
 VALUES_MAX: Final = 256
 """Maximum topics that are held. A radar with all its sensors has about forty."""
@@ -182,14 +182,14 @@ class HeldById(HoldingMapper):
             self._unplace(name, scan.floor.unplaced, at_ns)
             return False
         repetitions = self._repetitions[name] = self._repetitions.pop(name, Repetitions())
-        if len(self._repetitions) > STAMPS_MAX:
+        if len(self._repetitions) > TIMESTAMPS_MAX:
             del self._repetitions[next(iter(self._repetitions))]
-        if repetitions.is_repeated(scan.sightings, read_stamp(entry), at_ns):
+        if repetitions.is_repeated(scan.sightings, read_timestamp(entry), at_ns):
             return False
         self._unplaced.pop(name, None)
         self._changed_ns = measured_ns = scan.captured_ns - age_ns
         if scan.sightings:
-            repeated = repetitions.ambiguous(scan.sightings, former_stamps(entry), at_ns)
+            repeated = repetitions.ambiguous(scan.sightings, former_timestamps(entry), at_ns)
             ambiguous = *(scan.floor.ambiguous if scan.floor else ()), *repeated
             self._entries[name] = _Entry(scan.sightings[0], measured_ns, at_ns, ambiguous)
         else:

@@ -11,7 +11,7 @@ from flockmq_agent.optional_table import load_hook
 from flockmq_agent.sensors.floor.earlier_keys import (
     ambiguous_in_pose,
     former_frame,
-    former_stamps,
+    former_timestamps,
     items_of,
 )
 from flockmq_agent.sensors.floor.placement import mounted
@@ -68,12 +68,12 @@ class ResultReader:
         fields: dict[str, Any] = dict(zip(("x_m", "y_m", "heading_rad"), pose, strict=True))
         if meaning.age_ms:
             fields["age_ms"] = meaning.age_ms
-        if meaning.stamp is not None:
-            fields["timestamp"] = meaning.stamp
+        if meaning.timestamp is not None:
+            fields["timestamp"] = meaning.timestamp
         # The reader of the pose decides on the ambiguous keys.
         keys = {ambiguity.key for ambiguity in ambiguous_in_pose(result, frame, meaning.age_ms)}
         ambiguous = {key: value for key, value in items_of(result) if key in keys}
-        return ambiguous | former_stamps(result) | fields
+        return ambiguous | former_timestamps(result) | fields
 
     def other_frame(self, result: object) -> str:
         """Return the frame that a pose names if it is not on this floor; otherwise nothing."""
