@@ -33,7 +33,7 @@ from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.optional_table import load_hook
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
-from flockmq_broker.api.errors import CallFailed, NotBelieved
+from flockmq_broker.api.errors import CallFailed, PublishForbidden
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
 from flockmq_broker.api.node import COMMANDS_PREFIX, Neighbour, RpcEndpoint, ask_ports
 from flockmq_broker.api.runtime import payload_bytes, time_limit
@@ -149,7 +149,9 @@ class FleetClient:
         """See `Node.publish`. No device copies another node's reading to its derived id, so this one does."""
         await self.node.publish(topic, payload, qos=qos, retain=retain)
         if typed := typed_reading(topic):
-            with suppress(NotBelieved):  # the message itself is plain MQTT, which needs no right
+            with suppress(
+                PublishForbidden
+            ):  # the message itself is plain MQTT, which needs no right
                 await self.node.publish(
                     typed.topic, with_name(payload_bytes(payload), typed.name), qos=qos
                 )

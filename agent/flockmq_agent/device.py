@@ -458,7 +458,7 @@ class Device(Startable):
         """Publish a signed manifest, which makes its model version the fleet's current version.
 
         Raises:
-            NotBelieved: The manifest has no valid signature of an operator.
+            PublishForbidden: The manifest has no valid signature of an operator.
         """
         site, model = self._config.site, self._config.model
         topic = "" if model is None else topic_names.model_topic(site=site, name=model.name)

@@ -29,7 +29,7 @@ def test_errors_that_the_page_names_can_be_imported():
         re.findall(r"^- `(\w+)`: ", PAGE.read_text().partition("## Errors")[0], re.MULTILINE)
     )
     errors = {name for name in raised if re.match("[A-Z]", name)}
-    assert "NotBelieved" in errors
+    assert "PublishForbidden" in errors
     assert not [
         name for name in errors if not hasattr(flockmq, name) and not hasattr(builtins, name)
     ]

@@ -234,6 +234,8 @@ def _errors() -> list[str]:
                 each.__name__ for each in member.__mro__[1:] if each.__name__ in flockmq.__all__
             ]
             text = " ".join((inspect.getdoc(member) or "").split())
+            if name != member.__name__:
+                text = f"The earlier name of `{member.__name__}`."
             rows.append(f"| `{name}` | {f'`{kinds[0]}`' if kinds else ''} | {text} |")
     return ["## Errors", "\n".join(rows)]
 

@@ -18,7 +18,7 @@ other error that reaches the command line, except `FlockmqError`, is a bug. Erro
 handles have their own types, such as `InferenceError` and `PayloadInvalid`.
 """
 
-from flockmq_broker.api.errors import FlockmqError, Rejected
+from flockmq_broker.api.errors import FlockmqError, InvalidOperation
 
 
 class AgentError(FlockmqError):
@@ -65,7 +65,7 @@ class NotTaught(AgentError):
     """A device cannot learn or forget a label now. The message gives the reason."""
 
 
-class OperationRefused(AgentError, Rejected):
+class OperationRefused(AgentError, InvalidOperation):
     """An agent's operation is invalid or beyond a limit, and has changed nothing. It is a `ValueError`."""
 
 

@@ -19,7 +19,7 @@ from flockmq_agent.inference.engine.tensors.outputs import (
     TOO_LARGE_REMEDY,
     result_fields,
 )
-from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import topic_names
 
@@ -123,7 +123,7 @@ class ResultTopic:
             if outputs:  # they are valid JSON already, which `encode` would decode again
                 head += b',"outputs":' + self.newest_outputs
             self._local_device.node.publish_nowait(self.topic, head + mark + tail)
-        except (NotBelieved, Refused, PayloadInvalid) as error:
+        except (PublishForbidden, Refused, PayloadInvalid) as error:
             logger.warning(
                 "%s: %s was not published: %s", self._local_device.device, self.topic, error
             )

@@ -33,7 +33,7 @@ from flockmq_agent.world.values.fleet_values import FLEET_PATHS
 from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
-from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.mqtt import read_mark
 from flockmq_broker.api.runtime import TokenBucket, get_logger, time_limit
 from flockmq_broker.api.topics import classify, topic_names
@@ -373,7 +373,9 @@ class RulesPart(Part):
         try:
             payload = encode(alert)  # encode first: commands must not be sent without their alert
             for topic, text, retained, mark, _ in act.commands:
-                with suppress(NotBelieved):  # a command owns the topic, and the node reports that
+                with suppress(
+                    PublishForbidden
+                ):  # a command owns the topic, and the node reports that
                     self._local_device.node.publish_nowait(
                         topic, text, qos=1, retained=retained, properties=mark.encoded()
                     )

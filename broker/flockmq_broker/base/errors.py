@@ -3,9 +3,9 @@
     FlockmqError
     ├── Refused             the node cannot accept a publish now; try again later
     │   └── TooLong         the message is too long for its topic; retrying does not help
-    ├── NotBelieved         no device would trust this publish
-    │   └── Rejected        an agent's operation has changed nothing
-    ├── Unfinished          a client's operation is accepted, but may not be acknowledged yet
+    ├── PublishForbidden    no device would trust this publish
+    │   └── InvalidOperation an agent's operation has changed nothing
+    ├── OperationPending    a client's operation is accepted, but may not be acknowledged yet
     ├── RemoteError         a peer violated the protocol; its connection is closed
     │   └── MalformedPacket bytes that are not an MQTT packet, or a packet that is not allowed here
     ├── NotStarted          the node has no port yet
@@ -50,11 +50,15 @@ class TooLong(Refused):
     """The message is longer than the mesh accepts on its topic. Trying again does not help."""
 
 
-class NotBelieved(FlockmqError):
+class PublishForbidden(FlockmqError):
     """No device of the fleet would accept this publish, so it is not sent."""
 
 
-class Rejected(NotBelieved, ValueError):
+NotBelieved = PublishForbidden
+"""The name of `PublishForbidden` up to release 0.11.0."""
+
+
+class InvalidOperation(PublishForbidden, ValueError):
     """An agent's operation has changed nothing, and repeating it does not help."""
 
     def __init__(self, reason: str, remedy: str) -> None:
@@ -65,7 +69,7 @@ class Rejected(NotBelieved, ValueError):
         return f"{self.reason}; {self.remedy}"
 
 
-class Unfinished(FlockmqError):
+class OperationPending(FlockmqError):
     """A client's operation takes several turns. Its acknowledgement must wait for `done`."""
 
     def __init__(self, done: Future[None]) -> None:

@@ -14,7 +14,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING
 
-from flockmq_broker.base.errors import Rejected, StoreFailed
+from flockmq_broker.base.errors import InvalidOperation, StoreFailed
 from flockmq_broker.base.runtime.tasks import loop_defects, start_task
 from flockmq_broker.base.runtime.wall_clock import keep_wall_clock
 from flockmq_broker.base.values.payload import payload_bytes
@@ -246,12 +246,12 @@ class NodeCore:
     def serve_operations(self, apply: ApplyOperation) -> None:
         """Register `apply` to execute each operation that an agent publishes, during that publish.
 
-        What it publishes is stored before the operation is acknowledged. If it raises `Refused` or `Rejected`, so does
-        the publish. If it returns a future, the acknowledgement waits for that, too.
+        What it publishes is stored before the operation is acknowledged. If it raises `Refused` or `InvalidOperation`,
+        so does the publish. If it returns a future, the acknowledgement waits for that, too.
         """
         self._publisher.operations.agent = apply
 
-    def report_refusal(self, topic: str, payload: bytes, rejection: Rejected) -> None:
+    def report_refusal(self, topic: str, payload: bytes, rejection: InvalidOperation) -> None:
         """Publish that an operation was refused after its message had been accepted."""
         self._publisher.operations.report(topic, payload, rejection)
 
@@ -388,7 +388,8 @@ class NodeCore:
 
         Raises:
             Refused: A limit is reached; try again later.
-            NotBelieved: No device would accept it: a manifest that no operator has signed, another device's status, or
+            PublishForbidden: No device would accept it: a manifest that no operator has signed, another device's
+            status, or
                 a message on the topic of an exclusive command.
             ValueError: The topic name, the QoS, or the deadline of unicast is invalid, or the payload contains NaN. Or
                 the message is an operation, and the device refuses it.

@@ -22,7 +22,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.interest.sampler import PAUSE_MS
 from flockmq_broker.mesh.limits import MS
@@ -169,7 +169,7 @@ class Leases:
         """Check a local publish on a leased topic. Return False for a command's will that must not be delivered here.
 
         Raises:
-            NotBelieved: The topic is exclusive, or the message imitates a command.
+            PublishForbidden: The topic is exclusive, or the message imitates a command.
         """
         state = self.by_topic[topic]
         if is_will and properties == _COMMAND_WILL:
@@ -183,7 +183,7 @@ class Leases:
                 owner not in ownership.reserved_by
             ):  # name the device whose reservation causes the refusal
                 owner = min(ownership.reserved_by, default=owner)
-            raise NotBelieved(f"{topic} belongs to a command of {owner}; use another topic")
+            raise PublishForbidden(f"{topic} belongs to a command of {owner}; use another topic")
         return True
 
     def admit(self, message: Message, event: DeliveryEvent) -> bool:

@@ -1,7 +1,7 @@
 """Passes the operations that clients publish, such as additions to a counter, to the device, and reports refusals.
 
-An operation that has changed nothing is never a success. Its publish raises `Rejected`, which an MQTT 5 client gets as
-a reason code with a reason string. Other clients cannot be told that way, so each refusal is also published on
+An operation that has changed nothing is never a success. Its publish raises `InvalidOperation`, which an MQTT 5 client
+gets as a reason code with a reason string. Other clients cannot be told that way, so each refusal is also published on
 `REFUSED_TOPIC`.
 
 No effect of an operation causes a sync by itself, so those at QoS 0 reach the disk with the store's periodic sync. An
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from flockmq_broker.base.errors import Refused, Rejected
+from flockmq_broker.base.errors import InvalidOperation, Refused
 from flockmq_broker.topics.device_topics import REFUSED_TOPIC
 
 if TYPE_CHECKING:
@@ -68,13 +68,13 @@ class Operations:
         """Execute an operation. `is_awaited` says that its publisher waits for an acknowledgement.
 
         Raises:
-            Rejected: The operation has changed nothing. That has been reported.
+            InvalidOperation: The operation has changed nothing. That has been reported.
             Refused: The mesh is full; try again later.
         """
         self.unfinished = None
         try:
             self.unfinished = self.agent(topic, payload, is_awaited)
-        except Rejected as rejection:
+        except InvalidOperation as rejection:
             self.report(topic, payload, rejection)
             raise
         if is_awaited:
@@ -82,7 +82,7 @@ class Operations:
             if self.unfinished is not None:  # this callback precedes that of the acknowledgement
                 self.unfinished.add_done_callback(lambda _: self.secure())
 
-    def report(self, topic: str, payload: bytes, rejection: Rejected) -> None:
+    def report(self, topic: str, payload: bytes, rejection: InvalidOperation) -> None:
         """Publish that an operation was refused."""
         refusal = {
             "topic": topic[:ECHOED_MAX],
@@ -94,7 +94,7 @@ class Operations:
             self._publish(REFUSED_TOPIC, msgspec.json.encode(refusal))
 
     def _refuse_without_agent(self, topic: str, *_: object) -> None:
-        rejection = Rejected(
+        rejection = InvalidOperation(
             f"{topic:.100} has no effect, since this node has no agent",
             "send it to a device of `flockmq run`",
         )

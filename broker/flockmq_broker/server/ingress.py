@@ -2,14 +2,14 @@
 
 Decides: the calls in both directions. The node's publisher handles clients' requests (`Ingress`), and its links handle
 neighbours' connections (`LinkIngress`). Assumes: one event loop; every call is synchronous. On failure: a call may
-raise only `Refused`, `NotBelieved` or `Unfinished`; any other exception is a defect.
+raise only `Refused`, `PublishForbidden` or `OperationPending`; any other exception is a defect.
 """
 
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
-from flockmq_broker.base.errors import Rejected
+from flockmq_broker.base.errors import InvalidOperation
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mesh.write_barrier import WriteBarrier
 from flockmq_broker.server.links.padding import ConstantRatePacer
@@ -106,11 +106,12 @@ class Ingress(Protocol):
         Raises:
             Refused: The node is full. The broker drops and counts a QoS 0 publish. At QoS 1 and 2 it stops reading from
                 the client for a while and retries.
-            NotBelieved: No device would accept the message. `Rejected` stands for an operation, and has been reported.
-            Unfinished: The message, at QoS 1 or 2, is an operation that goes on in later turns. No will raises this.
+            PublishForbidden: No device would accept the message. `InvalidOperation` stands for an operation, and has
+            been reported. OperationPending: The message, at QoS 1 or 2, is an operation that goes on in later turns. No
+            will raises this.
         """
 
-    def report_rejection(self, topic: str, payload: bytes, rejection: Rejected) -> None:
+    def report_rejection(self, topic: str, payload: bytes, rejection: InvalidOperation) -> None:
         """Tell the device's clients and its status of an operation that the broker itself refuses."""
 
     def report_early_expiry(self, correction: Correction) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_agent.contract.messages import Status
 from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.base.errors import PublishForbidden
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ def test_report_with_odd_values_is_published(value, written):
 
 def test_message_that_other_devices_would_not_believe_is_dropped():
     def publish_nowait(topic, payload):
-        raise NotBelieved("a may not publish this")
+        raise PublishForbidden("a may not publish this")
 
     local_device = LocalDevice(SimpleNamespace(device="a", publish_nowait=publish_nowait), "s")
     lost = Status(state="lost", incarnation=1, refutation=0, at_ms=0, by="a")

@@ -3,7 +3,7 @@
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.security.acl.permissions import origin_may_publish
 
 pytestmark = pytest.mark.virtual_time
@@ -41,7 +41,7 @@ async def test_message_of_a_client_is_delivered_as_it_was_published(topic, recor
 async def test_client_can_neither_write_nor_replace_nor_delete_a_record(topic, record, at):
     async with LocalFleet("r1", "b") as fleet:
         node = fleet[at]._node
-        with pytest.raises(NotBelieved):
+        with pytest.raises(PublishForbidden):
             node.client_publish(topic, record, 1, retained=True)
         fleet[
             "r1"

@@ -9,7 +9,7 @@ from itertools import permutations
 
 import pytest
 
-from flockmq_broker.base.errors import NotBelieved, Refused
+from flockmq_broker.base.errors import PublishForbidden, Refused
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
@@ -195,7 +195,7 @@ async def test_publish_that_every_device_would_refuse_raises_with_the_reason(
     tls = FleetIdentities(tmp_path).tls("a")
     tls = tls._replace(seals=tls.trust.seals(TagStrength.MAC))
     node = await start("a", tmp_path, tls=tls)
-    with pytest.raises(NotBelieved, match=reason):
+    with pytest.raises(PublishForbidden, match=reason):
         node.publish_nowait(topic, b"{}")
     await node.stop()
 

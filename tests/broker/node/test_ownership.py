@@ -9,7 +9,7 @@ import pytest
 
 from flockmq import Neighbour, Node
 from flockmq.testing import LocalFleet, until
-from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.mesh.wire.expiry import Lease, with_expiry, with_lease
 from flockmq_broker.mqtt.client_packets import Will
 from flockmq_broker.mqtt.packets import (
@@ -87,7 +87,7 @@ async def test_nobody_else_writes_an_exclusive_topic(options, writer):
         await command(fleet, "r1")
         got = [heard(fleet["r1"]), heard(fleet["b"])]
         for name in ("r1", "b"):
-            with pytest.raises(NotBelieved, match="belongs to a command of r1"):
+            with pytest.raises(PublishForbidden, match="belongs to a command of r1"):
                 fleet[name]._node.publish_nowait(TOPIC, b"9", **options)
             assert f"by {writer} {name}" in last_refusal(fleet[name])
         publish_unchecked(fleet["old"], b"9", **options)
@@ -170,7 +170,7 @@ async def test_topic_of_a_dead_owner_stays_safe_on_devices_that_restart_or_join(
         await fleet.add("new")
         for name in ("b", "new"):
             assert await first(fleet[name]) == b"stop"
-            with pytest.raises(NotBelieved):
+            with pytest.raises(PublishForbidden):
                 await fleet[name].publish(TOPIC, "9")
 
 
@@ -181,7 +181,7 @@ async def test_stop_button_on_a_shared_topic_is_delivered_and_named():
         got = heard(fleet["r1"])
         fleet["b"]._node.publish_nowait(TOPIC, b"crawl", properties=with_expiry(1))
         fleet["b"]._node.publish_nowait(TOPIC, b"button lost", will=77, qos=1)
-        with pytest.raises(NotBelieved):
+        with pytest.raises(PublishForbidden):
             fleet["b"]._node.publish_nowait(TOPIC, b"9", properties=FORGED)
         await asyncio.sleep(1)
         assert set(payloads(got)) == {b"go", b"crawl", b"button lost"}
@@ -229,7 +229,7 @@ async def test_reservation_takes_no_topic_from_a_live_command():
         await fleet.kill("r2")
         await asyncio.sleep(12)
         assert changes(got) == [b"go"]
-        with pytest.raises(NotBelieved, match="belongs to a command of r2"):
+        with pytest.raises(PublishForbidden, match="belongs to a command of r2"):
             await fleet["b"].publish(TOPIC, "0")
 
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import with_expiry
@@ -262,7 +262,7 @@ def test_only_a_message_that_needs_a_signature_is_refused_for_lack_of_one(monkey
     monkeypatch.setattr("flockmq_broker.node.publisher.refusal_of", lambda *_: "it is not signed")
     _, local = publisher()
     assert local.publish("t", b"1", 1, retained=True)
-    with pytest.raises(NotBelieved, match="not signed"):
+    with pytest.raises(PublishForbidden, match="not signed"):
         local.publish("flock/v1/s/model/m", b"{}", 1, retained=True)
 
 

@@ -13,7 +13,7 @@ import orjson
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.messages import Payload, PayloadInvalid, encode
-from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.node import wall_ms_of
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import classify
@@ -41,7 +41,7 @@ class LocalDevice:
         """Publish a message of the topic contract. Return whether the node accepted it."""
         try:
             self.node.publish_nowait(topic, encode(message))
-        except (NotBelieved, Refused, PayloadInvalid) as error:
+        except (PublishForbidden, Refused, PayloadInvalid) as error:
             logger.warning("%s: %s was not published: %s", self.device, topic, error)
             return False
         return True

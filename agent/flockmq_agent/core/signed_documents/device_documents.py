@@ -12,7 +12,7 @@ from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import format_key
 from flockmq_agent.core.signed_documents.lost_documents import Conflict, LostDocuments
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
-from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class DeviceDocuments:
     def _publish(self, topic: str, payload: bytes) -> None:
         try:
             self._node.publish_nowait(topic, payload)
-        except (Refused, NotBelieved) as error:
+        except (Refused, PublishForbidden) as error:
             logger.warning("%s: %s was not restored: %s", self._node.device, topic, error)
 
     def _conflict_problem(self, key: str, conflict: Conflict) -> ProblemFinding:

@@ -28,7 +28,7 @@ from flockmq_agent.http.client import HttpClient, client_of
 from flockmq_agent.http.page.limits import PUBLISH_BYTES_MAX
 from flockmq_agent.http.page.queries import TopicsQuery, ValueQuery
 from flockmq_agent.http.page.readings import ReadingsQuery
-from flockmq_broker.api.errors import NotBelieved, Refused, StoreFailed
+from flockmq_broker.api.errors import PublishForbidden, Refused, StoreFailed
 from flockmq_broker.api.mqtt import with_sender
 from flockmq_broker.api.topics import RELEASE_TOPIC, TopicError, check_topic_name, has_records
 
@@ -198,7 +198,7 @@ class PageRequests:
                 await self._node.publish(ask.topic, ask.payload, qos=ask.qos, retained=ask.retained)
         except ValueError as error:
             raise web.HTTPBadRequest(text=f"{error}\n") from None
-        except NotBelieved as error:
+        except PublishForbidden as error:
             raise web.HTTPForbidden(text=f"{error}\n") from None
         except (Refused, StoreFailed) as error:
             raise web.HTTPServiceUnavailable(text=f"{error}\n") from None

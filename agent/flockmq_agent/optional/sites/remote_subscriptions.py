@@ -28,7 +28,7 @@ from flockmq_agent.optional.sites.messages import (
     decode_summary,
     remote_site_of,
 )
-from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.node import SITE_LEVELS, is_announcement_due
 from flockmq_broker.api.runtime import get_logger, start_task, time_limit
 from flockmq_broker.api.topics import is_publishable, wanted_topic
@@ -197,7 +197,7 @@ class RemoteSites:
     def _receive(self, request: Request) -> bytes:
         """Handle a gateway's delivery: cache the messages and route them to subscribers."""
         if request.sender not in self._node.site_filter.gateways:
-            raise NotBelieved(f"{request.sender} is not a gateway of this site")
+            raise PublishForbidden(f"{request.sender} is not a gateway of this site")
         now_ns = time.monotonic_ns()
         watched: dict[str, list[SiteMessage]] = {}
         for message in msgspec.msgpack.decode(request.payload, type=list[SiteMessage]):

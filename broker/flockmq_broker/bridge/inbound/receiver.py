@@ -30,7 +30,13 @@ from collections import Counter, deque
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, Protocol
 
-from flockmq_broker.base.errors import MalformedPacket, NotBelieved, Refused, StoreFailed, TooLong
+from flockmq_broker.base.errors import (
+    MalformedPacket,
+    PublishForbidden,
+    Refused,
+    StoreFailed,
+    TooLong,
+)
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.client.subscriptions import Subscriptions
 from flockmq_broker.bridge.echo import EchoFilter, standby_mark
@@ -569,7 +575,7 @@ class InwardForwarder:
                 properties=properties,
                 since_ns=unread_since_ns or received_ns,
             )
-        except NotBelieved:  # a command owns the topic, and the node reports that
+        except PublishForbidden:  # a command owns the topic, and the node reports that
             self.counters["in_ignored"] += 1
             return
         if may_be_old:

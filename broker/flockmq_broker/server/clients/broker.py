@@ -26,7 +26,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.errors import Refused, Unfinished
+from flockmq_broker.base.errors import OperationPending, Refused
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.security.users.users_file import Anonymous, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
@@ -337,7 +337,7 @@ class EmbeddedBroker:
     def publish_for_plugin(self, topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
         """Publish an amqtt plugin's message through the node, like any other message."""
         try:
-            with suppress(Unfinished):  # a plugin gets no acknowledgement
+            with suppress(OperationPending):  # a plugin gets no acknowledgement
                 self._router.publisher.publish(None, topic, payload, qos, retained=retained)
         except Refused:
             self.counters.refused += 1

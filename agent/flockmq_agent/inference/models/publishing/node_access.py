@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.inference.models.limits import CONNECTION_MESSAGES_MAX
-from flockmq_broker.api.errors import NotBelieved, Refused, StoreFailed
+from flockmq_broker.api.errors import PublishForbidden, Refused, StoreFailed
 from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import topic_matcher
 
@@ -121,7 +121,7 @@ class _NodeConnection:
             raise NoDevice(
                 f"{self._node.device} has acknowledged nothing for {limit_s:g} s; a neighbour or its disk is too slow"
             ) from None
-        except (NotBelieved, Refused, StoreFailed) as error:
+        except (PublishForbidden, Refused, StoreFailed) as error:
             raise NoDevice(f"{self._node.device} refuses to publish: {error}") from None
 
     def deliver(self, topic: str, payload: bytes) -> None:

@@ -17,7 +17,7 @@ from flockmq_agent.core.optional_names.commands import fill_payload
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.optional.hall.commands.pause_latch import ANSWER_S, PauseLatch
 from flockmq_agent.world.values.fields import value_at
-from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.runtime import StoredValue
 
@@ -151,7 +151,7 @@ class Pauser:
             try:
                 self._node.publish_nowait(self.topic, self._filled(template), properties=properties)
                 self._send_error = ""
-            except (NotBelieved, Refused) as error:
+            except (PublishForbidden, Refused) as error:
                 self._send_error = f"a request to pause or resume was not published: {error}"
 
     def _filled(self, template: str) -> bytes:

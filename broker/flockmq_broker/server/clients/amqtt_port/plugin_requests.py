@@ -10,7 +10,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeAlias
 
-from flockmq_broker.base.errors import Refused, TooLong, Unfinished
+from flockmq_broker.base.errors import OperationPending, Refused, TooLong
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mqtt.client_packets import RETAIN_HANDLING_SHIFT, SEND_NO_RETAINED
 from flockmq_broker.mqtt.packets import string_field
@@ -106,7 +106,7 @@ class PluginRequests:
         while True:
             await self.topic_bridge.decide(topic)
             try:
-                with suppress(Unfinished):  # a plugin gets no acknowledgement
+                with suppress(OperationPending):  # a plugin gets no acknowledgement
                     router.publisher.publish(publisher, topic, payload, qos, retained=retained)
             except Refused as error:
                 if (qos or retained) and not isinstance(error, TooLong):

@@ -28,7 +28,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from flockmq_broker.base.errors import NotBelieved, Refused, Rejected
+from flockmq_broker.base.errors import InvalidOperation, PublishForbidden, Refused
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.wire.expiry import without_lease
@@ -240,17 +240,19 @@ class TopicBridge(MessageTap):
             and first_level(topic) != STATISTICS
         )
 
-    def _reject(self, topic: str, payload: bytes, *, is_remote: bool, is_large: bool) -> Rejected:
+    def _reject(
+        self, topic: str, payload: bytes, *, is_remote: bool, is_large: bool
+    ) -> InvalidOperation:
         """Report an operation that does not cross, and return the exception for its client."""
         if is_large:
-            rejection = Rejected("the message is too large for an operation", "shorten it")
+            rejection = InvalidOperation("the message is too large for an operation", "shorten it")
         elif is_remote:
-            rejection = Rejected(
+            rejection = InvalidOperation(
                 "a client from another machine may not send operations at amqtt's port",
                 "connect it to a listener on loopback, or name the topic in `in` of [amqtt]",
             )
         else:
-            rejection = Rejected(
+            rejection = InvalidOperation(
                 "the topic is not forwarded from amqtt's port to the device",
                 "name it in `in` of [amqtt], and let the plugins allow the username in [amqtt] to subscribe to it",
             )
@@ -258,12 +260,12 @@ class TopicBridge(MessageTap):
         return rejection
 
     def _check_private(self, topic: str, payload: bytes, rule: Rule) -> None:
-        """Raise `NotBelieved` if subscribers would take a private message for one that the node has checked."""
+        """Raise `PublishForbidden` if subscribers would take a private message for one that the node has checked."""
         if rule.outward_qos is not None and self._ingress.is_exclusive(topic):
-            raise NotBelieved("only a device's command may write this topic")
+            raise PublishForbidden("only a device's command may write this topic")
         is_devices = has_records(topic) and is_record(topic, payload)
         if is_devices or needs_signature(topic) or is_control_topic(topic):
-            raise NotBelieved(
+            raise PublishForbidden(
                 "messages on this topic must be checked by the fleet, but amqtt's port does not forward them to it"
             )
 

@@ -7,7 +7,7 @@ codes.
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.base.errors import NotBelieved, Rejected
+from flockmq_broker.base.errors import InvalidOperation, PublishForbidden
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.reason_codes import (
     IMPLEMENTATION_ERROR,
@@ -100,7 +100,7 @@ class ClientPublisher:
         operation, `Session.remark` has the reason and the remedy.
 
         Raises:
-            Unfinished: See `Ingress.client_publish`.
+            OperationPending: See `Ingress.client_publish`.
             Refused: The node is full; nothing was published.
             AccessUndecidedError: The topic-access plugins must be asked first.
         """
@@ -128,11 +128,11 @@ class ClientPublisher:
                 self.unrouted.add(session)
                 if self._publishing is not None:
                     self.own[clock] = self._publishing.client_id
-        except Rejected as rejection:
+        except InvalidOperation as rejection:
             if session is not None:
                 session.remark = str(rejection)
             return IMPLEMENTATION_ERROR
-        except NotBelieved as error:
+        except PublishForbidden as error:
             self._count_forbidden(session, topic, f": {error}")
             return NOT_AUTHORIZED
         finally:

@@ -25,7 +25,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.errors import NotBelieved, Refused, Rejected
+from flockmq_broker.base.errors import InvalidOperation, PublishForbidden, Refused
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq_broker.mesh.events import ValueReplaced
@@ -337,9 +337,9 @@ class Wills:
                 "the will of %s is lost, since the device cannot accept more messages",
                 registered_will.session,
             )
-        except Rejected:
+        except InvalidOperation:
             pass  # the node has reported it
-        except NotBelieved as error:
+        except PublishForbidden as error:
             self._counters.forbidden += 1
             self._counters.last_forbidden = (
                 f"{will.topic} by the will of {registered_will.session}: {error}"

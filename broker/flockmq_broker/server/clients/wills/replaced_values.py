@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
+from flockmq_broker.base.errors import PublishForbidden, Refused, TooLong
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.limits import MS
@@ -105,7 +105,7 @@ class ReplacedValues:
             self._ingress.client_publish(
                 event.topic, payload, qos, retained=True, properties=properties
             )
-        except (TooLong, NotBelieved) as error:
+        except (TooLong, PublishForbidden) as error:
             logger.warning(
                 "%s still retains a will message, although its client is connected here: %s",
                 event.topic,
