@@ -43,9 +43,9 @@ def canaries(fraction, names=NAMES, statuses=None, now_ns=SETTLE_NS):
 
 
 @pytest.mark.parametrize(
-    ("share", "count"), [(0.01, 1), (0.1, 1), (0.11, 2), (0.3, 3), (0.95, 10), (1.0, 10)]
+    ("fraction", "count"), [(0.01, 1), (0.1, 1), (0.11, 2), (0.3, 3), (0.95, 10), (1.0, 10)]
 )
-def test_number_of_canaries_is_the_share_rounded_up(fraction, count):
+def test_number_of_canaries_is_the_fraction_rounded_up(fraction, count):
     assert len(canaries(fraction)) == count
 
 
