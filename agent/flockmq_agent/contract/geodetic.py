@@ -21,8 +21,9 @@ _RADIUS_M: Final = 6_378_137.0
 _ECCENTRICITY_SQUARED: Final = 6.694_379_990_14e-3
 SAME_PLACE_M: Final = 10.0
 """By how much a position in metres may differ from the same in degrees: the error of a plain GPS receiver."""
-SAME_PLACE_SHARE: Final = 0.05
-"""The share of the distance from the origin that is allowed on top, since UTM's grid is turned by up to 3 degrees."""
+SAME_PLACE_FRACTION: Final = 0.05
+"""The fraction of the distance from the origin that is allowed on top, since UTM's grid is turned by up to 3
+degrees."""
 
 
 class Origin(NamedTuple):
@@ -57,7 +58,7 @@ class Origin(NamedTuple):
         if self.point is None:
             return 0.0
         apart_m = dist(metres, _east_north_up(self.point, *degrees)[:2])
-        return apart_m if apart_m > SAME_PLACE_M + SAME_PLACE_SHARE * hypot(*metres) else 0.0
+        return apart_m if apart_m > SAME_PLACE_M + SAME_PLACE_FRACTION * hypot(*metres) else 0.0
 
 
 def _east_north_up(origin: GeoPoint, lat: float, lon: float) -> tuple[float, float, float]:

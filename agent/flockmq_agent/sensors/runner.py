@@ -86,7 +86,7 @@ class SensorRunner:
         """The source that the status shows for a sensor without a report of its own."""
         self._take = take
         self._has_name = has_name
-        self._loop_share = SensorThrottle(device)
+        self._throttle = SensorThrottle(device)
         self.silence = SilenceWatch()
         self._scans = ScanWatchdog(sensor.ttl_ms)
         self._state = ""
@@ -221,7 +221,7 @@ class SensorRunner:
                 await self._take(observation)
                 if self.readings_rejected > rejected:
                     self._rejected_s, (self._heard, self._heard_s) = self._heard_s, before
-                await self._loop_share.pause()
+                await self._throttle.pause()
         finally:
             if isinstance(observations, AsyncGenerator):
                 # Close the sensor's files and ports now, not at garbage collection.

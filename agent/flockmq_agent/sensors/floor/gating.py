@@ -186,10 +186,10 @@ def trail_to(
     ]
     for first, second in permutations(within_reach, 2):
         if first.seen_ns < second.seen_ns:
-            share = (second.seen_ns - first.seen_ns) / (at_ns - first.seen_ns)
+            fraction = (second.seen_ns - first.seen_ns) / (at_ns - first.seen_ns)
             start, middle = first.detection, second.detection
-            dx = start.x_m + share * (x - start.x_m) - middle.x_m
-            dy = start.y_m + share * (y - start.y_m) - middle.y_m
+            dx = start.x_m + fraction * (x - start.x_m) - middle.x_m
+            dy = start.y_m + fraction * (y - start.y_m) - middle.y_m
             a, b, c = middle.covariance
             distance = mahalanobis(dx, dy, (xx + a + BIAS_M**2, xy + b, yy + c + BIAS_M**2))
             if distance < least:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.visibility import Occluders
 
 RANGE_ERROR: Final = 0.04
-"""The error of a distance as a share of it, as measured for the cameras of small robots (MRCLAM)."""
+"""The error of a distance as a fraction of it, as measured for the cameras of small robots (MRCLAM)."""
 SPEED_ERROR_MPS: Final = 0.3
 TURN_ERROR_RADPS: Final = 0.4
 """The standard deviations of a robot's speed and turn rate between its poses. The tracker's gate of four deviations

@@ -25,7 +25,7 @@ REPORT_S: Final = 0.2
 """A report that would say nothing new is left out only if the next scan is due within this time of the last report.
 So more frequent scans never make the evidence older."""
 JITTER: Final = 0.05
-"""The share of `REPORT_S` by which a scan may be early or late, so that ten scans a second give five reports."""
+"""The fraction of `REPORT_S` by which a scan may be early or late, so that ten scans a second give five reports."""
 NEWS_M: Final = 0.05
 """A track is news if it is this far from where its last report predicts it."""
 NEWS_M2: Final = 1.0

@@ -137,10 +137,10 @@ class OwnPose(NamedTuple):
             seconds = min(at_ns - self.at_ns, POSE_LIFETIME_NS) / 1e9
             return _moved(self.pose, self.motion, seconds)
         (start_ns, start), (end_ns, end) = self._around(at_ns)
-        share = (at_ns - start_ns) / (end_ns - start_ns) if start_ns < end_ns else 0.0
-        x, y = (a + share * (b - a) for a, b in zip(start[:2], end[:2], strict=True))
+        fraction = (at_ns - start_ns) / (end_ns - start_ns) if start_ns < end_ns else 0.0
+        x, y = (a + fraction * (b - a) for a, b in zip(start[:2], end[:2], strict=True))
         turn = math.remainder(end[2] - start[2], math.tau)
-        return x, y, math.remainder(start[2] + share * turn, math.tau)
+        return x, y, math.remainder(start[2] + fraction * turn, math.tau)
 
     def by_ambiguous_age(self, at_ns: int) -> Pose:
         """Return the pose at a time, assuming that the readings are older by their uncertain age, `ambiguous_ns`."""
@@ -181,19 +181,19 @@ def _motion_between(start: _Sample, end: _Sample) -> _Motion:
     (x, y, heading), seconds = start[1], (end[0] - start[0]) / 1e9
     turn = math.remainder(end[1][2] - heading, math.tau)
     ahead_m, left_m = to_pose((x, y, heading + turn / 2), *end[1][:2])
-    chord_s = seconds * _chord_share(turn)
+    chord_s = seconds * _chord_fraction(turn)
     return _Motion((ahead_m / chord_s, left_m / chord_s), turn / seconds, seconds)
 
 
 def _moved(pose: Pose, motion: _Motion, seconds: float) -> Pose:
     (x, y, heading), (ahead_mps, left_mps) = pose, motion.velocity_mps
     turn = motion.turn_radps * seconds
-    chord_s = seconds * _chord_share(turn)
+    chord_s = seconds * _chord_fraction(turn)
     x, y = from_pose((x, y, heading + turn / 2), ahead_mps * chord_s, left_mps * chord_s)
     return x, y, math.remainder(heading + turn, math.tau)
 
 
-def _chord_share(turn_rad: float) -> float:
-    """Return the length of an arc's chord as a share of the arc's."""
+def _chord_fraction(turn_rad: float) -> float:
+    """Return the length of an arc's chord as a fraction of the arc's."""
     half = turn_rad / 2
     return math.sin(half) / half if half else 1.0

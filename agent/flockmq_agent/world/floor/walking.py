@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.hall import Hall
 
-DIAGONAL_SHARE: Final = math.sqrt(2) - 1
+DIAGONAL_FRACTION: Final = math.sqrt(2) - 1
 """The fraction of the wavefront's steps that also grow diagonally, chosen to make it a regular octagon."""
 ERROR_CELLS: Final = 2
 """A detection's position error, in grid cells. Somebody this near to a thin wall may be on either side."""
@@ -74,8 +74,8 @@ class Ways:
         while not reached[-1] & cells and (steps := len(reached)) <= self._steps:
             last = reached[-1]
             wide = last | last << 1 | last >> 1
-            is_diagonal = math.ceil(steps * DIAGONAL_SHARE) > math.ceil(
-                (steps - 1) * DIAGONAL_SHARE
+            is_diagonal = math.ceil(steps * DIAGONAL_FRACTION) > math.ceil(
+                (steps - 1) * DIAGONAL_FRACTION
             )
             tall = wide if is_diagonal else last
             reached.append((wide | tall << side | tall >> side) & self._walkable)

@@ -24,10 +24,10 @@ RUN_S: Final = 0.1
 """The CPU time for one message, during which all other expressions wait. A recipe takes under a millisecond."""
 RUN_S_PER_BYTE: Final = 0.25e-6
 """The further time for reading a large message, with room for a small board (an estimate)."""
-CPU_SHARE_MAX: Final = 0.5
-"""The share of the time that one expression may take in the long run."""
+CPU_FRACTION_MAX: Final = 0.5
+"""The fraction of the time that one expression may take in the long run."""
 BURST_S: Final = 1.0
-"""For how long an expression can save its share."""
+"""For how long an expression can save up unused CPU time."""
 REST_S: Final = 1.0
 """How long an expression rests after it has ended its process, so that an endless one takes a tenth of the time."""
 ERROR_CHARACTERS_MAX: Final = 100
@@ -98,9 +98,9 @@ class Expression:
         except (JqEndedError, RecursionError) as error:
             self._rests_until_s, self._why_resting = time.monotonic() + REST_S, str(error)
             raise PlacementError(f"jq fails: {error}") from None
-        # A token bucket: each run moves the end of the rest, which stays in the past while the share is kept.
+        # A token bucket: each run moves the end of the rest, which stays in the past within the quota.
         self._rests_until_s = (
-            max(self._rests_until_s, now_s - BURST_S) + answer.cpu_s / CPU_SHARE_MAX
+            max(self._rests_until_s, now_s - BURST_S) + answer.cpu_s / CPU_FRACTION_MAX
         )
         self._why_resting = (
             "the expression uses over half of a CPU core; simplify it, or send fewer messages"
