@@ -40,10 +40,10 @@ PROBLEMS_REMEMBERED: Final = 32
 """Recent rejection reasons that are not logged again. Several readings may be invalid, each for its own reason."""
 
 # Blocking of the event loop
-HELD_S: Final = 0.05
+BLOCKING_S: Final = 0.05
 """How long a sensor may yield observations without releasing the event loop; they may belong to one measurement. An
 estimate."""
-HELD_PAUSE_S_MAX: Final = 1.0
+BLOCKING_PAUSE_S_MAX: Final = 1.0
 """Maximum forced pause of a blocking sensor; long enough to handle everything that was waiting."""
 
 # Detection of silent readings
@@ -279,8 +279,8 @@ class SensorThrottle:
     async def pause(self) -> None:
         """Yield to other tasks if the sensor has kept them waiting. Call this after each observation."""
         if not self._others_ran:
-            held_s = time.monotonic() - self._since_s
-            if held_s < HELD_S:
+            blocked_s = time.monotonic() - self._since_s
+            if blocked_s < BLOCKING_S:
                 return
             if not self._has_warned:
                 self._has_warned = True
@@ -288,9 +288,9 @@ class SensorThrottle:
                     "%s: the sensor blocked the device for %.2f s; wait with `await asyncio.sleep`, not "
                     "`time.sleep`, and run blocking calls with `await asyncio.to_thread`",
                     self._device,
-                    held_s,
+                    blocked_s,
                 )
-            await asyncio.sleep(min(held_s, HELD_PAUSE_S_MAX))
+            await asyncio.sleep(min(blocked_s, BLOCKING_PAUSE_S_MAX))
         self._others_ran = False
         asyncio.get_running_loop().call_soon(self._note_turn)
         self._since_s = time.monotonic()

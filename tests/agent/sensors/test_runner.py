@@ -47,7 +47,7 @@ def run(sensor, monkeypatch):
 
     monkeypatch.setattr("asyncio.sleep", sleep)
     # On a busy machine, the runner would also pause for other tasks.
-    monkeypatch.setattr("flockmq_agent.sensors.runner.HELD_S", float("inf"))
+    monkeypatch.setattr("flockmq_agent.sensors.runner.BLOCKING_S", float("inf"))
     runner = SensorRunner("lot-1", sensor, take)
     assert runner.report() is None
     asyncio.run(runner.run())

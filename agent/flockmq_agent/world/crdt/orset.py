@@ -5,7 +5,7 @@ each with the dots that keep it, and a context: for each replica, the number of 
 context that keeps no element was removed, and nothing else is stored about it. A join keeps a dot that both sides
 hold, and a dot that one side holds and the other has not seen:
 
-    held here   held there   seen there      joined
+    in ours     in theirs    seen there      joined
     yes         yes          -               kept
     yes         no           no              kept: the other side has not seen it yet
     yes         no           yes             dropped: the other side removed it

@@ -3,26 +3,28 @@
 A person who is hidden, or whose camera has failed, may still be there. So a device that makes decisions keeps each
 track that ends without a successor, at any distance, through three stages:
 
-1. The object is *held*. It stays in the cautious view at its last position, and stops a robot like a detected one.
+1. The object is *presumed present*. It stays in the cautious view at its last position, and stops a robot like a
+   detected one.
 2. Its place is *possibly occupied*. The object no longer stops a robot, but the place counts as unwatched.
 3. The object is forgotten.
 
-    the object                  is held until                       its place is possibly occupied until
+    the object                  is presumed present until           its place is possibly occupied until
     stood, observer failed      its place is seen empty             a witness has seen the place empty
     stood, view moved on        its place is seen empty             the same, or for STOOD_NS
     walked, observer failed     its place is seen empty             any observer has seen the place empty
     walked, view moved on       the same, or for WALKED_NS          the same, or for `miss_ns`
 
 A *witness* is an observer that had detected the object, or a fixed camera that had not missed it. A place must look
-empty for EMPTY_NS to end the hold, and for `miss_ns` to count as free. While the object's own observer has failed, the
-scans of an observer that had missed the object do not count, so a failure never lets a robot drive on. No observer sees
-into a shelf or below this robot, so such a place counts as seen if the free ground next to it is. An operator's release
-forgets the places that the operator has checked.
+empty for EMPTY_NS to end the presumption, and for `miss_ns` to count as free. While the object's own observer has
+failed, the scans of an observer that had missed the object do not count, so a failure never lets a robot drive on. No
+observer sees into a shelf or below this robot, so such a place counts as seen if the free ground next to it is. An
+operator's release forgets the places that the operator has checked.
 
 With `age_ns`, a tracker's association of detections with tracks is not trusted either (`following.py`). If an object
-stood, or was merged with a bystander, a track with its id ends the hold. The place stays possibly occupied unless that
-track has moved continuously from there. So when a track jumps, its previous position stays possibly occupied. A track
-that its tracker discards as a false detection, with no other track nearby, is held for as long as a missed one counts.
+stood, or was merged with a bystander, a track with its id ends the presumption. The place stays possibly occupied
+unless that track has moved continuously from there. So when a track jumps, its previous position stays possibly
+occupied. A track that its tracker discards as a false detection, with no other track nearby, is presumed present for as
+long as a missed one counts.
 
 Unlike the rest of the world, this memory depends on which messages one device has received, and in which order. Its
 only clock is the time of the newest report.
@@ -132,9 +134,9 @@ class PossiblyOccupied(NamedTuple):
 
 
 class Remembered(NamedTuple):
-    """The lost objects of one frame that still stop a robot ("held"), and the possibly occupied places."""
+    """The lost objects of one frame that are still presumed present, and the possibly occupied places."""
 
-    held: Scatter[CautiousObject] = Scatter()
+    presumed: Scatter[CautiousObject] = Scatter()
     possibly_occupied: Scatter[PossiblyOccupied] = Scatter()
 
 
@@ -478,19 +480,21 @@ def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
         for lost in losts
         if lost.stored.reports >= _SUSTAINED
     ]
-    held_objects = [entry for group in groups.values() for entry in _held(frame, group)]
-    return Remembered(Scatter(held_objects), Scatter(possibly_occupied))
+    presumed_objects = [
+        entry for group in groups.values() for entry in _presumed_objects(frame, group)
+    ]
+    return Remembered(Scatter(presumed_objects), Scatter(possibly_occupied))
 
 
 @lru_cache(maxsize=LOST_MAX)
-def _held(
+def _presumed_objects(
     frame: str, tracks: tuple[tuple[Member, bool], ...]
 ) -> list[tuple[Circle, CautiousObject]]:
     """Fuse the lost tracks of one id into objects. Each track comes with whether its observer has failed.
 
     Each stands at its last detection. If its observer has failed, it also keeps its predicted position.
     """
-    members, held_objects = (
+    members, presumed_objects = (
         [last if has_failed else _standing(last) for last, has_failed in tracks],
         [],
     )
@@ -501,10 +505,10 @@ def _held(
             for member in fused.members
         )
         standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
-        held_objects.append(
+        presumed_objects.append(
             (Circle((x, y), radius_m), CautiousObject(standing, fused.members, is_lost=True))
         )
-    return held_objects
+    return presumed_objects
 
 
 def _standing(last: Member) -> Member:

@@ -71,8 +71,8 @@ def test_oldest_earlier_positions_of_a_track_are_evicted(memory):
 def test_silent_observers_track_keeps_its_earlier_positions_until_a_release(memory):
     memory.hear("camera", PERSON)
     memory.lose(1, FAR).wait(60)
-    [held] = memory.by_frame()["hall"].held.touching((X, Y), 0.01)
-    assert (X, Y) in held.places(memory.now_ns)
+    [presumed] = memory.by_frame()["hall"].presumed.touching((X, Y), 0.01)
+    assert (X, Y) in presumed.places(memory.now_ns)
     memory.release(lambda _: True)
     assert memory.state == GONE
 

@@ -218,7 +218,7 @@ def test_observer_that_failed_before_somebody_came_has_overlooked_nobody():
 def test_walker_of_a_failed_observer_is_held_until_anybody_sees_the_place_empty():
     memory = Memory().lose(track=WALKER)
     assert memory.wait(3_600) == HELD
-    assert (X + 1, Y) in memory.by_frame()["hall"].held[0][1].places(memory.now_ns)
+    assert (X + 1, Y) in memory.by_frame()["hall"].presumed[0][1].places(memory.now_ns)
     assert memory.hear("robot", times=12, covers=NOMINAL) == GONE
 
 
@@ -243,7 +243,7 @@ def test_fixed_camera_that_has_overlooked_somebody_only_ends_the_hold():
 @pytest.mark.parametrize(("miss_ns", "later"), [(0, GONE), (MISS_NS, POSSIBLY_OCCUPIED)])
 def test_walker_who_has_left_the_view_does_not_stop_a_robot_for_ever(miss_ns, later):
     memory = Memory(miss_ns).drive_past(WALKER)
-    assert memory.by_frame()["hall"].held[0][1].places(memory.now_ns) == [(X, Y)]
+    assert memory.by_frame()["hall"].presumed[0][1].places(memory.now_ns) == [(X, Y)]
     assert [memory.wait(each) for each in (4.5, 1, 7, 2)] == [HELD, later, later, GONE]
 
 
@@ -382,7 +382,7 @@ def test_standing_object_is_restored_until_the_release():
     before.hear("camera", PERSON, thing(2, 0, 0, vx=1), thing(3, 100, 0), times=4)
     after.restore([each for each in before.nearby() if each.has_stood], after.now_ns)
     assert after.wait(3_600) == HELD
-    ((_, each),) = after.by_frame()["hall"].held
+    ((_, each),) = after.by_frame()["hall"].presumed
     assert (each.is_lost, each.places(after.now_ns)) == (True, [(X, Y)])
     after.release(lambda _: True)
     assert after.state == GONE
@@ -426,18 +426,18 @@ def test_lost_walkers_expire_one_after_the_other():
     memory = Memory(MISS_NS).drive_past(WALKER)
     memory.wait(2)
     memory.drive_past(thing(2, X, Y - 2, vx=1), "robot")
-    held = []
+    presumed = []
     for seconds in (0.1, 2.5, 2.5, 6, 2.5):
         memory.wait(seconds)
-        held.append(tuple(map(len, memory.by_frame().get("hall", Remembered()))))
-    assert held == [(2, 2), (1, 2), (0, 2), (0, 1), (0, 0)]
+        presumed.append(tuple(map(len, memory.by_frame().get("hall", Remembered()))))
+    assert presumed == [(2, 2), (1, 2), (0, 2), (0, 1), (0, 0)]
 
 
 def test_lost_walker_stands_still_and_is_found_at_each_of_its_places():
     memory = Memory().lose(track=WALKER)
-    ((circle, held),) = memory.by_frame()["hall"].held
-    assert (held.object.vx_mps, held.object.vy_mps) == (0, 0)
-    assert all(circle.touches(place, 0.01) for place in held.places(memory.now_ns + 10**10))
+    ((circle, presumed),) = memory.by_frame()["hall"].presumed
+    assert (presumed.object.vx_mps, presumed.object.vy_mps) == (0, 0)
+    assert all(circle.touches(place, 0.01) for place in presumed.places(memory.now_ns + 10**10))
 
 
 def test_somebody_elsewhere_does_not_keep_a_place_from_looking_empty():
@@ -554,9 +554,9 @@ def test_lost_object_has_an_id_of_its_own_and_is_found_at_each_of_its_places():
     memory = Memory()
     memory.hear("other", thing(1, X + 0.3, Y))
     memory.lose(times=1).on_silence("other")
-    held = memory.by_frame()["hall"].held
-    (found,) = held.touching((X, Y), 0.01)
-    assert held.touching((X + 0.3, Y), 0.01) == [found]
+    presumed = memory.by_frame()["hall"].presumed
+    (found,) = presumed.touching((X, Y), 0.01)
+    assert presumed.touching((X + 0.3, Y), 0.01) == [found]
     assert found.object.id != PERSON.object
 
 

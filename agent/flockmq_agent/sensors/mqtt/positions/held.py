@@ -61,7 +61,10 @@ class HoldingMapper(Mapper):
         unreadable messages share UNREADABLE."""
 
     def end(self, problem: str, at_ns: int) -> None:  # noqa: ARG002 - each observation is blind from now on
-        """Stop repeating until the source speaks again."""
+        """Record that the source has failed, and stop repeating its last values.
+
+        Each observation is then a blind scan, which covers no ground, until the next message from the source arrives.
+        """
         self._heard_ns, self.problem = None, problem
 
     def observation(self, now_ns: int) -> Observation | None:
@@ -167,7 +170,7 @@ class HeldById(HoldingMapper):
         if not isinstance(gone := entry.get("gone"), bool | None):
             problems.append(f"`gone` is {gone!r:.40}; give true or false")
         content = {"objects": [entry]}
-        if gone is True:  # the news of a departure has an age, too
+        if gone is True:  # the report of a departure has an age, too
             content = {key: entry[key] for key in entry.keys() & SIGHTING_AGE_KEYS} | {
                 "objects": []
             }
