@@ -37,7 +37,7 @@ from flockmq_broker.api.errors import CallFailed, PublishForbidden
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
 from flockmq_broker.api.node import COMMANDS_PREFIX, Neighbour, RpcEndpoint, ask_ports
 from flockmq_broker.api.runtime import payload_bytes, time_limit
-from flockmq_broker.api.security import Trust, check_device_identity, read_system_clock
+from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import (
     OPERATION_SERVICE,
     Delivered,
@@ -210,7 +210,7 @@ async def join(
         ConfigError: The address, the name or the identity cannot be used.
         NoDevice: No device answers at the address, or the device refuses the link.
     """
-    trust = None if identity is None else Trust(expanded(identity), read_system_clock)
+    trust = None if identity is None else Trust(expanded(identity), system_moment)
     try:
         host, port = parse_address(address, 1883 if trust is None else 8883, tls=trust is not None)
     except AddressError as error:

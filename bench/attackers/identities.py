@@ -10,7 +10,7 @@ from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.trust import Trust
-from flockmq_broker.services.credentials import read_system_clock
+from flockmq_broker.services.credentials import system_moment
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -48,5 +48,5 @@ def make_identities(directory: Path) -> None:
         join("screen", Role.VIEWER, now_ms)
         for name in _DEVICES:
             join(name, Role.DEVICE, now_ms)
-            trust = Trust(identity_of(directory, name), read_system_clock)
+            trust = Trust(identity_of(directory, name), system_moment)
             trust.adopt_revocations(authority.revocation_list(now_ms))

@@ -63,7 +63,7 @@ class MeshMember(SimulatedGateway):
     ) -> None:
         self._network = network
         self._devices = devices
-        self._announcements = AnnouncementTopics(site.name, name, "backbone")
+        self._announcement_topics = AnnouncementTopics(site.name, name, "backbone")
         self._heard = heard
         self._calls = count(1)
         self._wanted_prefix = wanted_topic(site=site.name, device="x")[:-1]
@@ -112,7 +112,7 @@ class MeshMember(SimulatedGateway):
         if event.rebuild:
             return
         for message in event.messages:
-            if not self._announcements.include(message.topic):
+            if not self._announcement_topics.include(message.topic):
                 clock = message.clock if message.flags & FLAG_RETAINED else 0
                 now_ns = self._network.now_ns
                 self.gateway.on_mesh(message.topic, message.payload, now_ns, clock)
@@ -125,7 +125,7 @@ class MeshMember(SimulatedGateway):
         self._handed(device)
 
     def _announce_role(self, payload: bytes) -> None:
-        publish(self._network, self.name, [(self._announcements.own, payload)])
+        publish(self._network, self.name, [(self._announcement_topics.own, payload)])
 
     def _hand(self, device: str, messages: list[SiteMessage]) -> None:
         body = msgspec.msgpack.encode(messages)

@@ -11,7 +11,7 @@ from flockmq_broker.node.node import Node
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import TlsAt, Trust
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.credentials import read_system_clock
+from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.storage.store.state_store import Store
 
 __all__ = ["NodeRole"]
@@ -34,7 +34,7 @@ class NodeRole(BenchRole):
         """Start; return the port that neighbours dial. With the folder of an identity, links use mutual TLS."""
         tls = None
         if identity is not None:
-            self.trust = Trust(Path(identity), read_system_clock)
+            self.trust = Trust(Path(identity), system_moment)
             seals = self.trust.seals(TagStrength(tags)) if tags is not None else None
             tls = TlsAt(self.trust, "127.0.0.1", 0, seals)
         self.node = Node(

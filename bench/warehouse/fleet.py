@@ -22,7 +22,7 @@ from bench.warehouse.wires import TlsWire, link_in_memory
 from flockmq import Device
 from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
 from flockmq_broker.security.trust import Trust
-from flockmq_broker.services.credentials import read_system_clock
+from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
 from flockmq_broker.services.datagrams.sockets import DatagramSocket
 from flockmq_broker.services.rpc.calls import Calls
@@ -146,9 +146,7 @@ class Fleet:
             if self._measured in {one, other}:
                 name = other if one == self._measured else one
                 self.wires.append(TlsWire(self._nodes[name], self.device.node, delay_s, self.log))
-                await self.wires[-1].connect(
-                    Trust(identity_of(self._disk, name), read_system_clock)
-                )
+                await self.wires[-1].connect(Trust(identity_of(self._disk, name), system_moment))
             else:
                 link_in_memory(self._nodes[one], self._nodes[other], delay_s)
         await asyncio.sleep(LINKING_S)

@@ -93,7 +93,7 @@ if TYPE_CHECKING:
         CredentialUpdater,
         pem_in,
         pem_payload,
-        read_system_clock,
+        system_moment,
     )
     from flockmq_broker.services.device_identity import check_device_identity, load_device_identity
 else:

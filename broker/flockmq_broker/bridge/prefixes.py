@@ -44,6 +44,6 @@ NO_PREFIXES = TopicPrefixes()
 
 
 def _split(topic_filter: str) -> tuple[str, str]:
-    """Split a filter into `$share_prefix/GROUP/`, which may be empty, and the part that topics must match."""
+    """Split a filter into `$share/GROUP/`, which may be empty, and the part that topics must match."""
     matched = matched_filter(topic_filter)
     return topic_filter.removesuffix(matched), matched

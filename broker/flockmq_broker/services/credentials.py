@@ -87,7 +87,7 @@ def _read(payload: bytes) -> _Payload:
         raise InvalidCertificateError(str(error)) from None
 
 
-def read_system_clock() -> WallClockReading:
+def system_moment() -> WallClockReading:
     """Return the time of the system clock, for programs without a node."""
     return WallClockReading(wall_ms(), is_synchronised())
 

@@ -9,7 +9,7 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.identity.tls import serve_tls_1_2
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import TlsAt, Trust
-from flockmq_broker.services.credentials import read_system_clock
+from flockmq_broker.services.credentials import system_moment
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -39,7 +39,7 @@ def load_device_identity(
     Raises:
         IdentityUnusable: The certificate or the key cannot be used, or belongs to another device.
     """
-    trust = Trust(folder, read_system_clock)
+    trust = Trust(folder, system_moment)
     check_device_identity(device, folder, trust)
     if tls_1_2:
         serve_tls_1_2(trust.server)

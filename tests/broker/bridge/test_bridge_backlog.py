@@ -197,7 +197,9 @@ async def test_other_gateway_goes_on_where_the_killed_one_was(tmp_path):
         for node in gateways:  # so the gateways log them in different orders
             await publish(node, f"out/kept/{node.device}", numbers(0, count))
         await until(lambda: all(bridge(g).waiting == 2 * count for g in gateways), "all wait")
-        await until(lambda: all(g._bridges[0]._progress.has_others for g in gateways), "claims")
+        await until(
+            lambda: all(g._bridges[0]._progress.has_others for g in gateways), "announcements"
+        )
 
         def kill_half_way(batch):
             if len(site.at_hub.received) >= count and not killed:
@@ -262,7 +264,7 @@ async def test_gateway_that_stands_by_sends_what_the_active_one_never_got(tmp_pa
         active = await site.start("a", KEPT)
         await until(lambda: bridge(active).state == "active", "the new gateway")
         standby = await site.start("b", KEPT)
-        await until(lambda: standby._bridges[0]._outward._other_active, "the other's claim")
+        await until(lambda: standby._bridges[0]._outward._other_active, "the other's announcement")
         site.cables["b"].mend()
         await until(lambda: bridge(standby).waiting == 0, "every PUBACK")
         assert site.received("out/kept/x") == numbers(0, 100)

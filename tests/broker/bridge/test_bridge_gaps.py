@@ -21,7 +21,7 @@ from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services import kept_readings
+from flockmq_broker.services import readings_log
 from flockmq_broker.services.readings_log import ReadingsLog
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.storage.delivery_log.entry import LogEntry
@@ -45,7 +45,7 @@ HELD = 20
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
     monkeypatch.setattr(mesh_log, "LOG_BUNDLES_MAX", HELD)
-    monkeypatch.setattr(kept_readings, "MESSAGES_MAX", 30)
+    monkeypatch.setattr(readings_log, "MESSAGES_MAX", 30)
 
 
 class Site:

@@ -155,7 +155,7 @@ async def test_gateway_drains_its_session_if_an_earlier_release_has_taken_over(t
 
 @pytest.mark.slow
 async def test_standby_takes_over_from_an_earlier_release_without_a_loss(tmp_path, monkeypatch):
-    monkeypatch.setattr(SessionHandover, "claim", lambda *_: None)
+    monkeypatch.setattr(SessionHandover, "announcement", lambda *_: None)
     async with bridged(tmp_path, QUEUEING) as (broker, site, _):
         standby = await add_standby(site)
         received = Listener(standby)

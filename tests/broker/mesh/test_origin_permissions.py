@@ -298,7 +298,7 @@ def test_permission_cache_and_refusal_counters_are_bounded(fleet, monkeypatch):
             fleet.network.turn(name)
     fleet.network.run(500)
     permissions = fleet.authenticators["b"]._permissions
-    assert sum(map(len, permissions._known.values())) <= 10
+    assert sum(map(len, permissions._allowed_topics.values())) <= 10
     assert len({topic for topic, _ in fleet.received() if "/other/" not in topic}) == 75
     refused = fleet.mesh().statistics().refused_messages
     assert len(refused) == 2

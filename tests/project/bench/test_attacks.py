@@ -17,7 +17,7 @@ from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.trust import TlsAt, Trust
 from flockmq_broker.server.links import dialler
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.credentials import read_system_clock
+from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.node.fleet import established
 from tests.support.waiting import until
@@ -73,7 +73,7 @@ async def test_neighbour_reconnects_at_its_first_attempt_during_a_flood(
     make_identities(tmp_path)
 
     def node(name):
-        trust = Trust(identity_of(tmp_path, name), read_system_clock)
+        trust = Trust(identity_of(tmp_path, name), system_moment)
         store = Store(tmp_path / f"{name}.state")
         return BrokerNode(name, store, port=0, tls=TlsAt(trust, "127.0.0.1", 0), seed=1)
 

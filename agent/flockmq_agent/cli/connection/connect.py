@@ -145,9 +145,9 @@ def target_of(
 
 
 def _trust_of(identity: Path) -> Trust:
-    from flockmq_broker.api.security import Trust, read_system_clock
+    from flockmq_broker.api.security import Trust, system_moment
 
-    return Trust(identity, read_system_clock)
+    return Trust(identity, system_moment)
 
 
 @asynccontextmanager

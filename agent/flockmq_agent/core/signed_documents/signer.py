@@ -30,8 +30,8 @@ from flockmq_broker.api.security import (
     pem_in,
     read_authority,
     read_revocation_list,
-    read_system_clock,
     split_lists,
+    system_moment,
     write_envelope,
 )
 from flockmq_broker.api.topics import classify, parse
@@ -64,7 +64,7 @@ def trust_of(identity: Path | None, retained: Mapping[str, bytes]) -> ModelTrust
     """
     if identity is None:
         return None
-    fleet = Trust(identity, read_system_clock).identity.fleet
+    fleet = Trust(identity, system_moment).identity.fleet
     authority, serials = read_authority(identity / AUTHORITY_FILE), set[int]()
     for payload in {value for at, value in retained.items() if classify(at).name == "revocation"}:
         with suppress(InvalidCertificateError):

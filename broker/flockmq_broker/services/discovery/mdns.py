@@ -105,7 +105,7 @@ class Mdns:
         is_on_mesh: Callable[[str], bool] = lambda _device: False,
     ) -> None:
         self._service = service
-        self._on_found = found
+        self._found = found
         self._lost = lost
         self._is_on_mesh = is_on_mesh
         self._medium = UNKNOWN
@@ -315,7 +315,7 @@ class Mdns:
         if len(self._seen_addresses) >= INSTANCES_MAX:
             del self._seen_addresses[next(iter(self._seen_addresses))]
         self._seen_addresses[info.name] = info.parsed_addresses(IPVersion.V4Only)
-        self._on_found(neighbour)
+        self._found(neighbour)
         self._on_medium(
             neighbour.name, _MEDIA.get(info.decoded_properties.get("medium") or "", UNKNOWN)
         )

@@ -12,7 +12,7 @@ from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import WallClockReading
 from flockmq_broker.security.trust import Trust
-from flockmq_broker.services.credentials import read_system_clock
+from flockmq_broker.services.credentials import system_moment
 from tests.support.ports import closed_port
 from tests.support.program import (
     assert_one_line,
@@ -89,7 +89,7 @@ def test_doctor_says_that_a_revoked_device_must_join_again(here, call):
     call("ca", "revoke", "lot-1")
     with Authority.at(here / "ca", wall_ms()) as authority:
         revoked = authority.revocation_list(wall_ms())
-    Trust(here / "identity-lot-1", read_system_clock).adopt_revocations(revoked)
+    Trust(here / "identity-lot-1", system_moment).adopt_revocations(revoked)
     _, shown, _ = call("doctor", "--config", config)
     assert "certificate revoked" in shown
     assert f"delete {here / 'identity-lot-1'}, and run `flockmq fleet enroll`" in shown
@@ -225,7 +225,7 @@ def test_wrong_clock_of_the_authority_s_machine_is_named(here, call, monkeypatch
 
 def test_date_of_a_clock_that_is_not_synchronised_is_shown(here, call, monkeypatch):
     moment = WallClockReading(1_800_000_000_000, synchronised=False)
-    monkeypatch.setattr(authority, "read_system_clock", lambda: moment)
+    monkeypatch.setattr(authority, "system_moment", lambda: moment)
     warning = "the date 2027-01-15 08:00 UTC comes from an unsynchronised clock"
     for command in (("issue", "lot-1"), ("rotate-key",), ("revoke", "lot-1")):
         assert warning in call("ca", *command)[1]

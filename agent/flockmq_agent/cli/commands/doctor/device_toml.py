@@ -48,8 +48,8 @@ from flockmq_broker.api.security import (
     DAY_MS,
     CertificateStatus,
     Trust,
-    read_system_clock,
     read_users,
+    system_moment,
 )
 
 if TYPE_CHECKING:
@@ -188,7 +188,7 @@ def _check_offloading(together: OffloadingStatus) -> Iterator[Finding]:
 
 def _check_identity(device: str, folder: Path) -> Finding:
     try:
-        identity = Trust(folder, read_system_clock).statistics()
+        identity = Trust(folder, system_moment).statistics()
     except (IdentityUnusable, SecretUnusable) as error:
         return Finding("missing", f"identity: {error}")
     what = (
@@ -213,7 +213,7 @@ def _check_operator(folder: Path, device_folder: Path) -> Finding:
     """Check the operator identity that the web page uses to roll back models. The device also runs without it."""
     advice = "until this is fixed, the device's page cannot roll models back"
     try:
-        trust = Trust(device_folder, read_system_clock)
+        trust = Trust(device_folder, system_moment)
         certificate = OperatorIdentity(folder, device_folder, trust).check()
     except (IdentityUnusable, SecretUnusable) as error:
         return Finding("warn", f"operator in [http]: {error}", advice)

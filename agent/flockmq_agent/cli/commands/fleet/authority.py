@@ -53,7 +53,7 @@ from flockmq_broker.api.security import (
     is_due,
     pem_in,
     pem_payload,
-    read_system_clock,
+    system_moment,
     write_identity,
 )
 from flockmq_broker.api.topics import certificate_topic, fleet_key_topic, revocation_topic
@@ -107,7 +107,7 @@ def warn_if_clock_unsynchronised() -> None:
 
     Devices rely on this date. In a network without time synchronisation, only a person can check it.
     """
-    now = read_system_clock()
+    now = system_moment()
     if not now.synchronised:
         print_line(f"the date {now} comes from an unsynchronised clock: check that it is right")
 
@@ -238,7 +238,7 @@ def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, d
     if names:
         name = names[0]
     else:
-        own = Trust(out, read_system_clock).certificate
+        own = Trust(out, system_moment).certificate
         if not is_due(own.not_after_ms - now_ms, own.not_after_ms - own.not_before_ms):
             print_line("no renewal is due")
             return

@@ -1,4 +1,4 @@
-"""Parses the topic filter of a shared subscription, `$share_name/{name}/{filter}`."""
+"""Parses the topic filter of a shared subscription, `$share/{name}/{filter}`."""
 
 from typing import Final
 
