@@ -71,7 +71,7 @@ _ESSENTIAL_PARTS: Final = (
     _PartSpec("counters", "operations.counters:FleetCounters"),
     _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
     _PartSpec("agents", "operations.agents:LocalAgents"),
-    _PartSpec("age readers", "operations.age_consumers:AgeReaders"),
+    _PartSpec("age readers", "operations.age_consumers:AgeConsumers"),
     _PartSpec("obstacles", "operations.obstacles:ReportedObstacles"),
     _PartSpec("obstacle checks", "operations.obstacle_checks:ObstacleChecks"),
     _PartSpec("sets", "operations.sets:SharedSets"),

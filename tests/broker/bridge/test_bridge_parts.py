@@ -37,13 +37,13 @@ class Attached:
         self.elections = {name: GatewayElection(name, 0) for name in names}
         self.connected = dict.fromkeys(names, True)
         self.alive = set(names)
-        self.parts = [set(names)]
+        self.partitions = [set(names)]
         self.history = []
         self.published = dict.fromkeys(names, 0)
 
     def publish(self, sender, payload):
         self.published[sender] += 1
-        for part in self.parts:
+        for part in self.partitions:
             if sender in part:
                 for name in part & self.alive:
                     self.elections[name].on_announcement(sender, payload, self.now_ms * MS)
