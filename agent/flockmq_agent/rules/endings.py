@@ -44,7 +44,7 @@ def sources_of(rule: Rule, world: Snapshot, now_ns: int) -> Sources:
     moment = FloorMoment(world.floors, path.name, world.device, now_ns)
     nearest = next(moment.nearby((field.kind,) if field.kind else ()), None)
     return (
-        tuple((member.device, member.sensor) for member in nearest.source.members)
+        tuple((observed.device, observed.sensor) for observed in nearest.source.observed_tracks)
         if nearest
         else ()
     )

@@ -51,6 +51,7 @@ def _support(place: FloorPlace, objects: Sequence[Expected]) -> float:
         distance = mahalanobis(x - expected.estimate.x, y - expected.estimate.y, (a, b, c))
         if distance < SUPPORT_GATE:
             best = max(
-                best, len(expected.members) * math.exp(-distance / 2) / math.sqrt(a * c - b * b)
+                best,
+                len(expected.observed_tracks) * math.exp(-distance / 2) / math.sqrt(a * c - b * b),
             )
     return best

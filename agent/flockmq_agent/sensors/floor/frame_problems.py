@@ -50,7 +50,7 @@ def _writers(world: World, now_ns: int) -> dict[str, set[str]]:
     """Return by frame the devices that have scans or obstacles in it, or that have reported one recently."""
     writers = {
         frame: {observer.device for observer in floor.observers}
-        | {member.device for member in floor.untracked}
+        | {observed.device for observed in floor.untracked}
         for frame, floor in world.floors().items()
     }
     for frame, (reported_ns, device) in world.floor_state.last_reported.items():

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Point
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.floor.own_track import OwnTrack
-    from flockmq_agent.world.floor.fusion import Estimate, Member
+    from flockmq_agent.world.floor.fusion import Estimate, ObservedTrack
     from flockmq_agent.world.floor.view import Floor
 
 GATE: Final = 16.0
@@ -54,7 +54,7 @@ class Expected(msgspec.Struct, frozen=True, gc=False):
     spread: float
     """The variance that the time since its last detections adds along each axis."""
     is_confirmed: bool
-    members: list[Member]
+    observed_tracks: list[ObservedTrack]
     in_sight_of: set[str]
     is_outvoted: bool
     """Whether this observer's track contradicts the better attested tracks with the same id."""
@@ -159,7 +159,7 @@ def costs_of(
     return costs
 
 
-def are_apart(one: Member, other: Member, at_ns: int) -> bool:
+def are_apart(one: ObservedTrack, other: ObservedTrack, at_ns: int) -> bool:
     """Return whether two tracks are further apart than their errors explain, and too far to be merged again."""
     first, second = fuse([one], at_ns), fuse([other], at_ns)
     dx, dy = first.x - second.x, first.y - second.y

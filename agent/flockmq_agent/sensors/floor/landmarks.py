@@ -119,4 +119,7 @@ def _is_in_view(landmark: Landmark, covers: Coverage | None) -> bool:
 
 
 def _is_seen(object_id: str, floor: Floor) -> bool:
-    return any(member.track.state != "hidden" for member in floor.track_index.members(object_id))
+    return any(
+        observed.track.state != "hidden"
+        for observed in floor.track_index.observed_tracks(object_id)
+    )

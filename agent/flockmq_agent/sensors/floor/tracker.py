@@ -55,7 +55,7 @@ from flockmq_agent.sensors.floor.own_track import (
 from flockmq_agent.sensors.floor.steady import steady_tracks
 from flockmq_agent.sensors.tracking.assignment import assign
 from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
-from flockmq_agent.world.floor.fusion import Member, clusters
+from flockmq_agent.world.floor.fusion import ObservedTrack, clusters
 from flockmq_agent.world.floor.geometry import covers_point
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.objects import seniority
@@ -237,19 +237,19 @@ class FloorTracker:
                 and age_s <= KEEP_S
                 and not self._views.exclude([self._me], (track.filter.x, track.filter.y))
                 and all(
-                    member.observer == self._me
-                    for member in floor.track_index.members(track.object)
+                    observed.observer == self._me
+                    for observed in floor.track_index.observed_tracks(track.object)
                 )
             )
         )
 
-    def _as_member(self, track: OwnTrack, due_ns: int) -> Member:
+    def _as_observed(self, track: OwnTrack, due_ns: int) -> ObservedTrack:
         """Return a track as of the last scan. It is out of sight unless that scan has detected it."""
         state: TrackState = "new"
         if track.is_confirmed:
             state = "hidden" if track.misses else "seen"
         exact = track.exact(state, self._at_ns)
-        return Member(self._device, self._sensor, self._me, exact, self._at_ns, due_ns)
+        return ObservedTrack(self._device, self._sensor, self._me, exact, self._at_ns, due_ns)
 
     def _has_witnesses(self, track: OwnTrack) -> bool:
         """Return whether enough other devices look at a track's place that one of them should see it too."""
@@ -293,7 +293,7 @@ class FloorTracker:
             own_id for own_id in own if self._must_split(own_id, expected[own_id], at_ns)
         ]:
             # Others follow something else under this id, so the track becomes an object of its own.
-            expected[object_id] = self._expect(expected[object_id].members[:-1], at_ns)
+            expected[object_id] = self._expect(expected[object_id].observed_tracks[:-1], at_ns)
             self._set_apart(self.tracks.pop(object_id), expected, at_ns)
         self._merge(expected, at_ns)
         return expected
@@ -313,13 +313,15 @@ class FloorTracker:
         for object_id, track in self.tracks.items():
             if object_id not in ids and cell_of(*track.place_after(seconds)) in near:
                 ids.add(object_id)
-        groups: dict[str, list[Member]] = {}
+        groups: dict[str, list[ObservedTrack]] = {}
         for object_id in ids:
-            members = [m for m in floor.track_index.members(object_id) if m.observer != self._me]
+            observed_tracks = [
+                m for m in floor.track_index.observed_tracks(object_id) if m.observer != self._me
+            ]
             if object_id in self.tracks:
-                members.append(self._as_member(self.tracks[object_id], at_ns))
-            if members:
-                groups[object_id] = members
+                observed_tracks.append(self._as_observed(self.tracks[object_id], at_ns))
+            if observed_tracks:
+                groups[object_id] = observed_tracks
         for object_id in floor.landmark_index.touching(ground):
             landmark = floor.landmarks[object_id][0]
             if not groups.get(object_id) and cell_of(*landmark.position) in near:
@@ -328,7 +330,7 @@ class FloorTracker:
                 stand_in = Track(
                     object_id, landmark.kind, landmark.position, (0, 0), standing, "hidden"
                 )
-                groups[object_id] = [Member("", "", "", stand_in, at_ns, at_ns)]
+                groups[object_id] = [ObservedTrack("", "", "", stand_in, at_ns, at_ns)]
         return {key: self._expect(groups[key], at_ns) for key in sorted(groups, key=seniority)}
 
     def _must_split(self, object_id: str, expected: Expected, at_ns: int) -> bool:
@@ -336,12 +338,12 @@ class FloorTracker:
         track = self.tracks[object_id]
         if expected.is_outvoted or track.misses:
             return expected.is_outvoted
-        *others, mine = expected.members
-        others = [member for member in others if _is_in_sight(member, at_ns)]
+        *others, mine = expected.observed_tracks
+        others = [observed for observed in others if _is_in_sight(observed, at_ns)]
         if not others:
             track.apart_scans = 0
             return False
-        is_apart = all(are_apart(mine, member, at_ns) for member in others)
+        is_apart = all(are_apart(mine, observed, at_ns) for observed in others)
         track.apart_scans = track.apart_scans + 1 if is_apart else 0
         if track.apart_scans >= APART_SCANS:
             return True
@@ -356,38 +358,45 @@ class FloorTracker:
         for patch in index.near(ground):
             for object_id, (place, _, _) in patch.spots.items() if patch is not own else ():
                 if (cell := cell_of(*place)) in near:
-                    crowd = crowds.setdefault((patch.members[object_id].device, cell), set())
+                    crowd = crowds.setdefault(
+                        (patch.observed_tracks[object_id].device, cell), set()
+                    )
                     if len(crowd) < CROWD_MAX:
                         crowd.add(object_id)
         return set[str]().union(*crowds.values())
 
-    def _expect(self, members: list[Member], at_ns: int) -> Expected:
+    def _expect(self, observed_tracks: list[ObservedTrack], at_ns: int) -> Expected:
         """Predict one object from the tracks that have it in sight, or else from those that had it last."""
         in_sight, is_confirmed, is_body = [], False, False
-        for member in members:
-            is_confirmed |= member.track.state != "new"
-            is_body |= member.sensor == POSE_REPORT
-            if _is_in_sight(member, at_ns):
-                in_sight.append(member)
-        used = in_sight or members
+        for observed in observed_tracks:
+            is_confirmed |= observed.track.state != "new"
+            is_body |= observed.sensor == POSE_REPORT
+            if _is_in_sight(observed, at_ns):
+                in_sight.append(observed)
+        used = in_sight or observed_tracks
         groups = clusters(sorted(used, key=_by_observer) if len(used) > 1 else used, at_ns)
         if is_body:  # a robot cannot give up its id, so those who disagree with it must
-            groups.sort(key=lambda group: all(member.sensor != POSE_REPORT for member in group[0]))
+            groups.sort(
+                key=lambda group: all(observed.sensor != POSE_REPORT for observed in group[0])
+            )
         cluster, estimate = groups[0]
         is_outvoted = len(groups) > 1 and any(
-            member.observer == self._me for group, _ in groups[1:] for member in group
+            observed.observer == self._me for group, _ in groups[1:] for observed in group
         )
         if in_sight:
             gap_s = self._gap_s
             # Another device's unconfirmed track does not make an object count, so it must not prevent a merge either.
             observers = {
-                member.observer
-                for member in cluster
-                if member.track.state != "new" or member.device == self._device
-            } or {member.observer for member in cluster}
+                observed.observer
+                for observed in cluster
+                if observed.track.state != "new" or observed.device == self._device
+            } or {observed.observer for observed in cluster}
         else:
             gap_s = min(
-                [(at_ns - member.at_ns) / 1e9 + member.track.age_ms / 1e3 for member in cluster]
+                [
+                    (at_ns - observed.at_ns) / 1e9 + observed.track.age_ms / 1e3
+                    for observed in cluster
+                ]
             )
             observers = set()
         kind = cluster[0].track.kind
@@ -395,7 +404,7 @@ class FloorTracker:
         noise = self._process_noise(kind) * gap_s / 3 if gap_s > 0 else 0.0
         spread = gap_s * gap_s * (estimate.velocity_variance + noise)
         return Expected(
-            kind, estimate, spread, is_confirmed, members, observers, is_outvoted, is_body
+            kind, estimate, spread, is_confirmed, observed_tracks, observers, is_outvoted, is_body
         )
 
     # Step 2: merging
@@ -416,8 +425,8 @@ class FloorTracker:
 
     def _join(self, senior: str, junior: str, expected: dict[str, Expected], at_ns: int) -> None:
         """Make one object of two. Of two own tracks, the one detected last stays in it."""
-        members = expected[senior].members + expected.pop(junior).members
-        expected[senior] = self._expect(members, at_ns)
+        observed_tracks = expected[senior].observed_tracks + expected.pop(junior).observed_tracks
+        expected[senior] = self._expect(observed_tracks, at_ns)
         own = [
             self.tracks.pop(object_id) for object_id in (senior, junior) if object_id in self.tracks
         ]
@@ -434,7 +443,7 @@ class FloorTracker:
         """Make an object of its own of a track that was taken out of `tracks`."""
         track.object, track.apart_scans = self._new_id(), 0
         self.tracks[track.object] = track
-        expected[track.object] = self._expect([self._as_member(track, at_ns)], at_ns)
+        expected[track.object] = self._expect([self._as_observed(track, at_ns)], at_ns)
 
     def _may_merge(self, senior: str, junior: str, expected: Mapping[str, Expected]) -> bool:
         """Return whether nothing shows that two objects at one place are two."""
@@ -443,7 +452,10 @@ class FloorTracker:
             return False
         if senior in self.tracks and junior in self.tracks:
             lost, survivor = sorted((self.tracks[senior], self.tracks[junior]), key=_by_detection)
-            if lost.is_detected_beside(survivor) and len(expected[lost.object].members) == 1:
+            if (
+                lost.is_detected_beside(survivor)
+                and len(expected[lost.object].observed_tracks) == 1
+            ):
                 return False
         return not self._views.separate(one.in_sight_of, one.place, other)
 
@@ -653,11 +665,11 @@ _by_observer: Final = attrgetter("device", "sensor")
 _by_detection: Final = attrgetter("seen_ns")
 
 
-def _is_in_sight(member: Member, at_ns: int) -> bool:
+def _is_in_sight(observed: ObservedTrack, at_ns: int) -> bool:
     """Return whether a track's observer is punctual, and has neither hidden it nor missed it while it is new."""
-    track = member.track
+    track = observed.track
     is_missed = track.state == "hidden" or (track.state == "new" and track.age_ms > 0)
-    return not is_missed and member.due_ns >= at_ns
+    return not is_missed and observed.due_ns >= at_ns
 
 
 def _final(object_id: str, merged_into: Mapping[str, str]) -> str:

@@ -57,7 +57,11 @@ class Bodies:
 
     def radius_m(self, cautious: CautiousObject) -> float:
         """Return an object's radius. An unidentified object gets the largest radius that is known for its kind."""
-        body = self._by_id.get(cautious.members[0].track.object) if cautious.members else None
+        body = (
+            self._by_id.get(cautious.observed_tracks[0].track.object)
+            if cautious.observed_tracks
+            else None
+        )
         return body[1] if body else self._largest_m.get(cautious.object.kind, 0.0)
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
-    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.fusion import ObservedTrack
 
 MISSED_MS: Final = 1_000
 """How long a track counts after its last detection. A detector that finds somebody in 70 % of five frames a second
@@ -40,7 +40,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     """An object that decisions must allow for, with the tracks that are evidence of it. A landmark has no tracks."""
 
     object: FloorObject
-    members: Sequence[Member] = ()
+    observed_tracks: Sequence[ObservedTrack] = ()
     is_lost: bool = False
     """Whether the object's observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
 
@@ -50,26 +50,26 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         No place depends on another track, so a prediction or a further observer can only add places.
         """
         places: list[Point] = []
-        for member in with_shifted(self.members):
-            track = member.track
-            places += detected_place(track), predicted_place(member, at_ns)
+        for observed in with_shifted(self.observed_tracks):
+            track = observed.track
+            places += detected_place(track), predicted_place(observed, at_ns)
             if track.detected_at is not None:  # the filter is elsewhere
-                places.append(_moved(track.position, track.velocity, at_ns - member.at_ns))
+                places.append(_moved(track.position, track.velocity, at_ns - observed.at_ns))
             if track.expected_at is not None:  # the track's identity or its velocity is wrong
                 places.append(track.expected_at)
-            if member.jumped_from:
-                places += [place for _, place in member.jumped_from]
+            if observed.jumped_from:
+                places += [place for _, place in observed.jumped_from]
         return [*dict.fromkeys(places)] or [(self.object.x_m, self.object.y_m)]
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:
         """Return the object's velocity at one of its possible positions; zero if it must have stopped there."""
         stands = any(
-            place == member.track.expected_at
+            place == observed.track.expected_at
             or (
-                place == detected_place(member.track)
-                and (member.track.age_ms or at_ns > member.due_ns)
+                place == detected_place(observed.track)
+                and (observed.track.age_ms or at_ns > observed.due_ns)
             )
-            for member in with_shifted(self.members)
+            for observed in with_shifted(self.observed_tracks)
         )
         return (0.0, 0.0) if stands else (self.object.vx_mps, self.object.vy_mps)
 
@@ -83,9 +83,9 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         return msgspec.structs.replace(self.object, x_m=x, y_m=y)
 
 
-def detected_ns(member: Member) -> int:
+def detected_ns(observed: ObservedTrack) -> int:
     """Return when a track was last detected."""
-    return member.at_ns - int(member.track.age_ms * 1e6)
+    return observed.at_ns - int(observed.track.age_ms * 1e6)
 
 
 def detected_place(track: Track) -> Point:
@@ -111,23 +111,23 @@ def shift_change_m(old: Track, new: Track) -> float:
     return math.dist(old.shift or (0, 0), new.shift or (0, 0))
 
 
-def with_shifted(members: Sequence[Member]) -> Sequence[Member]:
+def with_shifted(observed_tracks: Sequence[ObservedTrack]) -> Sequence[ObservedTrack]:
     """Return the tracks; one with an ambiguous position appears twice, without and with its offset (`shift`)."""
-    if not any(map(_shift, members)):
-        return members
+    if not any(map(_shift, observed_tracks)):
+        return observed_tracks
     return [
-        _shifted(member, *shift)
-        for member in members
-        for shift in ((0, 0), member.track.shift)
+        _shifted(observed, *shift)
+        for observed in observed_tracks
+        for shift in ((0, 0), observed.track.shift)
         if shift
     ]
 
 
-def _shifted(member: Member, dx: float, dy: float) -> Member:
+def _shifted(observed: ObservedTrack, dx: float, dy: float) -> ObservedTrack:
     def moved(place: Point) -> Point:
         return place[0] + dx, place[1] + dy
 
-    old = member.track
+    old = observed.track
     track = msgspec.structs.replace(
         old,
         position=moved(old.position),
@@ -135,11 +135,11 @@ def _shifted(member: Member, dx: float, dy: float) -> Member:
         expected_at=old.expected_at and moved(old.expected_at),
         shift=None,
     )
-    earlier = tuple((at_ns, moved(place)) for at_ns, place in member.jumped_from)
-    return msgspec.structs.replace(member, track=track, jumped_from=earlier)
+    earlier = tuple((at_ns, moved(place)) for at_ns, place in observed.jumped_from)
+    return msgspec.structs.replace(observed, track=track, jumped_from=earlier)
 
 
-def gap_m(earlier: Member, later: Member) -> float:
+def gap_m(earlier: ObservedTrack, later: ObservedTrack) -> float:
     """Return a track's distance from an earlier detection: now or at that detection's time, whichever is less."""
     place = detected_place(earlier.track)
     now, then = detected_place(later.track), predicted_place(later, detected_ns(earlier))
@@ -153,37 +153,39 @@ def is_recent(track: Track, period_ms: float) -> bool:
 
 def cautious_objects(
     frame: str,
-    members: Sequence[Member],
+    observed_tracks: Sequence[ObservedTrack],
     shown: FloorObject | None,
-    period_ms: Callable[[Member], float],
+    period_ms: Callable[[ObservedTrack], float],
 ) -> list[CautiousObject]:
     """Return the objects that decisions must allow for under one id: the map's, and any from other recent tracks."""
-    if shown is not None and len(shown.observers) == len(members):
-        return [CautiousObject(shown, members)]
-    objects, counted = [], [m for m in members if is_recent(m.track, period_ms(m))]
+    if shown is not None and len(shown.observers) == len(observed_tracks):
+        return [CautiousObject(shown, observed_tracks)]
+    objects, counted = [], [m for m in observed_tracks if is_recent(m.track, period_ms(m))]
     if shown is not None:
         objects.append(CautiousObject(shown, [m for m in counted if _belongs(m, shown)]))
-        counted = [m for m in counted if m not in objects[0].members]
+        counted = [m for m in counted if m not in objects[0].observed_tracks]
     return [*objects, *from_tracks(frame, counted, is_id_taken=shown is not None)]
 
 
 def from_tracks(
-    frame: str, members: Sequence[Member], *, is_id_taken: bool
+    frame: str, observed_tracks: Sequence[ObservedTrack], *, is_id_taken: bool
 ) -> Iterator[CautiousObject]:
     """Cluster the tracks of one id, whatever their state, and yield a fused object for each cluster."""
-    if not members:
+    if not observed_tracks:
         return
-    at_ns = max(member.at_ns for member in members)
-    for number, (cluster, estimate) in enumerate(clusters(members, at_ns)):
+    at_ns = max(observed.at_ns for observed in observed_tracks)
+    for number, (cluster, estimate) in enumerate(clusters(observed_tracks, at_ns)):
         first = cluster[0]
         suffix = f"-{first.device}-{first.sensor}" if number or is_id_taken else ""
         fused = object_of(first.track.object + suffix, frame, cluster, estimate, at_ns)
         yield CautiousObject(fused, cluster)
 
 
-def predicted_place(member: Member, at_ns: int) -> Point:
+def predicted_place(observed: ObservedTrack, at_ns: int) -> Point:
     """Return a track's last detection, moved along its velocity to a time."""
-    return _moved(detected_place(member.track), member.track.velocity, at_ns - detected_ns(member))
+    return _moved(
+        detected_place(observed.track), observed.track.velocity, at_ns - detected_ns(observed)
+    )
 
 
 def _moved(place: Point, velocity: Point, passed_ns: int) -> Point:
@@ -191,8 +193,8 @@ def _moved(place: Point, velocity: Point, passed_ns: int) -> Point:
     return place[0] + velocity[0] * seconds, place[1] + velocity[1] * seconds
 
 
-def _belongs(member: Member, shown: FloorObject) -> bool:
-    return member.observer in shown.observers or (
-        member.track.kind == shown.kind
-        and math.dist(member.track.position, shown.position_at(member.at_ns)) <= SAME_OBJECT_M
+def _belongs(observed: ObservedTrack, shown: FloorObject) -> bool:
+    return observed.observer in shown.observers or (
+        observed.track.kind == shown.kind
+        and math.dist(observed.track.position, shown.position_at(observed.at_ns)) <= SAME_OBJECT_M
     )

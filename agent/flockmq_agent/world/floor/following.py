@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from flockmq_agent.contract.payloads.floor import Point
-    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.fusion import ObservedTrack
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
 
@@ -75,16 +75,16 @@ class Others(NamedTuple):
 class Followed:
     """One observer's track, from its first report to its last."""
 
-    first: Member
+    first: ObservedTrack
     began_at: Point
-    last: Member
+    last: ObservedTrack
     detected_ns: int
     """When the track was last detected. With an ambiguous age it is the later time, so it is remembered longer."""
     patches: Mapping[str, Patch]
     """The reports of all observers at the track's last detection."""
     on_course_ns: int
     """Since when the track has moved as predicted: the time of its first detection, or of its last sudden jump."""
-    rest: Member
+    rest: ObservedTrack
     """The track's state when it arrived at its present position, from which it has moved at most `COURSE_M` since."""
     has_heir: bool = False
     """Whether the track has ended, and a nearby track has taken over its last detection as a possible position."""
@@ -92,9 +92,9 @@ class Followed:
     """When a merge last gave the track another id. Its course until then may be that of a bystander."""
     former_id: str = ""
     """The id of the track that was last merged into this one; empty if none was."""
-    shifted_rest: Member | None = None
+    shifted_rest: ObservedTrack | None = None
     """The track's state on arrival at its alternative position (`Track.shift`); None if it has never had one."""
-    other_interpretation: Member | None = None
+    other_interpretation: ObservedTrack | None = None
     """If the track's position is ambiguous and this copy assumes one alternative, the track at the other."""
     missed_by: frozenset[str] = frozenset()
     """The observers that were missing the object when they or this track's observer failed, and that have not reported
@@ -117,7 +117,7 @@ class Followed:
         assert observer is not None
         return observer
 
-    def has_trail_from(self, lost: Member) -> bool:
+    def has_trail_from(self, lost: ObservedTrack) -> bool:
         """Return whether this track continues a lost one: it kept id and course, or began or is at the lost place."""
         place = detected_place(lost.track)
         return (
@@ -139,14 +139,14 @@ class Followed:
         second.rest = self.shifted_rest or self.rest
         return [first, second]
 
-    def note_rest(self, member: Member) -> None:
+    def note_rest(self, observed: ObservedTrack) -> None:
         """Record whether a detection shows that the object has moved, for each alternative of its position."""
-        if member.track.shift or self.shifted_rest:
-            rest, shifted = self.shifted_rest or self.rest, with_shifted([member])[-1]
+        if observed.track.shift or self.shifted_rest:
+            rest, shifted = self.shifted_rest or self.rest, with_shifted([observed])[-1]
             moved_m = math.dist(detected_place(rest.track), detected_place(shifted.track))
             self.shifted_rest = shifted if moved_m > COURSE_M else rest
-        if math.dist(self.rest.track.position, member.track.position) > COURSE_M:
-            self.rest = member
+        if math.dist(self.rest.track.position, observed.track.position) > COURSE_M:
+            self.rest = observed
 
     def others(self) -> Others:
         """Return which other observers tracked the same object, and which had missed it.
@@ -162,9 +162,9 @@ class Followed:
             return others._replace(missed_by=frozenset(), failed=frozenset())
         return others
 
-    def _others_of(self, last: Member) -> Others:
+    def _others_of(self, last: ObservedTrack) -> Others:
         own, place = self.observer, detected_place(last.track)
-        beside = self.patches[last.observer].members.keys() - {last.track.object}
+        beside = self.patches[last.observer].observed_tracks.keys() - {last.track.object}
         seen_by, missed_by, ids = set(), set(self.missed_by), set()
         for name, patch in self.patches.items():
             other, (centre, radius_m) = patch.observer, patch.extent
@@ -174,8 +174,8 @@ class Followed:
                 continue
             twins = {
                 i
-                for i, member in patch.members.items()
-                if i not in beside and _is_twin(last, member)
+                for i, observed in patch.observed_tracks.items()
+                if i not in beside and _is_twin(last, observed)
             }
             if twins:
                 seen_by.add(name)
@@ -241,28 +241,34 @@ class Following:
         may_jump = self._evidence_ns and observer.sensor != POSE_REPORT
         ambiguity = report.ambiguity
         ambiguous_ns = int((report.delay_ms - ambiguity.delay_ms) * 1e6) if ambiguity else 0
-        for object_id, member in patch.members.items():
-            if member.track.age_ms and not is_recent(member.track, report.period_ms):
+        for object_id, observed in patch.observed_tracks.items():
+            if observed.track.age_ms and not is_recent(observed.track, report.period_ms):
                 continue
-            at_ns = detected_ns(member)
-            continued = ended.pop(object_id, None) or _renamed(member, ended, patch)
+            at_ns = detected_ns(observed)
+            continued = ended.pop(object_id, None) or _renamed(observed, ended, patch)
             if continued is None:
                 continued = Followed(
-                    member, detected_place(member.track), member, at_ns, patches, at_ns, member
+                    observed,
+                    detected_place(observed.track),
+                    observed,
+                    at_ns,
+                    patches,
+                    at_ns,
+                    observed,
                 )
             earlier = continued.last.jumped_from
-            if may_jump and _has_jumped(continued.last, member):
-                continued.former_id = _former_id(member, ended, patch) or continued.former_id
+            if may_jump and _has_jumped(continued.last, observed):
+                continued.former_id = _former_id(observed, ended, patch) or continued.former_id
                 jumped.append(copy(continued))
                 earlier = _detections(continued.last)
                 continued.on_course_ns = at_ns
             if at_ns + ambiguous_ns > continued.detected_ns + JITTER_NS:
                 continued.detected_ns, continued.patches = at_ns + ambiguous_ns, patches
-                continued.note_rest(member)
-            continued.last = self._with_places(member, earlier) if earlier else member
+                continued.note_rest(observed)
+            continued.last = self._with_places(observed, earlier) if earlier else observed
             if continued.missed_by:
                 continued.missed_by -= {
-                    n for n in continued.missed_by if self._has_object(n, member)
+                    n for n in continued.missed_by if self._has_object(n, observed)
                 }
             tracks[object_id] = continued
         if tracks:
@@ -270,7 +276,7 @@ class Following:
         for followed in ended.values() if may_jump else ():
             self._bequeath(followed, tracks.values())
         wider = [followed.last for followed in tracks.values() if followed.last.jumped_from]
-        return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
+        return Step([*left, *ended.values()], jumped, patch.with_tracks(wider) if wider else patch)
 
     def keep_misses(self, followed: Followed, others: Others) -> None:
         """Remember the observers that missed a track's object, and may since have stopped covering its place.
@@ -304,9 +310,13 @@ class Following:
             ):
                 self.keep_misses(followed, followed.others())
 
-    def _has_object(self, name: str, member: Member) -> bool:
-        twin = self.patches[name].members.get(member.track.object) if name in self.patches else None
-        return twin is not None and _is_twin(member, twin)
+    def _has_object(self, name: str, observed: ObservedTrack) -> bool:
+        twin = (
+            self.patches[name].observed_tracks.get(observed.track.object)
+            if name in self.patches
+            else None
+        )
+        return twin is not None and _is_twin(observed, twin)
 
     def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
         """Pass the detections of an ended track to the nearest one of its kind, if that may be the same object."""
@@ -322,14 +332,16 @@ class Following:
             heir.last, ended.has_heir = self._with_places(heir.last, earlier), True
             heir.missed_by |= ended.missed_by
 
-    def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
+    def _with_places(
+        self, observed: ObservedTrack, earlier: Iterable[tuple[int, Point]]
+    ) -> ObservedTrack:
         """Return a track with the `earlier` detections attached that are unexpired at the time of its scan."""
         recent = [
-            detection for detection in earlier if detection[0] + self._evidence_ns > member.at_ns
+            detection for detection in earlier if detection[0] + self._evidence_ns > observed.at_ns
         ]
-        return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
+        return replace(observed, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
-    def successors(self, name: str, lost: Member, others: Others) -> Iterator[Followed]:
+    def successors(self, name: str, lost: ObservedTrack, others: Others) -> Iterator[Followed]:
         """Yield an observer's tracks that show a lost object again, rather than another object that is near it."""
         old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
         ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
@@ -366,31 +378,31 @@ class Following:
         return f"{observer.device}/{POSE_REPORT}" in self.patches
 
 
-def _detections(member: Member) -> tuple[tuple[int, Point], ...]:
-    return *member.jumped_from, (detected_ns(member), detected_place(member.track))
+def _detections(observed: ObservedTrack) -> tuple[tuple[int, Point], ...]:
+    return *observed.jumped_from, (detected_ns(observed), detected_place(observed.track))
 
 
-def _has_jumped(earlier: Member, later: Member) -> bool:
+def _has_jumped(earlier: ObservedTrack, later: ObservedTrack) -> bool:
     expected = predicted_place(earlier, detected_ns(later))
     return math.dist(expected, detected_place(later.track)) > COURSE_M
 
 
-def _is_twin(one: Member, other: Member) -> bool:
+def _is_twin(one: ObservedTrack, other: ObservedTrack) -> bool:
     limit_m = SAME_ID_M if one.track.object == other.track.object else SAME_PLACE_M
     return one.track.kind == other.track.kind and gap_m(one, other) <= limit_m
 
 
-def _former_id(member: Member, ended: Mapping[str, Followed], patch: Patch) -> str:
-    """Return the id of the ended track that a merge has turned into `member`; empty if there is none."""
+def _former_id(observed: ObservedTrack, ended: Mapping[str, Followed], patch: Patch) -> str:
+    """Return the id of the ended track that a merge has turned into `observed`; empty if there is none."""
     for object_id, followed in ended.items():
-        if object_id not in patch.members and _is_twin(followed.last, member):
+        if object_id not in patch.observed_tracks and _is_twin(followed.last, observed):
             return object_id
     return ""
 
 
-def _renamed(member: Member, ended: dict[str, Followed], patch: Patch) -> Followed | None:
-    """Remove from `ended` and return the track that a merge has renamed to `member`, if any."""
-    former_id = _former_id(member, ended, patch)
+def _renamed(observed: ObservedTrack, ended: dict[str, Followed], patch: Patch) -> Followed | None:
+    """Remove from `ended` and return the track that a merge has renamed to `observed`, if any."""
+    former_id = _former_id(observed, ended, patch)
     if renamed := ended.pop(former_id, None):
-        renamed.renamed_ns, renamed.former_id = member.at_ns, former_id
+        renamed.renamed_ns, renamed.former_id = observed.at_ns, former_id
     return renamed

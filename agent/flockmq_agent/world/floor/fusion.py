@@ -30,7 +30,7 @@ NEW_VELOCITY_WEIGHT: Final = 0.01
 """The weight of a new track's velocity, which is unknown rather than zero."""
 
 
-class Member(msgspec.Struct, frozen=True, gc=False):
+class ObservedTrack(msgspec.Struct, frozen=True, gc=False):
     """A track, with the observer that reports it."""
 
     device: str
@@ -61,17 +61,17 @@ class Estimate(msgspec.Struct, frozen=True, gc=False):
     velocity_variance: float
 
 
-def fuse(members: Sequence[Member], at_ns: int) -> Estimate:
+def fuse(observed_tracks: Sequence[ObservedTrack], at_ns: int) -> Estimate:
     """Return the weighted mean of one or more tracks, predicted for the time `at_ns`."""
     # Sums of information matrices (inverse covariances), and of these times position and velocity.
     pxx = pxy = pyy = px = py = vxx = vxy = vyy = sum_vx = sum_vy = 0.0
     velocity_variance = math.inf
-    for member in members:
-        track = member.track
+    for observed in observed_tracks:
+        track = observed.track
         (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
-        seconds = (at_ns - member.at_ns) / 1e9
+        seconds = (at_ns - observed.at_ns) / 1e9
         x, y = x + vx * seconds, y + vy * seconds
-        if len(members) == 1:
+        if len(observed_tracks) == 1:
             return Estimate(x, y, vx, vy, (xx, xy, yy), vv)
         determinant = xx * yy - xy * xy
         a, b, c = yy / determinant, -xy / determinant, xx / determinant
@@ -95,31 +95,33 @@ def fuse(members: Sequence[Member], at_ns: int) -> Estimate:
     )
 
 
-def clusters(members: Sequence[Member], at_ns: int) -> list[tuple[Sequence[Member], Estimate]]:
+def clusters(
+    observed_tracks: Sequence[ObservedTrack], at_ns: int
+) -> list[tuple[Sequence[ObservedTrack], Estimate]]:
     """Split the tracks of one id into consistent groups with their estimates, those seen by most devices first."""
-    estimate = fuse(members, at_ns)
-    if len(members) == 1 or _agree(members, estimate, at_ns):
-        return [(members, estimate)]
-    groups: list[list[Member]] = []
-    for member in members:
+    estimate = fuse(observed_tracks, at_ns)
+    if len(observed_tracks) == 1 or _agree(observed_tracks, estimate, at_ns):
+        return [(observed_tracks, estimate)]
+    groups: list[list[ObservedTrack]] = []
+    for observed in observed_tracks:
         for group in groups:
-            joined = [*group, member]
+            joined = [*group, observed]
             if _agree(joined, fuse(joined, at_ns), at_ns):
-                group.append(member)
+                group.append(observed)
                 break
         else:
-            groups.append([member])
-    groups.sort(key=lambda group: -len({member.device for member in group}))
+            groups.append([observed])
+    groups.sort(key=lambda group: -len({observed.device for observed in group}))
     return [(group, fuse(group, at_ns)) for group in groups]
 
 
-def _agree(members: Sequence[Member], estimate: Estimate, at_ns: int) -> bool:
+def _agree(observed_tracks: Sequence[ObservedTrack], estimate: Estimate, at_ns: int) -> bool:
     """Return whether every track is consistent with an estimate."""
-    kind = members[0].track.kind
-    for member in members:
-        track = member.track
+    kind = observed_tracks[0].track.kind
+    for observed in observed_tracks:
+        track = observed.track
         (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
-        seconds = (at_ns - member.at_ns) / 1e9
+        seconds = (at_ns - observed.at_ns) / 1e9
         drift = vv * seconds * seconds
         xx, yy = xx + drift, yy + drift
         dx, dy = x + vx * seconds - estimate.x, y + vy * seconds - estimate.y

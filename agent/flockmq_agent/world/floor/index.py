@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Landmark, Point, Track
-    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.fusion import ObservedTrack
     from flockmq_agent.world.floor.observing import Observing
 
     PatchKey = tuple[str | float, ...]
@@ -94,10 +94,10 @@ class Patch:
         return patch
 
     @classmethod
-    def of_stand_in(cls, member: Member) -> Patch:
+    def of_stand_in(cls, observed: ObservedTrack) -> Patch:
         """Build the index entry for a synthetic track, which represents an obstacle that no observer tracks."""
-        patch = cls(_spots([member.track]))
-        patch.members = {member.track.object: member}
+        patch = cls(_spots([observed.track]))
+        patch.observed_tracks = {observed.track.object: observed}
         return patch
 
     @classmethod
@@ -110,21 +110,24 @@ class Patch:
             }
         )
 
-    def with_members(self, members: Sequence[Member]) -> Patch:
+    def with_tracks(self, observed_tracks: Sequence[ObservedTrack]) -> Patch:
         """Return a copy of this index entry with some tracks replaced, and their bounding circles recomputed."""
-        spots, by_id = dict(self.spots), {member.track.object: member for member in members}
-        for object_id, member in by_id.items():
-            radius_m = reach_m(member.track, member.jumped_from) + ROUNDING_M
-            spots[object_id] = member.track.position, radius_m, member.track.kind
+        spots, by_id = (
+            dict(self.spots),
+            {observed.track.object: observed for observed in observed_tracks},
+        )
+        for object_id, observed in by_id.items():
+            radius_m = reach_m(observed.track, observed.jumped_from) + ROUNDING_M
+            spots[object_id] = observed.track.position, radius_m, observed.track.kind
         patch = Patch(spots, self.observer)
-        patch.view, patch.members = self.view, {**self.members, **by_id}
+        patch.view, patch.observed_tracks = self.view, {**self.observed_tracks, **by_id}
         return patch
 
     @cached_property
-    def members(self) -> Mapping[str, Member]:
+    def observed_tracks(self) -> Mapping[str, ObservedTrack]:
         """The tracks by object id."""
-        members = self.observer.members() if self.observer else ()
-        return {member.track.object: member for member in members}
+        observed_tracks = self.observer.observed_tracks() if self.observer else ()
+        return {observed.track.object: observed for observed in observed_tracks}
 
     @cached_property
     def extent(self) -> Circle:
@@ -211,9 +214,11 @@ class SpatialIndex:
         """The kinds of all objects in the index, such as `person`."""
         return set[str]().union(*(patch.kinds for patch in self.patches.values()))
 
-    def members(self, object_id: str) -> list[Member]:
+    def observed_tracks(self, object_id: str) -> list[ObservedTrack]:
         """Return the tracks with an id, wherever they are."""
-        return [self.patches[key].members[object_id] for key in self.holders.get(object_id, ())]
+        return [
+            self.patches[key].observed_tracks[object_id] for key in self.holders.get(object_id, ())
+        ]
 
     def near(self, circle: Circle) -> list[Patch]:
         """Return the index entries that may have an object in a circle."""

@@ -52,7 +52,7 @@ from flockmq_agent.world.floor.cautious import (
 )
 from flockmq_agent.world.floor.coverage import distance_m, hides, is_within
 from flockmq_agent.world.floor.following import EDGE_M, SAME_ID_M, Followed, Following, Others
-from flockmq_agent.world.floor.fusion import Member
+from flockmq_agent.world.floor.fusion import ObservedTrack
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.scatter import Scatter
@@ -86,7 +86,7 @@ _NOBODY: Final = Others(frozenset(), frozenset())
 class Decider(Protocol):
     """Says which objects matter to a device's models and rules."""
 
-    def takes(self, member: Member) -> bool:
+    def takes(self, observed: ObservedTrack) -> bool:
         """Return whether an input or a rule reads a track's kind, and the track is not the device itself."""
 
     def is_near(self, frame: str, place: Point) -> bool:
@@ -143,7 +143,7 @@ class Remembered(NamedTuple):
 @dataclass(slots=True, eq=False)
 class _Lost:
     stored: LostTrack
-    last: Member
+    last: ObservedTrack
     place: Point
     others: Others
     has_failed: bool = True
@@ -227,7 +227,7 @@ class LostObjects:
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
         """Restore the lost tracks saved before a restart. Their observers count as failed until they report."""
         for stored in tracks:
-            last = Member(
+            last = ObservedTrack(
                 stored.device, stored.sensor, stored.observer, stored.track, now_ns, now_ns
             )
             others = Others(stored.seen_by, stored.missed_by).after_failure()
@@ -467,7 +467,7 @@ def _by_each_interpretation(tracks: Iterable[Followed]) -> Iterator[Followed]:
 
 
 def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
-    groups: dict[str, tuple[tuple[Member, bool], ...]] = {}
+    groups: dict[str, tuple[tuple[ObservedTrack, bool], ...]] = {}
     for lost in losts:
         if not lost.stored.is_doubted:
             object_id = lost.last.track.object
@@ -488,30 +488,34 @@ def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
 
 @lru_cache(maxsize=LOST_MAX)
 def _presumed_objects(
-    frame: str, tracks: tuple[tuple[Member, bool], ...]
+    frame: str, tracks: tuple[tuple[ObservedTrack, bool], ...]
 ) -> list[tuple[Circle, CautiousObject]]:
     """Fuse the lost tracks of one id into objects. Each track comes with whether its observer has failed.
 
     Each stands at its last detection. If its observer has failed, it also keeps its predicted position.
     """
-    members, presumed_objects = (
+    observed_tracks, presumed_objects = (
         [last if has_failed else _standing(last) for last, has_failed in tracks],
         [],
     )
-    for fused in from_tracks(frame, members, is_id_taken=True):
-        x, y = detected_place(fused.members[0].track)
+    for fused in from_tracks(frame, observed_tracks, is_id_taken=True):
+        x, y = detected_place(fused.observed_tracks[0].track)
         radius_m = max(
-            math.dist((x, y), member.track.position) + reach_m(member.track, member.jumped_from)
-            for member in fused.members
+            math.dist((x, y), observed.track.position)
+            + reach_m(observed.track, observed.jumped_from)
+            for observed in fused.observed_tracks
         )
         standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
         presumed_objects.append(
-            (Circle((x, y), radius_m), CautiousObject(standing, fused.members, is_lost=True))
+            (
+                Circle((x, y), radius_m),
+                CautiousObject(standing, fused.observed_tracks, is_lost=True),
+            )
         )
     return presumed_objects
 
 
-def _standing(last: Member) -> Member:
+def _standing(last: ObservedTrack) -> ObservedTrack:
     track = replace(
         last.track, position=detected_place(last.track), velocity=(0.0, 0.0), detected_at=None
     )

@@ -94,9 +94,9 @@ class NearbySearch:
 
         No wall can then stand between sensor and object. If the hall's plan has one, the plan or the pose is wrong.
         """
-        for member in cautious.members:
-            if member.device == self._device:
-                sensor = self._floor.observer(member.device, member.sensor)
+        for observed in cautious.observed_tracks:
+            if observed.device == self._device:
+                sensor = self._floor.observer(observed.device, observed.sensor)
                 if not cautious.is_lost or sensor is None or sensor.is_blind:
                     return True
         return False

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Landmark
-    from flockmq_agent.world.floor.fusion import Estimate, Member
+    from flockmq_agent.world.floor.fusion import Estimate, ObservedTrack
 
 SAME_PLACE_M: Final = 0.4
 """The distance within which a landmark and another object of its kind count as one: half the width of a pallet."""
@@ -69,7 +69,7 @@ class FusionCache:
     """
 
     def __init__(self) -> None:
-        self.by_id: Mapping[str, tuple[Sequence[Member], dict[str, FloorObject]]] = {}
+        self.by_id: Mapping[str, tuple[Sequence[ObservedTrack], dict[str, FloorObject]]] = {}
         """By object id: its tracks, and the objects that they make."""
 
 
@@ -81,7 +81,7 @@ def seniority(object_id: str) -> tuple[int, str]:
 
 def objects_of(
     frame: str,
-    groups: Mapping[str, Sequence[Member]],
+    groups: Mapping[str, Sequence[ObservedTrack]],
     landmarks: Mapping[str, tuple[Landmark, int]],
     cache: FusionCache,
 ) -> dict[str, FloorObject]:
@@ -95,10 +95,10 @@ def objects_of(
     """
     objects: dict[str, FloorObject] = {}
     before, by_id = cache.by_id, {}
-    for object_id, members in groups.items():
+    for object_id, observed_tracks in groups.items():
         fused = before.get(object_id)
-        if fused is None or fused[0] != members:
-            fused = members, fused_objects(object_id, frame, members)
+        if fused is None or fused[0] != observed_tracks:
+            fused = observed_tracks, fused_objects(object_id, frame, observed_tracks)
         by_id[object_id] = fused
         objects |= fused[1]
     cache.by_id = by_id
@@ -107,16 +107,18 @@ def objects_of(
     return objects
 
 
-def fused_objects(object_id: str, frame: str, members: Sequence[Member]) -> dict[str, FloorObject]:
+def fused_objects(
+    object_id: str, frame: str, observed_tracks: Sequence[ObservedTrack]
+) -> dict[str, FloorObject]:
     """Return the objects that the tracks of one id make: usually one, and more if the tracks contradict each other."""
     objects: dict[str, FloorObject] = {}
-    seen, at_ns, due_ns = _seen(members)
+    seen, at_ns, due_ns = _seen(observed_tracks)
     if not seen:
         return objects
     # A dead observer's tracks are extrapolated in a straight line. They count as evidence, but not for the position.
     punctual = seen
     if due_ns < at_ns:
-        punctual = [member for member in seen if member.due_ns >= at_ns] or seen
+        punctual = [observed for observed in seen if observed.due_ns >= at_ns] or seen
     for cluster, estimate in clusters(punctual, at_ns):
         if not objects and _counts(cluster, len(seen) - len(punctual)):
             objects[object_id] = object_of(object_id, frame, cluster, estimate, at_ns)
@@ -126,27 +128,27 @@ def fused_objects(object_id: str, frame: str, members: Sequence[Member]) -> dict
     return objects
 
 
-def _seen(members: Sequence[Member]) -> tuple[list[Member], int, int]:
+def _seen(observed_tracks: Sequence[ObservedTrack]) -> tuple[list[ObservedTrack], int, int]:
     """Return the detected tracks, the time of their newest scan, and the earliest time at which a report is due."""
-    seen: list[Member] = []
+    seen: list[ObservedTrack] = []
     at_ns = due_ns = 0
-    for member in members:
-        if member.track.state in {"seen", "doubted"}:
-            if not seen or member.at_ns > at_ns:
-                at_ns = member.at_ns
-            if not seen or member.due_ns < due_ns:
-                due_ns = member.due_ns
-            seen.append(member)
+    for observed in observed_tracks:
+        if observed.track.state in {"seen", "doubted"}:
+            if not seen or observed.at_ns > at_ns:
+                at_ns = observed.at_ns
+            if not seen or observed.due_ns < due_ns:
+                due_ns = observed.due_ns
+            seen.append(observed)
     return seen, at_ns, due_ns
 
 
-def _counts(cluster: Sequence[Member], late_observers: int) -> bool:
+def _counts(cluster: Sequence[ObservedTrack], late_observers: int) -> bool:
     """Return whether a cluster of tracks counts as an object. A disputed track needs a second observer."""
     return len(cluster) + late_observers > 1 or cluster[0].track.state == "seen"
 
 
 def object_of(
-    object_id: str, frame: str, cluster: Sequence[Member], estimate: Estimate, at_ns: int
+    object_id: str, frame: str, cluster: Sequence[ObservedTrack], estimate: Estimate, at_ns: int
 ) -> FloorObject:
     """Build the object for a cluster of tracks, given their fused estimate at a time."""
     xx, xy, yy = estimate.covariance

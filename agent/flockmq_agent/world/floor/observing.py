@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.world.floor.fusion import Member
+from flockmq_agent.world.floor.fusion import ObservedTrack
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import TrackReport
@@ -61,10 +61,13 @@ class Observing(NamedTuple):
         """Return whether the observer detects objects of a kind. An observer that lists no kinds detects all."""
         return not self.kinds or kind in self.kinds
 
-    def members(self) -> list[Member]:
+    def observed_tracks(self) -> list[ObservedTrack]:
         """Return the report's tracks, each with this observer and its times."""
         device, sensor, name = self.device, self.sensor, self.name
         at_ns, due_ns = self.scanned_ns, self.due_ns
         if self.report.is_partial:  # a blind observer repeats its last tracks, which renews nothing
             due_ns -= self.published_ns - at_ns
-        return [Member(device, sensor, name, track, at_ns, due_ns) for track in self.report.tracks]
+        return [
+            ObservedTrack(device, sensor, name, track, at_ns, due_ns)
+            for track in self.report.tracks
+        ]

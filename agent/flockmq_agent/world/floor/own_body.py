@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.cautious import CautiousObject
-    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.fusion import ObservedTrack
     from flockmq_agent.world.floor.own_pose import OwnPose
 
 
@@ -28,19 +28,19 @@ class OwnBody:
         """Return how far a point lies inside the robot's circular footprint; 0 if it is outside."""
         return max(self._radius_m - math.dist(own.pose[:2], place), 0.0)
 
-    def is_seen_in(self, member: Member, own: OwnPose) -> bool:
+    def is_seen_in(self, observed: ObservedTrack, own: OwnPose) -> bool:
         """Return whether a track shows this robot itself. A detected person never counts as the robot.
 
         An observer may assign a wrong id, so the position decides: a detection must be within the robot's radius, or
         within twice that radius if it has the robot's id.
         """
-        track = member.track
-        if member.sensor == POSE_REPORT:
+        track = observed.track
+        if observed.sensor == POSE_REPORT:
             return track.object == self._id
         if track.kind != self._kind or track.kind == "person":
             return False
         limit_m = self._radius_m * (2 if track.object == self._id else 1)
-        return math.dist(own.at(detected_ns(member))[:2], detected_place(track)) < limit_m
+        return math.dist(own.at(detected_ns(observed))[:2], detected_place(track)) < limit_m
 
     def others(self, objects: Iterable[CautiousObject], own: OwnPose) -> Iterator[CautiousObject]:
         """Yield the given objects, leaving out the tracks that show this robot itself."""
@@ -48,8 +48,12 @@ class OwnBody:
             if cautious.object.kind != self._kind or cautious.is_lost:
                 yield cautious
                 continue
-            rest = [member for member in cautious.members if not self.is_seen_in(member, own)]
-            if len(rest) == len(cautious.members):
+            rest = [
+                observed
+                for observed in cautious.observed_tracks
+                if not self.is_seen_in(observed, own)
+            ]
+            if len(rest) == len(cautious.observed_tracks):
                 yield cautious
             else:
                 yield from from_tracks(cautious.object.frame, rest, is_id_taken=True)

@@ -99,8 +99,8 @@ def zone_summary(zone: Zone) -> dict[str, Any]:
 def _object_summary(
     floor: Floor, floor_object: FloorObject, pose: Pose | None, now_ns: int
 ) -> dict[str, Any]:
-    members = floor.track_index.members(floor_object.id)
-    obstacle = next((member.obstacle for member in members if member.obstacle), "")
+    observed_tracks = floor.track_index.observed_tracks(floor_object.id)
+    obstacle = next((observed.obstacle for observed in observed_tracks if observed.obstacle), "")
     summary = {
         "id": floor_object.id,
         **({"obstacle": obstacle} if obstacle else {}),

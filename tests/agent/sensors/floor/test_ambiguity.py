@@ -26,7 +26,7 @@ def test_guessed_second_place_ends_when_two_observers_agree_on_the_first(
 ):
     detection = FloorDetection("person", 1, 0, ERROR, other=FloorPlace(4, 0, ERROR))
     known = Expected(
-        kind, Estimate(x_m, 0, 0, 0, ERROR, 0.1), 0, is_confirmed=True, members=list(observers),
+        kind, Estimate(x_m, 0, 0, 0, ERROR, 0.1), 0, is_confirmed=True, observed_tracks=list(observers),
         in_sight_of=set(observers), is_outvoted=False, is_body=False,
     )  # fmt: skip
     (found,) = resolved([detection], [known])

@@ -28,8 +28,8 @@ class Memory(LostObjects):
         for device in ("robot", "r2"):
             self.hear(f"{device}/{POSE_REPORT}", covers=None)
 
-    def takes(self, member):
-        return member.track.kind != "dust"
+    def takes(self, observed):
+        return observed.track.kind != "dust"
 
     def is_near(self, _, place):
         return place[0] < self.near_m

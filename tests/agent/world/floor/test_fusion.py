@@ -8,7 +8,7 @@ from flockmq_agent.world.floor.fusion import (
     AGREEMENT_MAX,
     NEW_VELOCITY_WEIGHT,
     VELOCITY_GAP_MPS,
-    Member,
+    ObservedTrack,
     clusters,
     fuse,
 )
@@ -23,12 +23,12 @@ def ellipse(random):
     return root @ root.T + 0.05 * np.eye(2)
 
 
-def member(name, place, covariance, velocity=(0, 0), *, vv=0.1, age_s=0.0, state="seen"):
+def observed(name, place, covariance, velocity=(0, 0), *, vv=0.1, age_s=0.0, state="seen"):
     """Return a track that reaches `place` at NOW_NS."""
     (xx, xy), (_, yy) = covariance
     position = tuple(np.array(place) - age_s * np.array(velocity))
     track = Track("1-a", "person", position, tuple(velocity), (xx, xy, yy, vv), state)
-    return Member(name, "", name, track, NOW_NS - round(age_s * 1e9), NOW_NS)
+    return ObservedTrack(name, "", name, track, NOW_NS - round(age_s * 1e9), NOW_NS)
 
 
 def weighted_mean(weights, values):
@@ -41,8 +41,8 @@ def test_estimate_is_the_mean_weighted_by_inverse_covariance(count):
     covariances = np.array([ellipse(random) for _ in range(count)])
     places, velocities = random.normal(size=(2, count, 2))
     variances, ages_s = random.uniform(0.1, 1, (2, count))
-    members = [
-        member(
+    observed_tracks = [
+        observed(
             f"d{n}",
             places[n],
             covariances[n],
@@ -53,11 +53,11 @@ def test_estimate_is_the_mean_weighted_by_inverse_covariance(count):
         )
         for n in range(count)
     ]
-    found, weights = fuse(members, NOW_NS), np.linalg.inv(covariances)
+    found, weights = fuse(observed_tracks, NOW_NS), np.linalg.inv(covariances)
     covariance = np.linalg.inv(weights.sum(axis=0))
     assert (found.x, found.y) == pytest.approx(weighted_mean(weights, places))
     assert found.covariance == pytest.approx(covariance[np.triu_indices(2)])
-    error_m = object_of("1-a", FRAME, members, found, NOW_NS).error_m
+    error_m = object_of("1-a", FRAME, observed_tracks, found, NOW_NS).error_m
     assert error_m**2 == pytest.approx(np.linalg.eigvalsh(covariance).max())
     weights[0] *= NEW_VELOCITY_WEIGHT
     assert (found.vx, found.vy) == pytest.approx(weighted_mean(weights, velocities))
@@ -71,12 +71,12 @@ def test_track_is_split_off_just_beyond_its_own_ellipse(share, count):
         covariance, (place, way, velocity) = ellipse(random), random.normal(size=(3, 2))
         drifted = covariance + 2.0 * 0.5**2 * np.eye(2)
         way *= share * np.sqrt(AGREEMENT_MAX / (way @ np.linalg.solve(drifted, way)))
-        off = member("b", place + way, covariance, velocity, vv=2.0, age_s=0.5)
-        assert len(clusters([member("a", place, CERTAIN), off], NOW_NS)) == count
+        off = observed("b", place + way, covariance, velocity, vv=2.0, age_s=0.5)
+        assert len(clusters([observed("a", place, CERTAIN), off], NOW_NS)) == count
 
 
 @pytest.mark.parametrize(("share", "count"), [(0.99, 1), (1.01, 2)])
 def test_track_is_split_off_just_beyond_the_gap_in_velocity(share, count):
     gap_mps = share * np.sqrt(VELOCITY_GAP_MPS**2 + AGREEMENT_MAX * 0.5)
-    off = member("b", (0, 0), np.eye(2), (1 + 0.6 * gap_mps, 2 - 0.8 * gap_mps), vv=0.5)
-    assert len(clusters([member("a", (0, 0), CERTAIN, (1, 2)), off], NOW_NS)) == count
+    off = observed("b", (0, 0), np.eye(2), (1 + 0.6 * gap_mps, 2 - 0.8 * gap_mps), vv=0.5)
+    assert len(clusters([observed("a", (0, 0), CERTAIN, (1, 2)), off], NOW_NS)) == count

@@ -42,7 +42,9 @@ def memory():
 
 
 def further_places(memory):
-    return [place for each in memory.patch.members.values() for _, place in each.jumped_from]
+    return [
+        place for each in memory.patch.observed_tracks.values() for _, place in each.jumped_from
+    ]
 
 
 @pytest.mark.parametrize("track", [thing(1, X, Y + 0.4), thing(2, X, Y + 0.4), FAR])

@@ -142,7 +142,9 @@ class CommandProblems:
             )
         source, (x, y) = near.source, near.place
         why = f"a {source.object.kind} is {near.distance_m:.1f} m away, at ({x:z.1f}, {y:z.1f})"
-        observers = ", ".join(sorted({member.observer for member in source.members}))[:100]
+        observers = ", ".join(sorted({observed.observer for observed in source.observed_tracks}))[
+            :100
+        ]
         if source.is_lost:
             return (
                 f"{why}, where {observers} saw it last",

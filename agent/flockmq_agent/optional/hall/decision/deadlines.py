@@ -210,11 +210,11 @@ def _of_objects(
     untracked = moment.floor.untracked
     for cautious in moment.objects_on(where, kinds):
         if (
-            cautious.members
+            cautious.observed_tracks
             and not cautious.is_lost
-            and not any(m in untracked for m in cautious.members)
+            and not any(m in untracked for m in cautious.observed_tracks)
         ):
-            yield _of_scan(settings, *max((m.at_ns, m.observer) for m in cautious.members))
+            yield _of_scan(settings, *max((m.at_ns, m.observer) for m in cautious.observed_tracks))
 
 
 def _lost_places(

@@ -84,7 +84,7 @@ def _object(source: CautiousObject, moment: FloorMoment) -> SceneObject:
         (round(floor_object.vx_mps, 2), round(floor_object.vy_mps, 2)),
         round(floor_object.error_m, 2),
         round(distance_m, 2) if moment.pose else None,
-        sorted({member.observer for member in source.members})[:OBSERVERS_MAX],
+        sorted({observed.observer for observed in source.observed_tracks})[:OBSERVERS_MAX],
         source.is_lost,
     )
 
