@@ -102,8 +102,8 @@ class NodeProblems:
 
     def retained_statistics(self, values: RetainedMap) -> RetainedStatistics:
         """Return how full the retained map is, and what did not fit."""
-        shares, dominant_prefix = values.quota_usage(), ""
-        programs = shares[PROGRAMS]
+        quota_usage, dominant_prefix = values.quota_usage(), ""
+        programs = quota_usage[PROGRAMS]
         if programs.topics * 10 > programs.topics_max * 9 or (
             programs.size_bytes * 10 > programs.bytes_max * 9
         ):
@@ -114,7 +114,7 @@ class NodeProblems:
                 if value.payload and quota_group_of(topic) == PROGRAMS
             )
         return RetainedStatistics(
-            shares,
+            quota_usage,
             self.not_retained_count,
             self.last_not_retained,
             values.discarded,

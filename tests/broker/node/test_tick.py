@@ -27,7 +27,7 @@ def test_delivery_releases_only_deferred_events_of_its_stream_or_its_origins_lat
     held = [event("1"), event("2", priority=1), event("3", origin="b")]
     held += [event("4", reliable=False), event("5", priority=3, reliable=False)]
     for each in held:
-        tick.hold(each)
+        tick.defer(each)
     assert [tick.take_before(event("new")) for _ in range(2)] == [held[:1], []]
     assert tick.take_before(event("new", reliable=False)) == held[3:]
     assert tick.deferred == held[1:3]

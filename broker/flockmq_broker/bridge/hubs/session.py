@@ -45,7 +45,7 @@ FRAME: Final = 3
 BYE: Final = 4
 ANNOUNCEMENT: Final = 5
 """Announces the sender to all devices at the hub."""
-FRAGMENT: Final = 6
+PART: Final = 6
 """A fragment of a frame: u8 index, u8 number of fragments, and the bytes."""
 FRAGMENTS_MAX: Final = 255
 _JOINS_FRAGMENTS: Final = b"\1"
@@ -210,7 +210,7 @@ class HubSession:
         if not self.is_up or ids != (self._remote_id, self._local_id):
             self.counters["stale"] += 1
             return SessionOutcome()
-        if envelope.kind in {FRAME, FRAGMENT}:
+        if envelope.kind in {FRAME, PART}:
             return SessionOutcome(frames=self._on_frame(envelope, now_ns))
         if envelope.kind == BYE:
             self._end(now_ns)
@@ -243,9 +243,7 @@ class HubSession:
                 fragments = [frame[at : at + bytes_max] for at in range(0, len(frame), bytes_max)]
                 for index, fragment in enumerate(fragments):
                     body = bytes((index, len(fragments))) + fragment
-                    envelopes.append(
-                        self._envelope(FRAGMENT, self._local_id, self._remote_id, body)
-                    )
+                    envelopes.append(self._envelope(PART, self._local_id, self._remote_id, body))
             else:
                 self.counters["too_large"] += 1
         return envelopes
@@ -323,7 +321,7 @@ class HubSession:
         self._clear_received()
 
     def _envelope(self, kind: int, local_id: int, remote_id: int, body: bytes) -> bytes:
-        if kind in {FRAME, FRAGMENT}:
+        if kind in {FRAME, PART}:
             self._last_sent += 1
         head = _HEAD.pack(VERSION, kind, local_id, remote_id, self._last_sent)
         return _with_tag(self._key, self._device, self.peer, head, body)

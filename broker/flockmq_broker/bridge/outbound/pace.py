@@ -18,8 +18,7 @@ BURST_S: Final = 0.12
 BEST_EFFORT_BURST_S: Final = 1.0
 """How far QoS 0 messages may run ahead of the rate, so that the readings of one second may come together."""
 SLOWDOWN_FRACTION: Final = 0.8
-"""After a refusal, the rate is this fraction of what the broker accepted in its last second. The value is an
-estimate."""
+"""After a refusal, the rate is this fraction of what the broker accepted in its last second. An estimate."""
 MESSAGES_S_MIN: Final = 5.0
 """The lowest rate after a refusal. A slower broker is spared by the pauses of `deferrals.py`."""
 DOUBLING_S: Final = 20.0

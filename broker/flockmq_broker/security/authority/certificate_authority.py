@@ -401,16 +401,16 @@ class Authority:
         Raises:
             AuthorityUnusable: The member has no certificate.
         """
-        site, plain = split_member_name(name)
+        site, bare_name = split_member_name(name)
         matches = [
-            i.name == plain and site in {None, i.site} and i.revoked_ms is None
+            i.name == bare_name and site in {None, i.site} and i.revoked_ms is None
             for i in self._book.issued
         ]
         sites = {i.site for i, match in zip(self._book.issued, matches, strict=True) if match}
         if not sites:
             raise unknown_member_error(name, self.members(now_ms))
         if len(sites) > 1:
-            raise ambiguous_name_error(plain, sites)
+            raise ambiguous_name_error(bare_name, sites)
         self._book.issued = [
             msgspec.structs.replace(issued, revoked_ms=now_ms) if match else issued
             for issued, match in zip(self._book.issued, matches, strict=True)
@@ -421,11 +421,11 @@ class Authority:
 
     def revoked_member(self, name: str) -> IssuedCertificate | None:
         """Return a member's newest certificate if all of them are revoked; otherwise None."""
-        site, plain = split_member_name(name)
+        site, bare_name = split_member_name(name)
         certificates = [
             issued
             for issued in self._book.issued
-            if issued.name == plain and site in {None, issued.site}
+            if issued.name == bare_name and site in {None, issued.site}
         ]
         if certificates and all(issued.revoked_ms is not None for issued in certificates):
             return certificates[-1]

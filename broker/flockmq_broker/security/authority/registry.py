@@ -148,8 +148,8 @@ def check_clock(directory: Path, book: AuthorityRecord, now_ms: int) -> None:
 
 def split_member_name(name: str) -> tuple[str | None, str]:
     """Split `site/name` into site and name. The site is None, meaning any site, if it was not given."""
-    site, separator, plain = name.rpartition("/")
-    return (site if separator else None), plain
+    site, separator, bare_name = name.rpartition("/")
+    return (site if separator else None), bare_name
 
 
 def find_members(
@@ -165,12 +165,12 @@ def find_members(
         by_name.setdefault(member.name, {})[member.site] = member
     named_members = []
     for name in names:
-        site, plain = split_member_name(name)
-        at = by_name.get(plain, {})
+        site, bare_name = split_member_name(name)
+        at = by_name.get(bare_name, {})
         if not at or (site is not None and site not in at):
             raise unknown_member_error(name, members)
         if site is None and len(at) > 1:
-            raise ambiguous_name_error(plain, at)
+            raise ambiguous_name_error(bare_name, at)
         named_members.append(at[next(iter(at)) if site is None else site])
     return named_members
 

@@ -69,8 +69,8 @@ def make_key() -> Key:
 
 def key_bytes(key: Key) -> bytes:
     """Return a private key as PEM, without a password."""
-    plain = serialization.NoEncryption()
-    return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, plain)
+    no_encryption = serialization.NoEncryption()
+    return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, no_encryption)
 
 
 def read_key(pem: bytes) -> Key:

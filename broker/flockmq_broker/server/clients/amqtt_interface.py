@@ -126,11 +126,11 @@ class TopicBridgeHooks(Protocol):
     ) -> list[InitialValue]:
         """Return the retained messages for a new subscription, given those of the fleet."""
 
-    def has_will(self, registered_will: RegisteredWill) -> bool:
+    def has_will(self, registration: RegisteredWill) -> bool:
         """Return whether the rules apply to a will."""
 
-    def keeps_will(self, registered_will: RegisteredWill) -> bool:
+    def keeps_will(self, registration: RegisteredWill) -> bool:
         """Return whether a will must not be replicated."""
 
-    def publish_will(self, registered_will: RegisteredWill) -> None:
+    def publish_will(self, registration: RegisteredWill) -> None:
         """Publish a will to which the rules apply."""

@@ -56,9 +56,11 @@ async def ask_ports(host: str, port: int, timeout_s: float) -> PortNotice | None
         async with time_limit(timeout_s):
             transport = await HostLookup(host, port).connect(lambda: protocol)
             try:
-                here, there = map(transport.get_extra_info, ("sockname", "peername"))
-                if here and there:
-                    query = packets.encode_connect(port_query_id(here[1], there[0]), 0)
+                own_address, peer_address = map(transport.get_extra_info, ("sockname", "peername"))
+                if own_address and peer_address:
+                    query = packets.encode_connect(
+                        port_query_id(own_address[1], peer_address[0]), 0
+                    )
                     transport.write(query + packets.DISCONNECT_PACKET)
                 first, length = await reader.readexactly(2)
                 if first >> 4 == packets.PUBLISH:

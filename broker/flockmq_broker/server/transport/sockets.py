@@ -88,8 +88,13 @@ def is_ipv4(host: str) -> bool:
 
 def is_local(transport: asyncio.Transport) -> bool:
     """Return whether the peer is on this machine: both ends have the same address, or it comes from 127.0.0.1."""
-    here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
-    return bool(here and there) and (here[0] == there[0] or there[0] in _OWN_SOURCES)
+    own_address, peer_address = (
+        transport.get_extra_info("sockname"),
+        transport.get_extra_info("peername"),
+    )
+    return bool(own_address and peer_address) and (
+        own_address[0] == peer_address[0] or peer_address[0] in _OWN_SOURCES
+    )
 
 
 def peer_address(transport: asyncio.Transport) -> str:

@@ -87,7 +87,7 @@ class _Feed:
         try:
             answer = await self._calls.call(self._origin, SERVICE, b"{}", timeout=ASK_S)
             offer = msgspec.json.decode(answer, type=DatagramOffer)
-            places = [(str(ip_address(host)), offer.port) for host in offer.hosts]
+            addresses = [(str(ip_address(host)), offer.port) for host in offer.hosts]
         except (CallError, Refused, ValueError, RecursionError):
             return (
                 "it offers no datagrams; it is away, is a program, or runs release 0.5.0 or earlier"
@@ -100,9 +100,9 @@ class _Feed:
         if self.works():
             return self.why_not
         if dialled := self._node.links.dialled_at(self._origin):  # this also passes a port mapping
-            places.insert(0, (dialled.host, dialled.port))
+            addresses.insert(0, (dialled.host, dialled.port))
         why_not = "there is no direct link to it, so its address is unknown"
-        for host, port in dict.fromkeys(places):
+        for host, port in dict.fromkeys(addresses):
             try:
                 await self._open(host, port)
             except (OSError, NotAdmitted, ValueError) as error:

@@ -40,8 +40,8 @@ class _ChaCha:
     def __init__(self, own_key: bytes, other_key: bytes) -> None:
         self._own, self._other = ChaCha20Poly1305(own_key), ChaCha20Poly1305(other_key)
 
-    def encrypt(self, nonce: bytes, plain: bytes) -> bytes:
-        return self._own.encrypt(nonce, plain, None)
+    def encrypt(self, nonce: bytes, plaintext: bytes) -> bytes:
+        return self._own.encrypt(nonce, plaintext, None)
 
     def decrypt(self, nonce: bytes, data: bytes) -> bytes | None:
         try:

@@ -27,7 +27,7 @@ logger = get_logger(__name__)
 
 T = TypeVar("T")
 
-CURSOR: Final = "reader "
+CURSOR_PREFIX: Final = "reader "
 """Prefix of the metadata keys of stored cursors, which continue with the cursor's kind and name."""
 NOTES: Final = "notes "
 """Prefix of the metadata keys of notes: data that a cursor's owner stores with the cursor."""
@@ -259,7 +259,7 @@ class LogCursor:
 
     @property
     def _key(self) -> str:
-        return f"{CURSOR}{self.kind} {self.name}"
+        return f"{CURSOR_PREFIX}{self.kind} {self.name}"
 
     def _move(self, position: int, messages: int, size_bytes: int, at_ms: int) -> None:
         self.position = position

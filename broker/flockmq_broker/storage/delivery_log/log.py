@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, PublisherThrottle
 from flockmq_broker.storage.delivery_log.clock import CLOCK, LogClock, Shift
-from flockmq_broker.storage.delivery_log.cursor import CURSOR, NOTES, LogCursor, StoredCursor
+from flockmq_broker.storage.delivery_log.cursor import CURSOR_PREFIX, NOTES, LogCursor, StoredCursor
 from flockmq_broker.storage.delivery_log.early_expiry import (
     EARLY_EXPIRY,
     EarlyExpiry,
@@ -344,8 +344,8 @@ def _count(entries: Iterable[LogEntry], by_slot: dict[int, LogCursor]) -> None:
 def _stored_cursors(values: dict[str, bytes]) -> dict[tuple[CursorKind, str], StoredCursor]:
     states: dict[tuple[CursorKind, str], StoredCursor] = {}
     for key in values:
-        kind, _, name = key.removeprefix(CURSOR).partition(" ")
-        if key.startswith(CURSOR) and kind in tuple(CursorKind):
+        kind, _, name = key.removeprefix(CURSOR_PREFIX).partition(" ")
+        if key.startswith(CURSOR_PREFIX) and kind in tuple(CursorKind):
             state = _decode(values, key, StoredCursor)
             if state is not None and 0 <= state.slot < SLOTS_MAX:
                 states[CursorKind(kind), name] = state

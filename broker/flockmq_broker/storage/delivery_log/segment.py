@@ -113,8 +113,10 @@ def in_blocks(entries: Iterable[LogEntry]) -> Iterator[list[LogEntry]]:
 def encode_block(block: list[LogEntry]) -> bytes:
     """Return the frame of a block."""
     columns = _encode([entry.slots for entry in block]), _encode([entry.topic for entry in block])
-    plain = _encode((*columns, encode_entries(block)))
-    return _frame(BLOCK, _LENGTH.pack(len(plain)) + lz4.block.compress(plain, store_size=False))
+    uncompressed = _encode((*columns, encode_entries(block)))
+    return _frame(
+        BLOCK, _LENGTH.pack(len(uncompressed)) + lz4.block.compress(uncompressed, store_size=False)
+    )
 
 
 def encode_index(index: SegmentIndex) -> bytes:
@@ -135,14 +137,14 @@ def read_block(
         if content is None:
             return None
         (length,) = _LENGTH.unpack_from(content)
-        plain = lz4.block.decompress(content[_LENGTH.size :], uncompressed_size=length)
-        return _decode_matching(plain, query)
+        uncompressed = lz4.block.decompress(content[_LENGTH.size :], uncompressed_size=length)
+        return _decode_matching(uncompressed, query)
     except (OSError, ValueError, IndexError, OverflowError, struct.error, lz4.block.LZ4BlockError):
         return None
 
 
-def _decode_matching(plain: bytes, query: LogQuery | None) -> list[LogEntry]:
-    slots, topics, entries = _decode_parts(plain)
+def _decode_matching(uncompressed: bytes, query: LogQuery | None) -> list[LogEntry]:
+    slots, topics, entries = _decode_parts(uncompressed)
     if query is None:
         return decode_entries(entries)
     column: list[Any] = _decode_slots(slots) if query.matches is None else _decode_topics(topics)

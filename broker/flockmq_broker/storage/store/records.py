@@ -61,8 +61,8 @@ def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> byte
         if expiries:
             changes.expiries = expiries
         if log is not None and log.batches and changes.own:
-            plain = _encode((log.batches, log.values))
-            changes.lz4 = lz4.block.compress(plain, dict=_dictionary(changes))
+            uncompressed = _encode((log.batches, log.values))
+            changes.lz4 = lz4.block.compress(uncompressed, dict=_dictionary(changes))
         elif log is not None:
             changes.log = log.batches, log.values
     retained = changes.retained

@@ -365,29 +365,29 @@ class TopicBridge(MessageTap):
 
     # Wills.
 
-    def has_will(self, registered_will: RegisteredWill) -> bool:
+    def has_will(self, registration: RegisteredWill) -> bool:
         """Return whether the rules apply to a will, which may have outlasted its session."""
-        topic = registered_will.will.topic
+        topic = registration.will.topic
         is_private = first_level(topic) == LINKS or self.is_request(topic)
         return (
-            is_private or registered_will.session.endswith(AMQTT_ONLY_SUFFIX)
-        ) and not registered_will.neighbour
+            is_private or registration.session.endswith(AMQTT_ONLY_SUFFIX)
+        ) and not registration.neighbour
 
-    def keeps_will(self, registered_will: RegisteredWill) -> bool:
+    def keeps_will(self, registration: RegisteredWill) -> bool:
         """Return whether a will must not be replicated, since neighbours would publish it in the fleet."""
         try:
             return (
-                self.has_will(registered_will)
-                and self.rules.rule(registered_will.will.topic).inward_qos is None
+                self.has_will(registration)
+                and self.rules.rule(registration.will.topic).inward_qos is None
             )
         except AccessUndecidedError:
             return True
 
-    def publish_will(self, registered_will: RegisteredWill) -> None:
+    def publish_will(self, registration: RegisteredWill) -> None:
         """Publish a will for which `has_will` is true. Raises `Refused` if it must be retried."""
-        topic, payload, qos, retained, properties, _ = registered_will.will
+        topic, payload, qos, retained, properties, _ = registration.will
         try:
-            self.publish(None, topic, payload, qos, retained, properties, 0, registered_will.number)
+            self.publish(None, topic, payload, qos, retained, properties, 0, registration.number)
         except AccessUndecidedError:
             raise Refused("amqtt's plugins have not answered yet") from None
 

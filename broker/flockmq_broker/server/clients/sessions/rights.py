@@ -62,9 +62,9 @@ class SessionRights:
     def check_identities(self) -> None:
         """End the sessions and wills of removed users and revoked members, and disconnect outdated logins."""
         router = self._router
-        for registered_will in router.wills.all_wills():
-            if self._is_user_missing(registered_will.session):
-                router.wills.revoke(registered_will.session)
+        for registration in router.wills.all_wills():
+            if self._is_user_missing(registration.session):
+                router.wills.revoke(registration.session)
         for name in [name for name in self._grace if not self._is_user_missing(name)]:
             self._grace.pop(name).cancel()
         for name, session in list(router.sessions.items()):
@@ -149,13 +149,11 @@ class SessionRights:
         name, wills, limits = session.client_id, self._router.wills, self._router.limits
 
         async def check() -> None:
-            for registered_will in [
-                registered_will
-                for registered_will in wills.all_wills()
-                if registered_will.session == name
+            for registration in [
+                registration for registration in wills.all_wills() if registration.session == name
             ]:
-                if not await access.decide(PUBLISH, registered_will.will.topic):
-                    wills.discard(registered_will)
+                if not await access.decide(PUBLISH, registration.will.topic):
+                    wills.discard(registration)
             await restrict_session(self._router, name, access)
             if session.access is access:
                 review_refusals(self._router, session, access)

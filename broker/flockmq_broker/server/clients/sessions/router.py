@@ -178,9 +178,7 @@ class Router:
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
         self.migration: MigrationHooks | None = None  # None: sessions do not migrate
         self.topic_bridge: TopicBridgeHooks | None = None  # None: the device has no amqtt
-        self.restricts_targets = (
-            False  # whether the topic bridge selects the subscribers of each message
-        )
+        self.restricts_targets = False  # whether the topic bridge selects the subscribers
         self.connected_at_amqtt = 0  # these sessions do not count towards `sessions_max`
         self.on_removed: Callable[[Session], None] = lambda _: None  # called with each session
 

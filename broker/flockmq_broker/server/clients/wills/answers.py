@@ -32,12 +32,12 @@ class Answers:
         self._answered = frozenset(notice.answered)
         self._sent_s = inf if late_s is None else time.monotonic() - late_s
 
-    def cancel(self, registered_will: RegisteredWill, query: int | None) -> bool:
+    def cancel(self, registration: RegisteredWill, query: int | None) -> bool:
         """Return whether the answers cancel a will. `query` is this device's pending query about it, if any."""
-        if registered_will.key not in self.keys:
+        if registration.key not in self.keys:
             return False
         if not self._answered:
-            return query is not None and self._sent_s >= registered_will.last_seen_s
+            return query is not None and self._sent_s >= registration.last_seen_s
         return not self._answered.isdisjoint(
-            {(registered_will.number, FOR_GOOD), (registered_will.number, query)}
+            {(registration.number, FOR_GOOD), (registration.number, query)}
         )

@@ -168,14 +168,14 @@ class WillQueries:
 
     def _is_alive_here(self, query: _Query) -> bool:
         """Return whether a query's client is connected here with the same will topic. An older connection is probed."""
-        registered_will, age_ms = self._wills.get(query.key), query.lost.age_ms
-        if registered_will is None:
+        registration, age_ms = self._wills.get(query.key), query.lost.age_ms
+        if registration is None:
             return False
         if age_ms is None or self.has_connected_since(query.key, query.received_s - age_ms / 1000):
             return True
         waited_s = time.monotonic() - query.received_s
         since_s = asyncio.get_running_loop().time() - waited_s
-        return registered_will.output is None or registered_will.output.is_seen_since(since_s)
+        return registration.output is None or registration.output.is_seen_since(since_s)
 
     def _with_other_will(self, queries: list[_Query]) -> set[str]:
         """Return the keys of the queries whose clients are connected here with another will or another id."""

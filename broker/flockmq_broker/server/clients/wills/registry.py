@@ -133,7 +133,7 @@ class Wills:
     ) -> RegisteredWill:
         """Register the will of a client that has connected, until `client_lost` or `discard`."""
         now, now_s = self._ingress.clock(), time.monotonic()
-        registered_will = RegisteredWill(
+        registration = RegisteredWill(
             session,
             client_id,
             will,
@@ -145,16 +145,16 @@ class Wills:
             last_seen_s=now_s,
             salt=wall_ms_of(now) % FIRST_SERIAL,  # it is stored in place of a serial
         )
-        registered_will = self._with_id(registered_will)
-        self._by_session[session] = self._by_key[registered_will.key] = registered_will
+        registration = self._with_id(registration)
+        self._by_session[session] = self._by_key[registration.key] = registration
         self.size_bytes += will.size_bytes
-        self._journal.record("queue", *registered_will.stored)
+        self._journal.record("queue", *registration.stored)
         self._watch_topic(will, 1)
-        self.on_change(registered_will.key, registered_will)
+        self.on_change(registration.key, registration)
         self._ingress.request_flush()
-        self._give_back(taken for taken in self._taken_over() if taken.key == registered_will.key)
-        self._queries.client_connected(registered_will.key)
-        return registered_will
+        self._give_back(taken for taken in self._taken_over() if taken.key == registration.key)
+        self._queries.client_connected(registration.key)
+        return registration
 
     def client_returned(self, session: str, *, same_session: bool) -> None:
         """Resolve the will of a client's previous connection before the client is admitted again.
@@ -163,13 +163,13 @@ class Wills:
         dropped, since it was this device that was away. A will whose delay has not passed is dropped if the client
         resumes the `same_session`.
         """
-        registered_will, due = self._by_session.get(session), self._due.get(session)
-        if registered_will is not None:  # the end of its connection has not been noticed yet
-            registered_will = self._release(registered_will) or registered_will
-            if registered_will.will.delay_s and same_session:
-                self._finish(registered_will)
+        registration, due = self._by_session.get(session), self._due.get(session)
+        if registration is not None:  # the end of its connection has not been noticed yet
+            registration = self._release(registration) or registration
+            if registration.will.delay_s and same_session:
+                self._finish(registration)
             else:
-                self._publish(registered_will, last=True)
+                self._publish(registration, last=True)
         if due is None:
             return
         if due.restored or (session in self._delays and same_session):
@@ -177,52 +177,50 @@ class Wills:
         else:
             self._publish(due, last=True)
 
-    def discard(self, registered_will: RegisteredWill) -> None:
+    def discard(self, registration: RegisteredWill) -> None:
         """Drop the will of a client that sent DISCONNECT."""
-        if (released := self._release(registered_will)) is not None:
+        if (released := self._release(registration)) is not None:
             self._finish(released)
 
     def revoke(self, session: str) -> None:
         """Drop the will of a client whose certificate is revoked."""
-        if (registered_will := self._by_session.get(session)) is not None:
-            self.discard(registered_will)
+        if (registration := self._by_session.get(session)) is not None:
+            self.discard(registration)
         if (due := self._due.get(session)) is not None:
             self._finish(due)
 
-    def publish_now(self, registered_will: RegisteredWill) -> None:
+    def publish_now(self, registration: RegisteredWill) -> None:
         """Publish the will of the program that embeds this broker, which is about to end."""
-        if (released := self._release(registered_will)) is not None:
+        if (released := self._release(registration)) is not None:
             self._publish(released, last=True)
 
     def client_lost(
-        self, registered_will: RegisteredWill, session_s: int = NEVER_S, *, silent_s: float = 0.0
+        self, registration: RegisteredWill, session_s: int = NEVER_S, *, silent_s: float = 0.0
     ) -> None:
         """Handle the end of a connection without DISCONNECT.
 
         `session_s` is the session's expiry interval, and `silent_s` is how long the client may already have been gone.
         """
-        released = None if self._closed else self._release(registered_will)
+        released = None if self._closed else self._release(registration)
         if released is None:
             return
         last_seen_s = max(released.last_seen_s, time.monotonic() - silent_s)
-        registered_will = released._replace(
-            lost=self._clock_before(silent_s), last_seen_s=last_seen_s
-        )
-        self._due[registered_will.session] = registered_will
-        if delay_s := min(registered_will.will.delay_s, session_s):
+        registration = released._replace(lost=self._clock_before(silent_s), last_seen_s=last_seen_s)
+        self._due[registration.session] = registration
+        if delay_s := min(registration.will.delay_s, session_s):
             loop = asyncio.get_running_loop()
-            self._delays[registered_will.session] = loop.call_later(
-                delay_s, self._on_delay_elapsed, registered_will
+            self._delays[registration.session] = loop.call_later(
+                delay_s, self._on_delay_elapsed, registration
             )
         else:
-            self._ask_or_publish(registered_will)
+            self._ask_or_publish(registration)
 
     def session_ended(self, session: str) -> None:
         """End the will delay of a client whose session was removed (3.1.3.2.2)."""
-        registered_will = self._due.get(session)
-        if registered_will is not None and registered_will.will.delay_s:
+        registration = self._due.get(session)
+        if registration is not None and registration.will.delay_s:
             # In a later turn, since a session may be removed in the middle of another message.
-            asyncio.get_running_loop().call_soon(self._on_delay_elapsed, registered_will)
+            asyncio.get_running_loop().call_soon(self._on_delay_elapsed, registration)
 
     def session_moved(self, session: str, *, was_half_open: bool) -> None:
         """Drop the will of a client that has resumed its session on another device, as `client_returned` would here.
@@ -237,47 +235,45 @@ class Wills:
         """Tell a device and its neighbours that one of its clients is back, so that its will is not due."""
         self._notify_mesh(ClientNotice(resumed=[(device, session)]))
 
-    def _on_delay_elapsed(self, registered_will: RegisteredWill) -> None:
-        if (timer := self._delays.pop(registered_will.session, None)) is not None:
+    def _on_delay_elapsed(self, registration: RegisteredWill) -> None:
+        if (timer := self._delays.pop(registration.session, None)) is not None:
             timer.cancel()
-        self._ask_or_publish(registered_will)
+        self._ask_or_publish(registration)
 
-    def _release(self, registered_will: RegisteredWill) -> RegisteredWill | None:
+    def _release(self, registration: RegisteredWill) -> RegisteredWill | None:
         """Mark a client as disconnected. Return its will, or None if it was already released."""
-        present = self._by_session.get(registered_will.session)
-        if present is None or present.output is not registered_will.output:
+        present = self._by_session.get(registration.session)
+        if present is None or present.output is not registration.output:
             return None
-        del self._by_session[registered_will.session]
-        self._watch_topic(registered_will.will, -1)
-        if self._by_key.get(registered_will.key) is present:
-            del self._by_key[registered_will.key]
+        del self._by_session[registration.session]
+        self._watch_topic(registration.will, -1)
+        if self._by_key.get(registration.key) is present:
+            del self._by_key[registration.key]
         return present
 
-    def _with_id(self, registered_will: RegisteredWill) -> RegisteredWill:
+    def _with_id(self, registration: RegisteredWill) -> RegisteredWill:
         """Return a will with its unique id, by which devices recognise duplicate publishes."""
-        salt = (
-            f"\0{registered_will.salt}" if registered_will.salt else ""
-        )  # releases up to 0.4.0 have stored none
-        text = f"{self._device}\0{registered_will.session}\0{registered_will.serial}{salt}"
-        return registered_will._replace(number=text_hash(text) >> 1)
+        # Releases up to 0.4.0 have stored none.
+        salt = f"\0{registration.salt}" if registration.salt else ""
+        text = f"{self._device}\0{registration.session}\0{registration.serial}{salt}"
+        return registration._replace(number=text_hash(text) >> 1)
 
     def _clock_before(self, seconds: float) -> int:
         return self._ingress.clock() - (int(seconds * 1000) << LOGICAL_BITS)
 
     # Publishing.
 
-    def _ask_or_publish(self, registered_will: RegisteredWill) -> None:
+    def _ask_or_publish(self, registration: RegisteredWill) -> None:
         """Publish a will that is due, after asking the mesh if there are neighbours."""
-        if self._closed or self._due.get(registered_will.session) is not registered_will:
+        if self._closed or self._due.get(registration.session) is not registration:
             return
         if not self._ingress.has_neighbours():
             if self.has_met_others:
-                self.search(
-                    [registered_will]
-                )  # after a partition, others check it against their clients
-            self._publish(registered_will)
+                # After a partition, others check it against their clients.
+                self.search([registration])
+            self._publish(registration)
             return
-        self._to_ask.append(registered_will)
+        self._to_ask.append(registration)
         if len(self._to_ask) == 1:
             asyncio.get_running_loop().call_later(_TOGETHER_S, self._ask_mesh)
         elif len(self._to_ask) >= QUESTION_WILLS_MAX:
@@ -286,37 +282,37 @@ class Wills:
     def _ask_mesh(self) -> None:
         asked, self._to_ask = self._to_ask, []
         asked = [
-            registered_will
-            for registered_will in asked
-            if self._due.get(registered_will.session) is registered_will
+            registration
+            for registration in asked
+            if self._due.get(registration.session) is registration
         ]
         if asked and not self._closed:
             query = self.search(asked)
-            self._asked.update((registered_will.session, query) for registered_will in asked)
+            self._asked.update((registration.session, query) for registration in asked)
             answered = partial(self._publish_unanswered, asked)
             Deadline(asyncio.get_running_loop(), self._limits.will_answer_s, answered)
 
     def _publish_unanswered(self, asked: list[RegisteredWill]) -> None:
-        for registered_will in asked:
-            if not self._closed and self._due.get(registered_will.session) is registered_will:
-                self._publish(registered_will)
+        for registration in asked:
+            if not self._closed and self._due.get(registration.session) is registration:
+                self._publish(registration)
 
-    def _publish(self, registered_will: RegisteredWill, *, last: bool = False) -> None:
+    def _publish(self, registration: RegisteredWill, *, last: bool = False) -> None:
         """Publish a will, and retry while the node is full, unless this is the `last` chance."""
-        if registered_will.neighbour and self._queries.has_moved_here(*registered_will.hashes):
-            self._finish(registered_will)
+        if registration.neighbour and self._queries.has_moved_here(*registration.hashes):
+            self._finish(registration)
             return
-        if not last and self._has_successor(registered_will):
-            logger.info("client %s has connected again with another id", registered_will.client_id)
-            self._finish(registered_will)
+        if not last and self._has_successor(registration):
+            logger.info("client %s has connected again with another id", registration.client_id)
+            self._finish(registration)
             return
-        will = registered_will.will
-        if self._ingress.known_wills.has(will.topic, will.payload, registered_will.number):
-            self._finish(registered_will)
+        will = registration.will
+        if self._ingress.known_wills.has(will.topic, will.payload, registration.number):
+            self._finish(registration)
             return
         try:
-            if self.topic_bridge is not None and self.topic_bridge.has_will(registered_will):
-                self.topic_bridge.publish_will(registered_will)
+            if self.topic_bridge is not None and self.topic_bridge.has_will(registration):
+                self.topic_bridge.publish_will(registration)
             else:
                 self._ingress.client_publish(
                     will.topic,
@@ -324,42 +320,41 @@ class Wills:
                     will.qos,
                     retained=will.retained,
                     properties=will.properties,
-                    will=registered_will.number,
+                    will=registration.number,
                 )
         except Refused:
             if not last:
                 asyncio.get_running_loop().call_later(
-                    _RETRY_S, self._publish_unanswered, [registered_will]
+                    _RETRY_S, self._publish_unanswered, [registration]
                 )
                 return
             self._counters.refused += 1
             logger.warning(
                 "the will of %s is lost, since the device cannot accept more messages",
-                registered_will.session,
+                registration.session,
             )
         except InvalidOperation:
             pass  # the node has reported it
         except PublishForbidden as error:
             self._counters.forbidden += 1
             self._counters.last_forbidden = (
-                f"{will.topic} by the will of {registered_will.session}: {error}"
+                f"{will.topic} by the will of {registration.session}: {error}"
             )
-        if registered_will.neighbour:
-            self._notify_mesh(ClientNotice(published=[registered_will.number]))
-        self._finish(registered_will)
+        if registration.neighbour:
+            self._notify_mesh(ClientNotice(published=[registration.number]))
+        self._finish(registration)
 
-    def _has_successor(self, registered_will: RegisteredWill) -> bool:
+    def _has_successor(self, registration: RegisteredWill) -> bool:
         """Return whether the client of a retained will is back under another id, as boards with random ids are.
 
         Such a client has connected with the same will after the loss, and has published another value since.
         """
-        published = self._ingress.known_wills.published(registered_will.hashes[1])
+        published = self._ingress.known_wills.published(registration.hashes[1])
         return (
-            published > registered_will.lost
-            and registered_will.will.retained
+            published > registration.lost
+            and registration.will.retained
             and any(
-                registered_will.lost < other.connected <= published
-                and other.will == registered_will.will
+                registration.lost < other.connected <= published and other.will == registration.will
                 for other in self._by_session.values()
             )
         )
@@ -370,106 +365,95 @@ class Wills:
         "Recently" means that another device may only now be detecting that the client's previous connection is dead.
         """
         limits, topic_hashes = self._limits, set()
-        for registered_will in self._by_session.values():
-            silent_s = registered_will.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
-            if registered_will.will.retained and registered_will.connected > self._clock_before(
+        for registration in self._by_session.values():
+            silent_s = registration.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
+            if registration.will.retained and registration.connected > self._clock_before(
                 silent_s + _QUERY_DELAY_S
             ):
-                topic_hash = registered_will.hashes[1]
-                if self._ingress.known_wills.published(topic_hash) >= registered_will.connected:
+                topic_hash = registration.hashes[1]
+                if self._ingress.known_wills.published(topic_hash) >= registration.connected:
                     topic_hashes.add(topic_hash)
         return topic_hashes
 
-    def _finish(self, registered_will: RegisteredWill) -> None:
-        if self._due.get(registered_will.session) is registered_will:
-            del self._due[registered_will.session]
-            self._asked.pop(registered_will.session, None)
-        if (timer := self._delays.pop(registered_will.session, None)) is not None:
+    def _finish(self, registration: RegisteredWill) -> None:
+        if self._due.get(registration.session) is registration:
+            del self._due[registration.session]
+            self._asked.pop(registration.session, None)
+        if (timer := self._delays.pop(registration.session, None)) is not None:
             timer.cancel()
-        self.size_bytes -= registered_will.will.size_bytes
-        self._journal.record("done", registered_will.stored_as, registered_will.serial)
-        if not registered_will.neighbour:
-            self.on_change(registered_will.key, None)
+        self.size_bytes -= registration.will.size_bytes
+        self._journal.record("done", registration.stored_as, registration.serial)
+        if not registration.neighbour:
+            self.on_change(registration.key, None)
         self._ingress.request_flush()
 
     # Wills of neighbours' clients.
 
-    def take_over(self, neighbour: str, registered_will: RegisteredWill, lost_s: float) -> None:
+    def take_over(self, neighbour: str, registration: RegisteredWill, lost_s: float) -> None:
         """Handle the will of a neighbour's client, lost some seconds ago, as if the client had been lost here."""
-        if self._closed or any(registered_will.key == due.key for due in self._due.values()):
+        if self._closed or any(registration.key == due.key for due in self._due.values()):
             return
-        session = f"{neighbour}\0{registered_will.number}\0{registered_will.session}"
-        if self.cancel_if_moved_here(registered_will):
+        session = f"{neighbour}\0{registration.number}\0{registration.session}"
+        if self.cancel_if_moved_here(registration):
             return
-        if registered_will.key in self._by_key or not self.has_room(session, registered_will.will):
+        if registration.key in self._by_key or not self.has_room(session, registration.will):
             return
         serial, lost = self._journal.next_serial(), self._clock_before(lost_s)
-        registered_will = registered_will._replace(session=session, serial=serial, lost=lost)
-        self._due[session] = registered_will
-        self.size_bytes += registered_will.will.size_bytes
-        self._journal.record("queue", *registered_will.stored)
-        self._ask_or_publish(registered_will)
+        registration = registration._replace(session=session, serial=serial, lost=lost)
+        self._due[session] = registration
+        self.size_bytes += registration.will.size_bytes
+        self._journal.record("queue", *registration.stored)
+        self._ask_or_publish(registration)
 
-    def cancel_if_moved_here(self, registered_will: RegisteredWill) -> bool:
+    def cancel_if_moved_here(self, registration: RegisteredWill) -> bool:
         """Cancel the will of a neighbour's client if that client has connected here since, and return whether it has.
 
         The neighbour has stored the will, and would otherwise publish it after its next start.
         """
-        has_moved = self._queries.has_connected_since(
-            registered_will.key, registered_will.last_seen_s
-        )
+        has_moved = self._queries.has_connected_since(registration.key, registration.last_seen_s)
         if has_moved:
             self._notify_mesh(
-                ClientNotice(
-                    here=[registered_will.key], answered=[(registered_will.number, FOR_GOOD)]
-                )
+                ClientNotice(here=[registration.key], answered=[(registration.number, FOR_GOOD)])
             )
         return has_moved
 
     def taken_over_from(self, neighbour: str) -> list[str]:
         """Return the keys of the wills that were taken over from a neighbour."""
         return [
-            registered_will.key
-            for registered_will in self._taken_over()
-            if registered_will.neighbour == neighbour
+            registration.key
+            for registration in self._taken_over()
+            if registration.neighbour == neighbour
         ]
 
     def give_back(self, neighbour: str, keys: Container[str]) -> None:
         """Drop the wills with these keys that were taken over from a neighbour, which is back and has them again."""
         self._give_back(
-            registered_will
-            for registered_will in self._taken_over()
-            if registered_will.neighbour == neighbour and registered_will.key in keys
+            registration
+            for registration in self._taken_over()
+            if registration.neighbour == neighbour and registration.key in keys
         )
 
     def all_wills(self) -> list[RegisteredWill]:
         """Return the wills of this device's clients."""
         return [
             *self._by_session.values(),
-            *(
-                registered_will
-                for registered_will in self._due.values()
-                if not registered_will.neighbour
-            ),
+            *(registration for registration in self._due.values() if not registration.neighbour),
         ]
 
     def _taken_over(self) -> list[RegisteredWill]:
-        return [
-            registered_will for registered_will in self._due.values() if registered_will.neighbour
-        ]
+        return [registration for registration in self._due.values() if registration.neighbour]
 
     def _give_back(self, wills: Iterable[RegisteredWill]) -> None:
-        for registered_will in wills:
-            self._finish(registered_will)
+        for registration in wills:
+            self._finish(registration)
 
-    def _defer_to_neighbour(self, registered_will: RegisteredWill) -> None:
+    def _defer_to_neighbour(self, registration: RegisteredWill) -> None:
         """Defer to another neighbour of the lost device, and query again if it does not publish the will in time."""
-        self._asked.pop(registered_will.session, None)
-        self._due[registered_will.session] = registered_will = (
-            registered_will._replace()
-        )  # a new object voids the pending query
+        self._asked.pop(registration.session, None)
+        # A new object voids the pending query.
+        self._due[registration.session] = registration = registration._replace()
         wait_s = self._limits.will_answer_s + _YIELD_S
-        asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, registered_will)
+        asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, registration)
 
     # Retained values that wills overwrite.
 
@@ -483,10 +467,10 @@ class Wills:
     def on_replaced(self, event: ValueReplaced) -> None:
         """Restore a retained value that a will has replaced, if the will's client is connected here."""
         outputs = [
-            registered_will.output
-            for registered_will in self._by_session.values()
-            if registered_will.will.retained
-            and (registered_will.will.topic, registered_will.will.payload) == event[:2]
+            registration.output
+            for registration in self._by_session.values()
+            if registration.will.retained
+            and (registration.will.topic, registration.will.payload) == event[:2]
         ]
         if event.is_will and not outputs:
             outputs = self._queries.moved_here(event.topic)
@@ -496,9 +480,7 @@ class Wills:
     def _is_connected(self, output: SessionOutput | None) -> bool:
         """Return whether a connection still exists. None stands for the program in this process."""
         if output is None:
-            return any(
-                registered_will.output is None for registered_will in self._by_session.values()
-            )
+            return any(registration.output is None for registration in self._by_session.values())
         return any(session.output is output for session in self._sessions.values())
 
     # The mesh.
@@ -510,26 +492,26 @@ class Wills:
             self.on_resumed(device, session)
             if device == self._device and not is_late:
                 self.session_moved(session, was_half_open=False)
-        due = {registered_will.key: registered_will for registered_will in self._due.values()}
+        due = {registration.key: registration for registration in self._due.values()}
         if notice.published:
-            for registered_will in [
-                registered_will
-                for registered_will in due.values()
-                if registered_will.number in notice.published
+            for registration in [
+                registration
+                for registration in due.values()
+                if registration.number in notice.published
             ]:
-                if not self._has_newer_value(registered_will):
-                    self._finish(due.pop(registered_will.key))
-            for registered_will in [
-                registered_will
-                for registered_will in self._by_key.values()
-                if registered_will.number in notice.published
+                if not self._has_newer_value(registration):
+                    self._finish(due.pop(registration.key))
+            for registration in [
+                registration
+                for registration in self._by_key.values()
+                if registration.number in notice.published
             ]:
-                self._renew(registered_will, asyncio.get_running_loop().time())
+                self._renew(registration, asyncio.get_running_loop().time())
         # An own answer of an earlier release predates this start, and says nothing about a restored will.
         if notice.here and (notice.answered or sender != self._device):
             late_s = wall_ms_of(self._ingress.clock() - clock) / 1000 if is_late else None
             self._on_answers(Answers(notice, late_s))
-            due = {registered_will.key: registered_will for registered_will in self._due.values()}
+            due = {registration.key: registration for registration in self._due.values()}
         for key in notice.gone:
             taken_over = key in due and due[key].neighbour and sender != self._device
             if taken_over and (due[key].session not in self._asked or sender < self._device):
@@ -539,32 +521,32 @@ class Wills:
 
     def _on_answers(self, answers: Answers) -> None:
         self.on_found(answers)
-        for registered_will in list(self._due.values()):
-            if answers.cancel(registered_will, self._asked.get(registered_will.session)):
-                logger.info("client %s has moved to another device", registered_will.client_id)
-                self._finish(registered_will)
+        for registration in list(self._due.values()):
+            if answers.cancel(registration, self._asked.get(registration.session)):
+                logger.info("client %s has moved to another device", registration.client_id)
+                self._finish(registration)
 
-    def _has_newer_value(self, registered_will: RegisteredWill) -> bool:
+    def _has_newer_value(self, registration: RegisteredWill) -> bool:
         """Return whether a local client's retained value is newer than the replica of its will that was published."""
         known_wills = self._ingress.known_wills
         return (
-            registered_will.will.retained
-            and not registered_will.neighbour
-            and known_wills.published(registered_will.hashes[1]) > 0
+            registration.will.retained
+            and not registration.neighbour
+            and known_wills.published(registration.hashes[1]) > 0
         )
 
-    def _renew(self, registered_will: RegisteredWill, since_s: float) -> None:
+    def _renew(self, registration: RegisteredWill, since_s: float) -> None:
         """Assign a new id to a will that neighbours have published, once its client has proved to be alive."""
-        if self._by_session.get(registered_will.session) is not registered_will:
+        if self._by_session.get(registration.session) is not registration:
             return
-        if registered_will.output is not None and not registered_will.output.is_seen_since(since_s):
-            asyncio.get_running_loop().call_later(_RETRY_S, self._renew, registered_will, since_s)
+        if registration.output is not None and not registration.output.is_seen_since(since_s):
+            asyncio.get_running_loop().call_later(_RETRY_S, self._renew, registration, since_s)
             return
-        renewed = self._with_id(registered_will._replace(serial=self._journal.next_serial()))
-        self._by_session[registered_will.session] = self._by_key[registered_will.key] = renewed
-        self._journal.record("done", registered_will.stored_as, registered_will.serial)
+        renewed = self._with_id(registration._replace(serial=self._journal.next_serial()))
+        self._by_session[registration.session] = self._by_key[registration.key] = renewed
+        self._journal.record("done", registration.stored_as, registration.serial)
         self._journal.record("queue", *renewed.stored)
-        self.on_change(registered_will.key, renewed)
+        self.on_change(registration.key, renewed)
         self._ingress.request_flush()
 
     def _notify_mesh(self, notice: ClientNotice) -> None:
@@ -579,19 +561,19 @@ class Wills:
 
     def restore(self, stored: StoredSession) -> None:
         """Restore the will of a stored pseudo-session. The will is due unless its client returns."""
-        for registered_will in read_stored(stored):
-            numbered = registered_will if registered_will.number else self._with_id(registered_will)
-            self._due[registered_will.session] = numbered._replace(last_seen_s=time.monotonic())
-            self.size_bytes += registered_will.will.size_bytes
+        for registration in read_stored(stored):
+            numbered = registration if registration.number else self._with_id(registration)
+            self._due[registration.session] = numbered._replace(last_seen_s=time.monotonic())
+            self.size_bytes += registration.will.size_bytes
 
     def start(self, sessions: Container[str]) -> None:
         """Give the clients of restored wills time to reconnect. `sessions` are the names of the restored sessions."""
         loop = asyncio.get_running_loop()
-        for registered_will in self._due.values():
-            wait_s = registered_will.keep_alive_s * self._limits.keep_alive_factor
-            delay_s = registered_will.will.delay_s if registered_will.session in sessions else 0
+        for registration in self._due.values():
+            wait_s = registration.keep_alive_s * self._limits.keep_alive_factor
+            delay_s = registration.will.delay_s if registration.session in sessions else 0
             wait_s = (wait_s or self._limits.reconnect_s) + delay_s
-            Deadline(loop, wait_s, partial(self._ask_or_publish, registered_will))
+            Deadline(loop, wait_s, partial(self._ask_or_publish, registration))
 
     def search(self, wills: list[RegisteredWill]) -> int:
         """Query the mesh for the clients of these wills, and return the query's id. `on_found` gets the answers."""
@@ -600,10 +582,10 @@ class Wills:
         for at in range(0, len(wills), QUESTION_WILLS_MAX):
             batch = wills[at : at + QUESTION_WILLS_MAX]
             keys, hashes = (
-                [registered_will.key for registered_will in batch],
-                [registered_will.hashes for registered_will in batch],
+                [registration.key for registration in batch],
+                [registration.hashes for registration in batch],
             )
-            lost = [registered_will.connection(now_s) for registered_will in batch]
+            lost = [registration.connection(now_s) for registration in batch]
             self._notify_mesh(ClientNotice(gone=keys, wills=hashes, lost=lost, query=query))
         return query
 
@@ -616,6 +598,6 @@ class Wills:
     def changes(self) -> list[Change]:
         """Return journal changes that recreate all wills, for use after a failed commit."""
         return [
-            ("queue", registered_will.stored)
-            for registered_will in (*self._by_session.values(), *self._due.values())
+            ("queue", registration.stored)
+            for registration in (*self._by_session.values(), *self._due.values())
         ]

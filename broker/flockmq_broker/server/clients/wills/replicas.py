@@ -200,9 +200,9 @@ class WillReplicator:
 
     # Sending.
 
-    def _on_change(self, key: str, registered_will: RegisteredWill | None) -> None:
+    def _on_change(self, key: str, registration: RegisteredWill | None) -> None:
         if self._has_full_list:
-            self._changes[key] = registered_will
+            self._changes[key] = registration
             self.due = True
 
     def send(self) -> None:
@@ -244,22 +244,21 @@ class WillReplicator:
             messages += self._messages([], settled[KEYS_MAX:])
         return messages
 
-    def _copy(self, registered_will: RegisteredWill) -> WillReplica:
+    def _copy(self, registration: RegisteredWill) -> WillReplica:
         wait_s = (
-            registered_will.keep_alive_s * self._limits.keep_alive_factor
-            or self._limits.reconnect_s
+            registration.keep_alive_s * self._limits.keep_alive_factor or self._limits.reconnect_s
         )
-        topic, payload, qos, retained, properties, delay_s = registered_will.will
+        topic, payload, qos, retained, properties, delay_s = registration.will
         return WillReplica(
-            registered_will.client_id,
-            registered_will.session,
+            registration.client_id,
+            registration.session,
             topic,
             payload,
             qos,
             retained,
             properties,
             wait_s + delay_s,
-            registered_will.number,
+            registration.number,
         )
 
     # Receiving.
