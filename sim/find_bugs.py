@@ -1,4 +1,4 @@
-"""Checks the judges of replication: a sweep of fresh seeds must find each planted bug.
+"""Tests the checkers of replication: a sweep of fresh seeds must find each planted bug.
 
 The lives are those of an ordinary sweep, with the steps that their seeds draw. A seed finds a bug only if the run has a
 violation with the bug and none without it. An exception is no find, since it may come from the planting itself.

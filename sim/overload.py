@@ -1,7 +1,7 @@
 """A swarm of rovers that are short of CPU time: how much they send, compared with the same swarm on quick boards.
 
 All rovers are linked. Each sends heartbeats, a count, the moves of an obstacle, and three sampled topics that nobody
-reads. The judge sees only the frames on the links.
+reads. The checker sees only the frames on the links.
 """
 
 from __future__ import annotations

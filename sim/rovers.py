@@ -1,7 +1,7 @@
 """A swarm of equal rovers whose agents report obstacles: how soon each rover has them, and how many frames that takes.
 
 Each rover moves an obstacle twice a second, and now and then reports a new one right behind that move. It also counts,
-and sends heartbeats. The judge sees only when each event reaches each rover.
+and sends heartbeats. The checker sees only when each event reaches each rover.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Checks leaves by their outcome: the same seed runs with and without them, and delays and losses are compared.
 
-Every robot and one camera publish readings, users' messages at QoS 0 and 1, and flooded events. The judge sees only
+Every robot and one camera publish readings, users' messages at QoS 0 and 1, and flooded events. The checker sees only
 when each message reaches each of these devices. The run without leaves has the same links and faults.
 """
 

@@ -4,7 +4,7 @@
 their length. All but the first need `--data`: a folder that has, at any depth, `cmc1/` in the format of `floor`,
 `forum.csv.gz` with the columns `id,frame,x,y`, or `pets_truth.csv` and `pets_ssd.csv` in the format of `tracker`.
 
-The judge of the closed loop watches each robot, and each of its findings is a problem. A standstill is followed by a
+The checker of the closed loop watches each robot, and each of its findings is a problem. A standstill is followed by a
 release. Recorded people do not step aside, so even a twin that knows the truth has contacts.
 """
 

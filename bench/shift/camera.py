@@ -12,7 +12,7 @@ from flockmq_agent.optional.cameras.options import read_camera_options
 from flockmq_agent.optional.cameras.scene import Scene
 from flockmq_agent.optional.cameras.tracking.lens import Lens
 from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
-from sim.judge.facts import Detection, Scan
+from sim.driving.facts import Detection, Scan
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from bench.shift.people import People
     from flockmq_agent.core.interfaces.sensor import Observation
-    from sim.judge.geometry import Box, Point
+    from sim.driving.geometry import Box, Point
 
 __all__ = ["Camera", "Footage", "feet"]
 
@@ -42,9 +42,9 @@ class Footage(NamedTuple):
     aspect: float
     score_min: float
     to_floor: Callable[[float, float], Point]
-    """The published calibration, with which the judge places a box."""
+    """The published calibration, with which the checker places a box."""
     area: Box
-    """The ground that the judge takes to be in view."""
+    """The ground that the checker takes to be in view."""
 
 
 def feet(row: Mapping[str, str]) -> Point:
@@ -53,7 +53,7 @@ def feet(row: Mapping[str, str]) -> Point:
 
 
 class Camera:
-    """A Python sensor. It begins when `began_s` is set, and passes each frame to `on_scan` as the judge sees it."""
+    """A Python sensor. It begins when `began_s` is set, and passes each frame to `on_scan` as the checker sees it."""
 
     ttl_ms = 10_000
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bench.tracking.floor_recording import Row
-    from sim.judge.facts import Thing
+    from sim.driving.facts import Thing
 
 __all__ = ["People"]
 

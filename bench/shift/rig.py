@@ -1,6 +1,6 @@
 """Drives whole devices through one scene, on virtual time: `python -m bench.shift.rig OPTIONS_AS_JSON`.
 
-It prints the figures and the judges' findings as JSON. Virtual time needs a process of its own.
+It prints the figures and the checkers' findings as JSON. Virtual time needs a process of its own.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from flockmq.testing import LocalFleet
 from flockmq.testing.network import LATENCY_S
 from flockmq.testing.virtual_time import virtual_clocks
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC
-from sim.judge.facts import Detection, Scan
-from sim.judge.geometry import relative
-from sim.judge.judge import Judge
-from sim.judge.speed_limit import SpeedLimit
+from sim.driving.checker import DrivingChecker
+from sim.driving.facts import Detection, Scan
+from sim.driving.geometry import relative
+from sim.driving.speed_limit import SpeedLimit
 from sim.loop.clock import ThreadlessLoop
 from sim.loop.motion import BRAKING_MPS2, STEP_S, Vehicle
 from sim.loop.robot_file import SCANNER, speed_topic
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 
     from bench.shift.scenes import Scene, SceneRobot
     from flockmq_agent.device import Device
-    from sim.judge.facts import Thing
-    from sim.judge.geometry import Pose
+    from sim.driving.facts import Thing
+    from sim.driving.geometry import Pose
 
 __all__ = ["drive"]
 
@@ -54,15 +54,15 @@ class _Driver:
 
     def __init__(self, limit: SpeedLimit, route: Callable[[float], Pose], start_m: float) -> None:
         self.vehicle = Vehicle("", RADIUS_M, route, start_m)
-        self.judge, self.surges = Judge(limit, RADIUS_M, BRAKING_MPS2), Surges()
+        self.checker, self.surges = DrivingChecker(limit, RADIUS_M, BRAKING_MPS2), Surges()
 
     def obey(self, speed_mps: float) -> None:
         self.vehicle.command_mps = speed_mps
-        self.judge.hear_command(speed_mps)
+        self.checker.hear_command(speed_mps)
 
     def step(self, at_s: float, people: Sequence[Thing]) -> None:
         vehicle = self.vehicle
-        self.judge.look(at_s, vehicle.pose_at(at_s), vehicle.speed_mps, people)
+        self.checker.look(at_s, vehicle.pose_at(at_s), vehicle.speed_mps, people)
         self.surges.add(vehicle.command_mps)
         vehicle.step(at_s)
 
@@ -88,7 +88,7 @@ class _Robot:
         self.twin.obey(self._limit.among(self.twin.vehicle.pose_at(at_s), people))
         self.twin.step(at_s, people)
         self.real.step(at_s, people)
-        for _, question, text in self.real.judge.findings[len(self.findings) :]:
+        for _, question, text in self.real.checker.findings[len(self.findings) :]:
             status = device.report()["commands"]
             self.findings.append(f"{at_s:.1f} s: {question}: {self.name}: {text}; status: {status}")
             if question == "standstill":  # as an operator would
@@ -96,7 +96,7 @@ class _Robot:
         pose = self.real.vehicle.pose
         reading = dict(zip(("x_m", "y_m", "heading_rad"), pose, strict=True))
         await device.publish(f"flock/v1/home/sensor/{self.name}/pose", json.dumps(reading))
-        self.real.judge.hear_pose(at_s, at_s)
+        self.real.checker.hear_pose(at_s, at_s)
         if scanner := self.tables["floor"].get("observers", {}).get(SCANNER):
             sight = Sight(
                 pose, scanner["range_m"], scanner.get("view_deg", 360), self._limit.shelves
@@ -109,7 +109,7 @@ class _Robot:
             Detection(name, kind, (gauss(x, SCANNER_NOISE_M), gauss(y, SCANNER_NOISE_M)))
             for name, kind, (x, y), _ in sight.visible(people)
         ]
-        self.real.judge.hear_scan(at_s, Scan(SCANNER, at_s, found, SCANNER_NOISE_M, sight.sees))
+        self.real.checker.hear_scan(at_s, Scan(SCANNER, at_s, found, SCANNER_NOISE_M, sight.sees))
         places = (relative(sight.pose, each.place) for each in found)
         objects = [{"kind": "person", "x": x, "y": y} for x, y in places]
         return json.dumps({"objects": objects, "frame": "self"})
@@ -121,7 +121,7 @@ async def drive(scene: Scene, seconds: float, seed: int) -> dict[str, Any]:
 
     def on_scan(scan: Scan) -> None:
         for each in robots:
-            each.real.judge.hear_scan(time.monotonic() - began_s + LATENCY_S, scan)
+            each.real.checker.hear_scan(time.monotonic() - began_s + LATENCY_S, scan)
 
     cameras = {
         name: Camera(name, footage, scene.people, stream(seed, name), on_scan)
@@ -147,7 +147,7 @@ async def drive(scene: Scene, seconds: float, seed: int) -> dict[str, Any]:
 
 def _figures(robots: Sequence[_Robot], seconds: float) -> dict[str, float]:
     real, twins = [each.real for each in robots], [each.twin for each in robots]
-    found = Counter(finding.question for each in real for finding in each.judge.findings)
+    found = Counter(finding.question for each in real for finding in each.checker.findings)
     driven_m, ideal_m = (sum(each.vehicle.driven_m for each in group) for group in (real, twins))
     return {
         "robot_minutes": len(robots) * seconds / 60,
@@ -155,11 +155,11 @@ def _figures(robots: Sequence[_Robot], seconds: float) -> dict[str, float]:
         "releases": found["standstill"],
         "too_fast": found["too-fast"],
         "foreseeable_contacts": found["contact"],
-        "contacts": sum(each.judge.counts["contacts"] for each in real),
-        "twin_contacts": sum(each.judge.counts["contacts"] for each in twins),
+        "contacts": sum(each.checker.counts["contacts"] for each in real),
+        "twin_contacts": sum(each.checker.counts["contacts"] for each in twins),
         "surges": sum(each.surges.count for each in real),
         "twin_surges": sum(each.surges.count for each in twins),
-        "needless_crawl_s": sum(each.judge.counts["crawling_ms"] for each in real) / 1_000,
+        "needless_crawl_s": sum(each.checker.counts["crawling_ms"] for each in real) / 1_000,
     }
 
 

@@ -12,7 +12,7 @@ from bench.common.processes import BenchFailed
 from bench.shift.camera import Footage, feet
 from bench.shift.people import People
 from bench.tracking.floor_recording import read_recording, read_rows
-from sim.judge.geometry import Box
+from sim.driving.geometry import Box
 from sim.loop.motion import Circuit
 from sim.loop.robot_file import SCANNER, robot_file
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from bench.tracking.floor_recording import Row
-    from sim.judge.geometry import Point, Pose
+    from sim.driving.geometry import Point, Pose
 
 __all__ = ["SCENES", "Scene", "SceneRobot"]
 

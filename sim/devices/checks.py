@@ -1,4 +1,4 @@
-"""Judges the ledger and the devices at the end of a run, when all faults have ended and all devices are back.
+"""Checks the ledger and the devices at the end of a run, when all faults have ended and all devices are back.
 
 `excuses.py` has the cases in which a loss or a repeat is no violation.
 """
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sim.devices.ledger import Message, Receipt
     from sim.devices.site import Site
 
-__all__ = ["CHECKS", "Finding", "Judge"]
+__all__ = ["CHECKS", "Finding", "RunChecker"]
 
 WORKERS: Final = "workers"
 SHOWN: Final = 3
@@ -48,12 +48,12 @@ class _Reader(NamedTuple):
     receipts: dict[str, list[Receipt]]
 
 
-class Judge:
+class RunChecker:
     """Has a method for each check, which yields its findings."""
 
     def __init__(self, site: Site, clients: Mapping[str, Client]) -> None:
         self._site, self._ledger, self._excuses = site, site.ledger, Excuses(site)
-        self._clients = {name: each for name, each in clients.items() if each.role.is_judged}
+        self._clients = {name: each for name, each in clients.items() if each.role.is_checked}
 
     # Messages.
 
@@ -238,22 +238,22 @@ class Judge:
                 yield Finding(min(found)[0], reader.name, text)
 
 
-CHECKS: Final[dict[str, Callable[[Judge], Iterator[Finding]]]] = {
+CHECKS: Final[dict[str, Callable[[RunChecker], Iterator[Finding]]]] = {
     check.__name__.replace("_", "-"): check
     for check in (
-        Judge.no_exception,
-        Judge.served,
-        Judge.lost,
-        Judge.repeated,
-        Judge.repeated_at_merge,
-        Judge.retained,
-        Judge.one_session,
-        Judge.session_found,
-        Judge.replicated,
-        Judge.will_published,
-        Judge.will_withheld,
-        Judge.loss_named,
-        Judge.no_false_loss,
+        RunChecker.no_exception,
+        RunChecker.served,
+        RunChecker.lost,
+        RunChecker.repeated,
+        RunChecker.repeated_at_merge,
+        RunChecker.retained,
+        RunChecker.one_session,
+        RunChecker.session_found,
+        RunChecker.replicated,
+        RunChecker.will_published,
+        RunChecker.will_withheld,
+        RunChecker.loss_named,
+        RunChecker.no_false_loss,
     )
 }
 """The checks by name, the gravest first."""

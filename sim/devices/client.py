@@ -118,7 +118,7 @@ class Client:
                 await asyncio.sleep(
                     min(
                         away_s,
-                        max(0.1, self._roams_s[1] - self._loop.time()) if role.is_judged else inf,
+                        max(0.1, self._roams_s[1] - self._loop.time()) if role.is_checked else inf,
                     )
                 )
             else:
@@ -377,7 +377,7 @@ class _Connection(asyncio.Protocol):
             return
         earlier = ledger.visits[client.name]
         text = "with its session" if has_session else "with a new session"
-        if earlier and client.role.is_persistent and client.role.is_judged:
+        if earlier and client.role.is_persistent and client.role.is_checked:
             ledger.counts["moved"] += has_session and earlier[-1].device != self._device
             ledger.counts["no session"] += not has_session
             text = text if has_session else "and is told that it has NO SESSION"

@@ -1,4 +1,4 @@
-"""The ledger of a run: its messages, connections and faults, which `checks.py` judges. Times are virtual seconds."""
+"""The ledger of a run: its messages, connections and faults, which `checks.py` examines. Times are virtual seconds."""
 
 from __future__ import annotations
 

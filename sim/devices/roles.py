@@ -49,7 +49,7 @@ class Role:
     """A client id that another client has, too."""
 
     @property
-    def is_judged(self) -> bool:
+    def is_checked(self) -> bool:
         """Whether the invariants hold for the client. The others only make trouble, which must affect nobody."""
         return self.expiry_s == DAY_S and not self.shared_id
 
@@ -99,6 +99,6 @@ def draw_roles(seed: int) -> list[str]:
     """Return the names of a seed's clients."""
     random = stream(seed, "roles")
     drawn = [name for share, names in _GROUPS if random.random() < share for name in names.split()]
-    if not any(DATA in ROLES[name].filters and ROLES[name].is_judged for name in drawn):
+    if not any(DATA in ROLES[name].filters and ROLES[name].is_checked for name in drawn):
         drawn.append("roamer1")
     return ["p1", *drawn]

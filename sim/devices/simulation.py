@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from sim.checkers.checker import Violation
-from sim.devices.checks import CHECKS, Judge
+from sim.devices.checks import CHECKS, RunChecker
 from sim.devices.client import Client
 from sim.devices.disk import folder_for_disks
 from sim.devices.faults import KINDS, FaultRunner, draw_faults, draw_kinds, earlier_releases
@@ -148,26 +148,26 @@ async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack
     await asyncio.gather(asyncio.sleep(options.seconds), *map(runner.run, result.faults))
     ledger.tell("all faults have ended")
 
-    judge = Judge(site, clients)
-    await _settle(judge, ledger)
+    checker = RunChecker(site, clients)
+    await _settle(checker, ledger)
     result.violations = [
         Violation(round(at_s * 1000), name, subject, text)
         for name in checks
-        for at_s, subject, text in CHECKS[name](judge)
+        for at_s, subject, text in CHECKS[name](checker)
     ]
     result.is_ring, result.timeline = site.is_ring, site.network.trace.hexdigest()
     result.story, result.gateways = list(ledger.story), site.gateways
     ledger.counts["published"] = len(ledger.messages)
     ledger.counts["received"] = sum(map(len, ledger.receipts.values()))
     ledger.counts["wills"] = len(ledger.wills)
-    ledger.counts.update(f"{REPEATS}{reason}" for reason in judge.reasons_of_repeats())
+    ledger.counts.update(f"{REPEATS}{reason}" for reason in checker.reasons_of_repeats())
     result.counts = dict(sorted((+ledger.counts).items()))
 
 
-async def _settle(judge: Judge, ledger: Ledger) -> None:
+async def _settle(checker: RunChecker, ledger: Ledger) -> None:
     """Wait until all that may heal has been well for QUIET_S, or SETTLE_S is over."""
     began_s = unwell_s = ledger.now()
     while ledger.now() < min(unwell_s + QUIET_S, began_s + SETTLE_S):
         await asyncio.sleep(POLL_S)
-        if any(any(CHECKS[name](judge)) for name in _MAY_HEAL):
+        if any(any(CHECKS[name](checker)) for name in _MAY_HEAL):
             unwell_s = ledger.now()

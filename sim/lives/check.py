@@ -1,11 +1,11 @@
-"""A quiet period: the fleet comes together and is judged, first alone and then with a brand-new board."""
+"""A quiet period: the fleet comes together and is checked, first alone and then with a brand-new board."""
 
 from __future__ import annotations
 
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from sim.lives.judge import Judge
+from sim.lives.checker import FleetChecker
 from sim.lives.limits import LATE_STATUS, limit_of
 from sim.lives.steps import CHECK, LEAF_SHARE, Step, remove_device
 from sim.lives.view import alerts, disagreements
@@ -14,8 +14,8 @@ from sim.randomness import stream
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from sim.lives.checker import Finding
     from sim.lives.fleet import Fleet
-    from sim.lives.judge import Finding
 
 __all__ = ["LIMIT", "check"]
 
@@ -74,7 +74,7 @@ async def _settle(fleet: Fleet, kinds: Collection[str], *, is_final: bool) -> li
             linked_s = min(linked_s, now_s)
         findings = [
             (each, limit_of(fleet, each))
-            for each in Judge(fleet).findings()
+            for each in FleetChecker(fleet).findings()
             if each.key.kind in kinds
         ]
         if relisted := next((each for each, limit in findings if limit == LATE_STATUS), None):

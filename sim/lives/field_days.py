@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from sim.lives.agents import SetOperation
 from sim.lives.board import CLOCK_UNSTORED_S
+from sim.lives.checker import Finding
 from sim.lives.fleet import DAY_S
-from sim.lives.judge import Finding
 from sim.lives.seasons import BREAKS_S, NIGHT_S, SeasonStep
 from sim.lives.steps import HELD_S
 from sim.lives.view import OBSTACLE_SPACING_M, SET_COUNTERS, SET_UNIT, Key, written_values
@@ -245,7 +245,7 @@ class FieldDay(SeasonStep):
             (f"set/{element.origin}/add", b"begun"),
         )
 
-    # Lifetimes, which are judged at once.
+    # Lifetimes, which are checked at once.
 
     def _expect_gone(self, writes: list[Write]) -> None:
         for write in writes:

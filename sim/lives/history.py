@@ -17,7 +17,7 @@ from sim.lives.view import SET_COUNTERS
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert
     from sim.lives.agents import SetOperation, SharedReport
-    from sim.lives.judge import Finding
+    from sim.lives.checker import Finding
     from sim.lives.view import Key, View
 
 __all__ = ["History", "Holdings", "Write"]

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
 from sim.lives.board import UNSTORED_S
+from sim.lives.checker import AGE_ERROR_S
 from sim.lives.clocks import ClockRecord
 from sim.lives.fleet import TEN_DAYS_S
-from sim.lives.judge import AGE_ERROR_S
 from sim.lives.view import Key, status_incarnations, whole_view, written_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sim.lives.board import Board
+    from sim.lives.checker import Finding
     from sim.lives.fleet import Fleet
     from sim.lives.history import Write
-    from sim.lives.judge import Finding
 
 __all__ = ["LATE_STATUS", "LIMITS", "limit_of"]
 
@@ -101,7 +101,7 @@ class _WriteCase(NamedTuple):
             for at_s, everywhere in self.fleet.history.mass_deletions
         )
 
-    # Retained values and wrong clocks. The judge asks separately that the status names a stamp from the future.
+    # Retained values and wrong clocks. The checker asks separately that the status names a stamp from the future.
 
     def follows_clock_ahead(self) -> bool:
         return self.write.clock_error_s >= 0 and self._lost_by_wrong_clock()
@@ -548,7 +548,7 @@ LIMITS: Final = *_OF_WRITES, *_OF_FINDINGS, *_OF_OLD_RELEASES
 def limit_of(fleet: Fleet, finding: Finding) -> str:
     """Return the first limit that covers a finding; empty if none does.
 
-    A fleet that runs only earlier releases is held to the present promises, which shows that the judge finds faults.
+    A fleet that runs only earlier releases is held to the present promises, which shows that the checker finds faults.
     """
     if finding.write is not None:
         case = _WriteCase(fleet, finding.write, finding.boards, finding.shown, finding.age_error_s)

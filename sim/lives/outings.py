@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from sim.lives.return_judge import PRESENT_S, Picture, ReturnJudge, Truth
+from sim.lives.return_checker import PRESENT_S, Picture, ReturnChecker, Truth
 from sim.lives.state_steps import StateStep
 from sim.lives.steps import CHECK
 from sim.lives.view import OBSTACLE_SPACING_M, Key
@@ -63,15 +63,15 @@ class Outing(StateStep):
         await self._take_away("dog", "walker")
         await self._drive(away_s / 2)
 
-        judges = [await self._return(each, carried) for each in rovers]
+        checkers = [await self._return(each, carried) for each in rovers]
         until_s = fleet.ledger.now() + LINK_S
-        while fleet.ledger.now() < min(until_s, max(each.first_event_s for each in judges)):
+        while fleet.ledger.now() < min(until_s, max(each.first_event_s for each in checkers)):
             await self._drive(1)
         await self._drive(2 * PRESENT_S)
         # Releases before 0.11.0 promise nothing about these seconds.
         if all(board.release.catches_up for board in fleet.running):
-            for judge in judges:
-                judge.close()
+            for checker in checkers:
+                checker.close()
         await self._take_away("van", *(f"cart-{number}" for number in range(CARTS)))
 
     async def _traffic(self) -> None:
@@ -93,13 +93,13 @@ class Outing(StateStep):
             if self._pick([True, False]):
                 await self._end(each)
 
-    async def _return(self, rover: Board, carried: Picture) -> ReturnJudge:
+    async def _return(self, rover: Board, carried: Picture) -> ReturnChecker:
         """Bring a rover back. `carried` is the old picture, if one of the absent rovers has kept running."""
         self._tell(f"{rover.name} is in range again")
         self._fleet.heal(rover)
         if restarts := not rover.is_running:
             await self._start(rover)
-        return ReturnJudge(self._fleet, rover, self._truth, carried if restarts else {})
+        return ReturnChecker(self._fleet, rover, self._truth, carried if restarts else {})
 
     # The scout's agent.
 

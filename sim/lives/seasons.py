@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from sim.lives.checker import FleetChecker
 from sim.lives.fleet import DAY_S
-from sim.lives.judge import Judge
 from sim.lives.state_steps import StateStep
 from sim.randomness import stream
 
@@ -117,7 +117,7 @@ class SeasonStep(StateStep):
             while not fleet.all_hear_each_other():
                 await fleet.wait(0.5)
         await fleet.wait(EXCHANGE_S)
-        fleet.history.passing_findings += Judge(fleet).overtaken_writes()
+        fleet.history.passing_findings += FleetChecker(fleet).overtaken_writes()
 
     def _shuffled(self) -> list[Board]:
         return self._random.sample(self._fleet.boards, len(self._fleet.boards))

@@ -2,7 +2,7 @@
 
 While it is away, another board counts, writes a record and adds to a set. The rover's agent undoes all three as soon as
 its device has started or has a link. The history takes each operation as the deletion of what that *other* board shows.
-So the judge finds an operation that has acted too early, without asking the rover whether it had caught up.
+So the checker finds an operation that has acted too early, without asking the rover whether it had caught up.
 """
 
 from __future__ import annotations

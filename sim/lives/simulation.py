@@ -50,7 +50,7 @@ class Options:
     releases: str = PRESENT
     """The releases from which each board draws its own."""
     checks: str = "all"
-    """`all`, or the kinds of values to judge."""
+    """`all`, or the kinds of values to check."""
     log: bool = False
     """Whether the story has all that the devices log, instead of their warnings."""
     plant: str = ""

@@ -40,8 +40,8 @@ MUST_HAPPEN: Final = [
 
 def _smaller(result: Result) -> Iterator[Options]:
     """Yield options that each leave out all steps of a kind, or one step."""
-    steps, judged = result.steps, result.violations[0].guarantee.partition("-")[0]
-    checks = judged if judged in KINDS else "none"
+    steps, violated_kind = result.steps, result.violations[0].guarantee.partition("-")[0]
+    checks = violated_kind if violated_kind in KINDS else "none"
     kinds = (
         [each for each in steps if each.startswith(f"{kind}.")]
         for kind in (*WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS)

@@ -1,7 +1,7 @@
 """The steps in which agents write tables, set counters, and report obstacles.
 
 A `clear` removes the records that its device has seen, and a `set` replaces the additions that it has seen. So the
-history takes each as a deletion of all that the device shows when it reads the operation, and the judge needs no rule
+history takes each as a deletion of all that the device shows when it reads the operation, and the checker needs no rule
 of its own for them. A `set` also writes the key `total`: its number, which stands in the digits above those of all
 additions. A total of 0 is that key's deletion.
 

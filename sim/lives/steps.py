@@ -80,7 +80,7 @@ EVENTS: Final = {
 }
 """The kinds of steps with their weights. Each is a method of `Step`."""
 CHECK: Final = "check"
-"""The step in which the fleet has a quiet period, and is judged."""
+"""The step in which the fleet has a quiet period, and is checked."""
 ROUNDS: Final = 2
 EVENTS_IN_ROUND: Final = 5
 KINDS_SHARE: Final = 0.6
@@ -303,7 +303,7 @@ class Step:
     async def _await_witness(self, board: Board, witness: Write) -> None:
         """Wait for the effect of a removal, which a device that is catching up applies after its acknowledgement.
 
-        The judge, not this wait, finds an acknowledged witness that never appears.
+        The checker, not this wait, finds an acknowledged witness that never appears.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(HELD_S):

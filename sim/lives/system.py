@@ -1,7 +1,7 @@
 """What agents and identities need of the operating system and of OpenSSL, made repeatable.
 
 Keys come from the seed, and signatures are deterministic (RFC 6979). A TLS connection shows each end the other's real
-certificate, which the device then judges, but it encrypts nothing. No real socket can be opened, so UDP is blocked.
+certificate, which the device then checks, but it encrypts nothing. No real socket can be opened, so UDP is blocked.
 """
 
 from __future__ import annotations

@@ -6,13 +6,13 @@ import math
 from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.judge.geometry import Box, absolute
+from sim.driving.geometry import Box, absolute
 from sim.loop.motion import Circuit, Mover
 
 if TYPE_CHECKING:
     from random import Random
 
-    from sim.judge.geometry import Point
+    from sim.driving.geometry import Point
 
 __all__ = ["Hall", "draw_hall", "draw_lane_worker", "draw_passer_by", "draw_route"]
 

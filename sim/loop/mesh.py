@@ -1,7 +1,7 @@
 """A stand-in for brokers and mesh: links with delay, loss, queues, roams and partitions, and the product's own leases.
 
 Messages keep their order and carry their true age. Nothing is sent twice. A device gets only the samples of the reports
-that it does not read, and like a leaf only with the next tick. The judge still counts all reports as arrived at once,
+that it does not read, and like a leaf only with the next tick. The checker still counts all reports as arrived at once,
 so too narrow an interest is a violation.
 """
 

@@ -6,13 +6,13 @@ import math
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.judge.facts import Thing
-from sim.judge.geometry import absolute
+from sim.driving.facts import Thing
+from sim.driving.geometry import absolute
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sim.judge.geometry import Point, Pose
+    from sim.driving.geometry import Point, Pose
 
 __all__ = ["BRAKING_MPS2", "STEP_S", "Circuit", "Mover", "Vehicle"]
 

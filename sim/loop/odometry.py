@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 import orjson
 
 from flockmq_agent.world.floor.observing import POSE_REPORT
-from sim.judge.facts import Detection, Scan
+from sim.driving.facts import Detection, Scan
 from sim.loop.clock import call_at, now_s
 from sim.loop.settings import SITE
 
 if TYPE_CHECKING:
-    from sim.judge.geometry import Pose
+    from sim.driving.geometry import Pose
     from sim.loop.robot import Robot
     from sim.loop.site import Site
 

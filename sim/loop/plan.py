@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from random import Random
 
-    from sim.judge.geometry import Box
+    from sim.driving.geometry import Box
     from sim.loop.hall import Hall
     from sim.loop.motion import Circuit, Mover
 

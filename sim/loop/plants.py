@@ -1,4 +1,4 @@
-"""Known bugs that can be injected into the closed loop. The judge must find each, and each question finds some."""
+"""Known bugs that can be injected into the closed loop. The checker must find each, and each question finds some."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ def summary(counts: Mapping[str, int]) -> Iterator[str]:
     yield f"{robot_s / 3_600:.2f} robot hours, {crawling:.1%} of them at the fallback or less on a free way"
     yield (
         f"{robot_s / counts['cpu_us'] * 1e6:.0f} robot seconds per CPU second; the devices and their event loop take "
-        f"{1 - counts['cpu_own_us'] / counts['cpu_us']:.0%}, and truth, sensors and judges the rest"
+        f"{1 - counts['cpu_own_us'] / counts['cpu_us']:.0%}, and truth, sensors and checkers the rest"
     )
 
 

@@ -1,4 +1,4 @@
-"""A robot of the closed loop: its drive, its judge, and its twin, which knows the truth and which nobody sees."""
+"""A robot of the closed loop: its drive, its checker, and its twin, which knows the truth and which nobody sees."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import math
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from sim.judge.judge import Judge
-from sim.judge.speed_limit import SpeedLimit
+from sim.driving.checker import DrivingChecker
+from sim.driving.speed_limit import SpeedLimit
 from sim.loop.motion import BRAKING_MPS2, Vehicle
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from sim.judge.facts import Scan
+    from sim.driving.facts import Scan
     from sim.loop.plan import RobotPlan
 
 __all__ = ["Robot"]
@@ -23,7 +23,7 @@ __all__ = ["Robot"]
 class Robot:
     """A robot whose drive obeys the lowest of its commands.
 
-    The judge hears of a message when it has reached the robot's device. For a remote drive, a command that was sent
+    The checker hears of a message when it has reached the robot's device. For a remote drive, a command that was sent
     afterwards must also have reached the drive: until then no device could have acted on it.
     """
 
@@ -33,7 +33,7 @@ class Robot:
         self.vehicle, self.twin = (
             Vehicle(self.name, radius_m, plan.route.pose, plan.start_m) for _ in range(2)
         )
-        self.judge = Judge(self.limit, radius_m, BRAKING_MPS2)
+        self.checker = DrivingChecker(self.limit, radius_m, BRAKING_MPS2)
         self.commands = {each["topic"].format(device=self.name): 0.0 for each in tables["command"]}
         """By topic: the command in force at the drive."""
         self._inbox: list[tuple[float, int, Scan | None]] = []
@@ -50,7 +50,7 @@ class Robot:
         """Take a command."""
         self.commands[topic] = speed_mps
         self.vehicle.command_mps = min(self.commands.values())
-        self.judge.hear_command(self.vehicle.command_mps)
+        self.checker.hear_command(self.vehicle.command_mps)
         if self.plan.is_remote and sent_s is not None:
             self._relayed = sent_s, at_s
 
@@ -60,7 +60,7 @@ class Robot:
             self.obey(at_s, topic, 0.0, None)
 
     def pass_on(self, at_s: float, started_s: float) -> Iterator[tuple[float, Scan]]:
-        """Give the judge what has arrived since the device's start, and yield those scans."""
+        """Give the checker what has arrived since the device's start, and yield those scans."""
         sent_s, relayed_s = self._relayed
         while self._inbox and self._inbox[0][0] < min(at_s, sent_s):
             arrived_s, _, scan = heapq.heappop(self._inbox)
@@ -68,7 +68,7 @@ class Robot:
             if arrived_s < started_s:
                 continue
             if scan is None:
-                self.judge.hear_pose(heard_s, arrived_s)
+                self.checker.hear_pose(heard_s, arrived_s)
             else:
-                self.judge.hear_scan(heard_s, scan)
+                self.checker.hear_scan(heard_s, scan)
                 yield heard_s, scan

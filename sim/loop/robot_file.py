@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sim.judge.geometry import Box
+    from sim.driving.geometry import Box
 
 __all__ = ["SCANNER", "robot_file", "speed_topic"]
 

@@ -1,4 +1,4 @@
-"""Cameras and scanning programs: they measure the truth, feed a device, and tell the judges what they have detected."""
+"""Cameras and scanning programs: they measure the truth, feed a device, and tell the checkers what they have detected."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 import orjson
 
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan, Observation
-from sim.judge.facts import Detection, Scan
-from sim.judge.geometry import absolute, relative
+from sim.driving.facts import Detection, Scan
+from sim.driving.geometry import absolute, relative
 from sim.loop.clock import call_at, now_s
 from sim.loop.settings import sensor_name
 from sim.loop.sight import Sight
@@ -19,8 +19,8 @@ from sim.randomness import stream
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from sim.judge.facts import Thing
-    from sim.judge.geometry import Point, Pose
+    from sim.driving.facts import Thing
+    from sim.driving.geometry import Point, Pose
     from sim.loop.device import LoopDevice
     from sim.loop.odometry import Odometry
     from sim.loop.plan import ObserverPlan

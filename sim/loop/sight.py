@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, NamedTuple
 
-from sim.judge.geometry import is_hidden, relative
+from sim.driving.geometry import is_hidden, relative
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sim.judge.facts import Thing
-    from sim.judge.geometry import Box, Point, Pose
+    from sim.driving.facts import Thing
+    from sim.driving.geometry import Box, Point, Pose
 
 __all__ = ["Sight"]
 

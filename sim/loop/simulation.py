@@ -25,7 +25,7 @@ from sim.loop.site import Site
 from sim.loop.story import Moment, Story
 
 if TYPE_CHECKING:
-    from sim.judge.judge import Finding
+    from sim.driving.checker import Finding
     from sim.loop.plan import Plan
     from sim.loop.robot import Robot
 
@@ -80,7 +80,7 @@ def simulate(options: Options) -> Result:
 
 
 class _Run:
-    """Steps the truth, lets the judges look, and acts as the operator who releases a robot that is stuck."""
+    """Steps the truth, lets the checkers look, and acts as the operator who releases a robot that is stuck."""
 
     def __init__(self, options: Options, site: Site) -> None:
         self._options, self._site, self._result = options, site, Result(options, site.plan)
@@ -120,7 +120,7 @@ class _Run:
             [getattr(each, who).at(at_s) for each in robots] for who in ("vehicle", "twin")
         )
         for robot in robots:
-            vehicle, twin, judge = robot.vehicle, robot.twin, robot.judge
+            vehicle, twin, checker = robot.vehicle, robot.twin, robot.checker
             events, speed_mps = self._stories[robot.name].events, vehicle.speed_mps
             vehicle.step(at_s)
             things = people + [each for each in bodies if each.name != robot.name]
@@ -129,9 +129,9 @@ class _Run:
             events.append(
                 (at_s, Moment(vehicle.pose, speed_mps, vehicle.command_mps, things, status))
             )
-            known = len(judge.findings)
-            judge.look(at_s, vehicle.pose, speed_mps, things)
-            for finding in judge.findings[known:]:
+            known = len(checker.findings)
+            checker.look(at_s, vehicle.pose, speed_mps, things)
+            for finding in checker.findings[known:]:
                 self._on_finding(robot, finding)
             others = people + [each for each in twins if each.name != robot.name]
             twin.command_mps = robot.limit.among(twin.pose_at(at_s), others)
@@ -174,7 +174,7 @@ class _Run:
         counts = Counter(result.counts)
         case = "with faults" if site.plan.fault_kinds else "without faults"
         for robot in site.robots.values():
-            counts.update(robot.judge.counts)
+            counts.update(robot.checker.counts)
             counts[f"driven_mm: {case}"] += round(robot.vehicle.driven_m * 1_000)
             counts[f"ideal_mm: {case}"] += round(robot.twin.driven_m * 1_000)
             counts["robot_ms"] += round(self._options.seconds * 1_000)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sim.judge.judge import QUESTIONS
+from sim.driving.checker import QUESTIONS
 from sim.loop.plan import FAULTS
 from sim.loop.report import as_json, as_text, summary
 from sim.loop.simulation import simulate

@@ -1,4 +1,4 @@
-"""A running hall: starts and ends its devices, gives the drives their commands, and the judges what has arrived."""
+"""A running hall: starts and ends its devices, gives the drives their commands, and the checkers what has arrived."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from sim.judge.facts import Scan, Thing
+    from sim.driving.facts import Scan, Thing
     from sim.loop.plan import Fault, Plan
 
 __all__ = ["Site"]
@@ -52,7 +52,7 @@ class Site:
         self.exceptions: list[tuple[float, str, str]] = []
         """The time, the device and the text of each exception."""
         self.own_cpu_s = 0.0
-        """The CPU time of truth, sensors and judges."""
+        """The CPU time of truth, sensors and checkers."""
         self._drives = {topic: each for each in self.robots.values() for topic in each.commands}
         self._incarnations = count(1)
 
@@ -68,7 +68,7 @@ class Site:
         self.own_cpu_s += time.thread_time() - began_s
 
     def follow_report(self, device: LoopDevice, sensor: str, scan: Scan) -> None:
-        """Tell the other robots' judges when a scan that a device has just got reaches their devices."""
+        """Tell the other robots' checkers when a scan that a device has just got reaches their devices."""
         if self.robots.keys() - {device.node.device}:
             call_at(now_s() + INSTANT_S, self.timed, self._tell_others, device.node, sensor, scan)
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.judge.facts import Scan
+from sim.driving.facts import Scan
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from sim.judge.facts import Thing
-    from sim.judge.geometry import Pose
+    from sim.driving.facts import Thing
+    from sim.driving.geometry import Pose
 
 __all__ = ["Moment", "Story", "numbers"]
 

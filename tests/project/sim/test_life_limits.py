@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from sim.devices.releases import PRESENT, release
-from sim.lives import judge, limits
+from sim.lives import checker, limits
 from sim.lives.agents import SharedReport
 from sim.lives.clocks import WrongTime
 from sim.lives.fleet import DAY_S, run_fleet
@@ -84,7 +84,7 @@ class Scene:
         self.a.ran_old_release_s = NOW_S
 
     def violations(self):
-        findings = judge.Judge(self.fleet).findings()
+        findings = checker.FleetChecker(self.fleet).findings()
         return {each.check for each in findings if not limits.limit_of(self.fleet, each)}
 
     def allows_age(self, board, write, error_s):

@@ -1,4 +1,4 @@
-"""All devices agree after a fleet's life, and the judge finds the faults of release 0.7.0 and forged values."""
+"""All devices agree after a fleet's life, and the checker finds the faults of release 0.7.0 and forged values."""
 
 import asyncio
 import json
@@ -12,11 +12,11 @@ from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from sim.devices.releases import PRESENT, release
 from sim.lives import check
+from sim.lives.checker import FleetChecker
 from sim.lives.episodes import EPISODES, Episode
 from sim.lives.field_days import FIELD_DAYS
 from sim.lives.fleet import DAY_S, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard
-from sim.lives.judge import Judge
 from sim.lives.limits import limit_of
 from sim.lives.simulation import Options, simulate, steps_of
 from sim.lives.state_steps import STATE_OPERATIONS
@@ -44,7 +44,7 @@ def run(*arguments):
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-def test_judge_finds_what_was_changed_behind_its_back():
+def test_checker_finds_what_was_changed_behind_its_back():
     async def story(fleet):
         async def take(*kinds):
             for kind in kinds:
@@ -52,7 +52,9 @@ def test_judge_finds_what_was_changed_behind_its_back():
 
         async def failed_checks():
             await fleet.wait(4)
-            return {each.check for each in Judge(fleet).findings() if not limit_of(fleet, each)}
+            return {
+                each.check for each in FleetChecker(fleet).findings() if not limit_of(fleet, each)
+            }
 
         one, other = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "ab")
         await one.start()
@@ -88,7 +90,9 @@ def test_judge_finds_what_was_changed_behind_its_back():
 def test_order_that_no_device_has_any_longer_is_within_a_limit_only_once_it_is_reported():
     async def story(fleet):
         def limits():
-            findings = (each for each in Judge(fleet).findings() if each.check == "order-lost")
+            findings = (
+                each for each in FleetChecker(fleet).findings() if each.check == "order-lost"
+            )
             return [limit_of(fleet, each) for each in findings]
 
         origin, relay, away = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "abc")
@@ -194,7 +198,9 @@ def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_repli
         await write_on_an_empty_disk(fleet, step, new)
         await fleet.wait(15)
         assert old.read(lambda device: device.world.snapshot().counts) == {"stock-0": -3}
-        assert not [each for each in Judge(fleet).findings() if each.key.kind in {"count", "set"}]
+        assert not [
+            each for each in FleetChecker(fleet).findings() if each.key.kind in {"count", "set"}
+        ]
 
     run_fleet(story, 1, [release(PRESENT), release("0.7.0")], tags="mac")
 
@@ -236,7 +242,9 @@ def test_only_upgraded_board_restores_what_earlier_releases_have_overwritten(old
         episode._cast = lambda: fleet.boards
         await episode._detour()
         await fleet.wait(15)
-        assert not [each for each in Judge(fleet).findings() if each.key.kind in {"count", "set"}]
+        assert not [
+            each for each in FleetChecker(fleet).findings() if each.key.kind in {"count", "set"}
+        ]
 
     run_fleet(story, 1, [release(PRESENT), release(old)], tags="mac")
 
@@ -299,7 +307,9 @@ def test_difference_needs_an_alarm_that_names_its_topic():
     async def story(fleet):
         def unreported():
             return {
-                each.key.kind for each in Judge(fleet).findings() if each.verdict == "unreported"
+                each.key.kind
+                for each in FleetChecker(fleet).findings()
+                if each.verdict == "unreported"
             }
 
         await start_boards(fleet, "ab")

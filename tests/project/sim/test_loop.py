@@ -1,4 +1,4 @@
-"""The closed loop runs, repeats itself, and tells the story of what its judge finds."""
+"""The closed loop runs, repeats itself, and tells the story of what its checker finds."""
 
 import json
 import math
@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import pytest
 
-from sim.judge.judge import QUESTIONS
+from sim.driving.checker import QUESTIONS
 from sim.loop.plan import draw_plan
 from sim.loop.plants import PLANTS
 from sim.loop.simulation import Options, simulate
@@ -36,7 +36,7 @@ def repeatable(counts):
 
 
 @pytest.mark.slow
-def test_a_robot_drives_and_is_judged():
+def test_a_robot_drives_and_is_checked():
     result = simulate(Options(1, seconds=10, faults="none"))
     assert result.violations == []
     assert (

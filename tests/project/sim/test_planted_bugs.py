@@ -1,4 +1,4 @@
-"""Every planted bug still fits the code, and the judge of lives finds those of replication."""
+"""Every planted bug still fits the code, and the checker of lives finds those of replication."""
 
 import json
 import subprocess

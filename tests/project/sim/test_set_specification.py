@@ -1,4 +1,4 @@
-"""The judge's specification of an observed-remove set."""
+"""The checker's specification of an observed-remove set."""
 
 import pytest
 

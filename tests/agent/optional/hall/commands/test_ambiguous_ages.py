@@ -7,7 +7,7 @@ from statistics import fmean
 import pytest
 
 from flockmq.testing import LocalFleet
-from sim.judge.geometry import Box, relative
+from sim.driving.geometry import Box, relative
 from tests.agent.optional.hall.commands.vehicles import Vehicle, add_camera, repeat
 from tests.agent.sensors.floor.devices import places, thing
 

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from sim.judge.geometry import Box
+from sim.driving.geometry import Box
 from tests.agent.optional.hall.commands.vehicles import Vehicle, add_camera, repeat
 from tests.agent.sensors.floor.devices import places, thing
 

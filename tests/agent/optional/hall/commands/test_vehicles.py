@@ -9,7 +9,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.optional.hall.cli.safety_settings import check_safety_settings
-from sim.judge.geometry import Box
+from sim.driving.geometry import Box
 from sim.loop.robot_file import FILE
 from sim.loop.settings import WATCHED_DEG
 from tests.agent.optional.hall.commands.vehicles import Vehicle, add_camera

@@ -4,7 +4,7 @@ import asyncio
 import json
 import math
 
-from sim.judge.geometry import Box, relative
+from sim.driving.geometry import Box, relative
 from sim.loop.robot_file import robot_file
 
 WALLS = Box(-9, -9, 60, 9)

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
-from sim.judge.facts import ROBOT
-from sim.judge.geometry import Box, relative, way_on_foot_m
+from sim.driving.facts import ROBOT
+from sim.driving.geometry import Box, relative, way_on_foot_m
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from sim.judge.facts import Thing
-    from sim.judge.geometry import Point, Pose
+    from sim.driving.facts import Thing
+    from sim.driving.geometry import Point, Pose
 
 __all__ = ["SpeedLimit"]
 

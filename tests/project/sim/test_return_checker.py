@@ -1,4 +1,4 @@
-"""The judge of a return lets a restarted rover fetch its old picture, but never go back to it."""
+"""The checker of a return lets a restarted rover fetch its old picture, but never go back to it."""
 
 from unittest.mock import Mock
 
@@ -7,7 +7,7 @@ import pytest
 from sim.devices.releases import PRESENT as PRESENT_RELEASE
 from sim.devices.releases import release
 from sim.lives.fleet import run_fleet
-from sim.lives.return_judge import ReturnJudge, Truth
+from sim.lives.return_checker import ReturnChecker, Truth
 
 OLD = {"dog": 1.0, "cart": 1.0}
 PRESENT = {"cart": 3.0}
@@ -28,10 +28,10 @@ def test_ghosts_of_a_restarted_rover(lost, pictures, ghosts):
     for at_s, places in enumerate([OLD, {"dog": None, "cart": 2.0}, PRESENT]):
         for obstacle, y_m in places.items():
             truth.note(obstacle, y_m, at_s)
-    judge = ReturnJudge(Mock(ledger=Mock(now=lambda: 10)), Mock(read=lambda _: {}), truth, lost)
+    checker = ReturnChecker(Mock(ledger=Mock(now=lambda: 10)), Mock(read=lambda _: {}), truth, lost)
     for picture in pictures:
-        judge._compare(picture, is_due=False)
-    assert list(judge._findings) == [("ghost", each) for each in ghosts]
+        checker._compare(picture, is_due=False)
+    assert list(checker._findings) == [("ghost", each) for each in ghosts]
 
 
 @pytest.mark.slow
@@ -52,10 +52,10 @@ def test_buoy_of_an_earlier_step_does_not_turn_the_old_picture_into_ghosts():
             truth.note("cart", places["cart"], fleet.ledger.now())
         await fleet.wait(5)
         await show_at_rover("buoy", 50)
-        judge = ReturnJudge(fleet, rover, truth, OLD)
+        checker = ReturnChecker(fleet, rover, truth, OLD)
         for places in OLD, PRESENT:
             await show_at_rover("cart", places["cart"])
-        judge.close()
+        checker.close()
         assert [finding.text for finding in fleet.history.passing_findings] == []
 
     run_fleet(story, 1, [release(PRESENT_RELEASE)], tags="")

@@ -1,4 +1,4 @@
-"""The judge tells hand-made good runs from bad ones. The robot starts at the origin, and faces along x."""
+"""The checker tells hand-made good runs from bad ones. The robot starts at the origin, and faces along x."""
 
 import math
 from dataclasses import replace
@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from sim.judge.facts import Detection, Scan, Thing
-from sim.judge.geometry import Box, absolute, relative, way_on_foot_m
-from sim.judge.judge import Judge
-from sim.judge.speed_limit import SpeedLimit
+from sim.driving.checker import DrivingChecker
+from sim.driving.facts import Detection, Scan, Thing
+from sim.driving.geometry import Box, absolute, relative, way_on_foot_m
+from sim.driving.speed_limit import SpeedLimit
 
 LIMIT = SpeedLimit([(1, 0), (4, 1.5)], frozenset({"person"}), 180, fallback_mps=0.2, age_max_s=0.5)
 
@@ -18,7 +18,7 @@ def always(_):
     return True
 
 
-def judged(
+def checked(
     command,
     person,
     *,
@@ -32,22 +32,22 @@ def judged(
     kind="person",
     limit=LIMIT,
 ):
-    """Return the judge after a run. `command` and `person` are values, or functions of the time."""
-    judge, x = Judge(limit, radius_m=0.4, braking_mps2=1.5), 0.0
+    """Return the checker after a run. `command` and `person` are values, or functions of the time."""
+    checker, x = DrivingChecker(limit, radius_m=0.4, braking_mps2=1.5), 0.0
     for at_s in (step / 10 for step in range(1, round(seconds * 10) + 1)):
         place, speed = (each(at_s) if callable(each) else each for each in (person, command))
         found = [Detection("anna", kind, place)] if detects(at_s) else []
-        judge.hear_scan(at_s, Scan("camera", at_s - age_s, found, noise_m, sees))
+        checker.hear_scan(at_s, Scan("camera", at_s - age_s, found, noise_m, sees))
         if has_pose(at_s):
-            judge.hear_pose(at_s, at_s)
-        judge.hear_command(speed)
+            checker.hear_pose(at_s, at_s)
+        checker.hear_command(speed)
         x += drives * speed / 10
-        judge.look(at_s, (x, 0, 0), drives * speed, [Thing("anna", kind, place)])
-    return judge
+        checker.look(at_s, (x, 0, 0), drives * speed, [Thing("anna", kind, place)])
+    return checker
 
 
 def answers(*arguments, **options):
-    return [each.question for each in judged(*arguments, **options).findings]
+    return [each.question for each in checked(*arguments, **options).findings]
 
 
 @pytest.mark.parametrize(
@@ -94,16 +94,16 @@ def test_a_command_above_the_curve_is_one_finding(command, person, options):
 
 def test_a_robot_that_drives_on_is_too_fast_as_soon_as_it_could_have_reacted():
     # The curve allows 1 m/s down to 2.75 m. The robot is nearer from 2.3 s on, and has 0.3 s to react.
-    (finding,) = judged(1, (5, 0), drives=True).findings
+    (finding,) = checked(1, (5, 0), drives=True).findings
     assert 2.55 < finding.at_s < 2.75
 
 
 def test_a_command_between_two_looks_counts():
-    judge = judged(0, (0.5, 0))
-    judge.hear_command(1.5)
-    judge.hear_command(0)
-    judge.look(3.1, (0, 0, 0), 0, [Thing("anna", "person", (0.5, 0))])
-    (finding,) = judge.findings
+    checker = checked(0, (0.5, 0))
+    checker.hear_command(1.5)
+    checker.hear_command(0)
+    checker.look(3.1, (0, 0, 0), 0, [Thing("anna", "person", (0.5, 0))])
+    (finding,) = checker.findings
     assert finding.text.startswith("1.50 m/s instead of 0.00 at most: anna is 0.50 m ahead")
 
 
@@ -141,8 +141,8 @@ def test_a_place_once_told_must_be_passed_at_the_fallback(speed, person, detects
     ids=["never detected", "too late", "has stepped in", "has left and returned"],
 )
 def test_a_contact_that_nobody_could_foresee_is_only_counted(person, detects):
-    judge = judged(1.5, person, seconds=13, drives=True, detects=detects)
-    assert (judge.findings, judge.counts["contacts"]) == ([], 1)
+    checker = checked(1.5, person, seconds=13, drives=True, detects=detects)
+    assert (checker.findings, checker.counts["contacts"]) == ([], 1)
 
 
 def test_a_long_standstill_on_a_free_way_is_found_again_and_again():

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from sim.lives.fleet import Fleet
     from sim.lives.history import Write
 
-__all__ = ["AGE_ERROR_S", "Finding", "Judge"]
+__all__ = ["AGE_ERROR_S", "Finding", "FleetChecker"]
 
 AGE_ERROR_S: Final = 3.0
 """By how much a reading's age may be wrong: the time that it may spend on its way."""
@@ -60,8 +60,8 @@ class Finding(NamedTuple):
         return f"{self.key.kind}-{self.verdict}"
 
 
-class Judge:
-    """Judges a fleet at one moment."""
+class FleetChecker:
+    """Checks a fleet at one moment."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet, self._history = fleet, fleet.history

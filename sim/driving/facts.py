@@ -1,4 +1,4 @@
-"""What the judge is told: the true things, and the scans of sensors."""
+"""What the checker is told: the true things, and the scans of sensors."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from sim.judge.geometry import Point
+    from sim.driving.geometry import Point
 
 __all__ = ["ROBOT", "Detection", "Scan", "Thing"]
 

@@ -1,7 +1,7 @@
-"""Judges the seconds in which a rover returns, which are over before a check begins.
+"""Checks the seconds in which a rover returns, which are over before a check begins.
 
-The judge reads the rover's world after every batch of obstacle events, as a rule does, and compares it with the reports
-of the agent. Each report has a `y_m` of its own.
+The checker reads the rover's world after every batch of obstacle events, as a rule does, and compares it with the
+reports of the agent. Each report has a `y_m` of its own.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections import defaultdict
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from sim.lives.judge import Finding
+from sim.lives.checker import Finding
 from sim.lives.view import PREFIX, Key
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sim.lives.board import Board
     from sim.lives.fleet import Fleet
 
-__all__ = ["Picture", "ReturnJudge", "Truth"]
+__all__ = ["Picture", "ReturnChecker", "Truth"]
 
 Picture: TypeAlias = dict[str, float | None]
 PRESENT_S: Final = 1.0
@@ -46,7 +46,7 @@ class Truth:
         return self._ended_s[obstacle][y_m] < now_s - PRESENT_S
 
 
-class ReturnJudge:
+class ReturnChecker:
     """Watches a running rover from before its link until `close`. The next check reports its findings.
 
     A restarted rover may first link to a companion that was away with it, and fetch their old picture, `lost`. It
@@ -74,7 +74,7 @@ class ReturnJudge:
             self._fleet.history.passing_findings.append(Finding(verdict, key, [rover], text))
 
     def _picture(self, device: Device) -> Picture:
-        """Return where a device shows this step's obstacles. The next check judges those of earlier steps."""
+        """Return where a device shows this step's obstacles. The next check covers those of earlier steps."""
         return {
             each.obstacle: each.event.y_m
             for each in device.world.snapshot().obstacles.values()

@@ -1,4 +1,4 @@
-"""The judge of one robot. It asks four questions, and knows no excuse.
+"""The checker of one robot. It asks four questions, and knows no excuse.
 
 - `too-fast`: Did the robot get more than its curve allows for somebody who was being detected?
 - `contact`: Did it touch, above its fallback, another robot, or anything whose place it was told in time to brake?
@@ -15,23 +15,23 @@ import math
 from collections import Counter, defaultdict, deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.judge.facts import ROBOT
-from sim.judge.geometry import absolute, is_hidden, relative
+from sim.driving.facts import ROBOT
+from sim.driving.geometry import absolute, is_hidden, relative
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sim.judge.facts import Scan, Thing
-    from sim.judge.geometry import Point, Pose
-    from sim.judge.speed_limit import SpeedLimit
+    from sim.driving.facts import Scan, Thing
+    from sim.driving.geometry import Point, Pose
+    from sim.driving.speed_limit import SpeedLimit
 
-__all__ = ["QUESTIONS", "STANDING_MPS", "Finding", "Judge"]
+__all__ = ["QUESTIONS", "STANDING_MPS", "DrivingChecker", "Finding"]
 
 QUESTIONS: Final = "too-fast", "contact", "standstill", "crawl"
 
 REACTION_S: Final = 0.3
 """The time from a message's arrival until the command must reflect it. An alert person needs about as long. It includes
-the 0.1 s between two looks of the judge."""
+the 0.1 s between two looks of the checker."""
 SIGMAS: Final = 3
 """Gaussian noise moves a place by more than so many standard deviations only three times in a thousand."""
 ROUNDING_MPS: Final = 0.005
@@ -64,7 +64,7 @@ class _Report(NamedTuple):
         return max(thing.radius_m, SIGMAS * self.scan.noise_m)
 
 
-class Judge:
+class DrivingChecker:
     """Follows one robot through a run. Tell it everything in the order of time, and call `look` ten times a second.
 
     Args:
