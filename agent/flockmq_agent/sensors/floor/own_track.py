@@ -88,8 +88,8 @@ class OwnTrack:
         last, seconds = self.detection, (at_ns - self.seen_ns) / 1e9
         x, y = last.x_m + self.filter.vx * seconds, last.y_m + self.filter.vy * seconds
         is_far = math.hypot(detection.x_m - x, detection.y_m - y) > SURPRISE_M
-        is_steady = self.hits > 1 and self.misses == 1
-        self.expected_at = (round(x, 2), round(y, 2)) if is_far and is_steady else None
+        is_stable = self.hits > 1 and self.misses == 1
+        self.expected_at = (round(x, 2), round(y, 2)) if is_far and is_stable else None
 
     def place_after(self, seconds: float) -> Point:
         """Return where the filter expects the object after some time."""

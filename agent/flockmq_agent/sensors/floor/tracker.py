@@ -8,8 +8,8 @@ For each scan, the observer
 3. assigns its detections to objects (global nearest neighbour), and starts a new object for each that is left;
 4. updates its own tracks. A track filters only this observer's detections, so readers count nothing twice.
 
-Most detections of a quick sensor simply continue a track (`steady.py`), and skip step 3. Steps 1 and 2 then take only
-the surroundings of the other detections, and all tracks after each `REGROUP_NS`.
+Most detections of a quick sensor simply continue a track (`continued_tracks.py`), and skip step 3. Steps 1 and 2 then
+take only the surroundings of the other detections, and all tracks after each `REGROUP_NS`.
 
 Each detection that is not weak ends in a track, or is counted in `skipped`.
 
@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, TRACKS_MAX, Track
 from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.sensors.floor.ambiguity import resolved
+from flockmq_agent.sensors.floor.continued_tracks import continued_tracks
 from flockmq_agent.sensors.floor.gating import (
     GATE,
     NEIGHBOURS_M,
@@ -52,7 +53,6 @@ from flockmq_agent.sensors.floor.own_track import (
     VELOCITY_HITS,
     OwnTrack,
 )
-from flockmq_agent.sensors.floor.steady import steady_tracks
 from flockmq_agent.sensors.tracking.assignment import assign
 from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.world.floor.fusion import ObservedTrack, clusters
@@ -99,7 +99,7 @@ GAP_S_MAX: Final = 1.0
 QUICK_S: Final = 0.25
 """The longest time between scans at which a detection on a track's course is taken for its object without more ado."""
 REGROUP_NS: Final = 450_000_000
-"""The time after which steady tracks are split and merged again: every fifth of ten scans a second, with jitter."""
+"""The time after which continued tracks are split and merged again: every fifth of ten scans a second, with jitter."""
 NUMBER_MAX: Final = 10**12 - 1
 """The highest number of an id. Only a faulty observer gets there; hashes still tell ids apart."""
 ACCELERATION_MPS2: Final = 0.5
@@ -173,13 +173,15 @@ class FloorTracker:
         at_ns = max(at_ns, self._at_ns)
         elapsed_s = (at_ns - self._at_ns) / 1e9
         self._gap_s = min(elapsed_s, GAP_S_MAX) if self._at_ns else GAP_S_MAX / 2
-        steady = (
-            steady_tracks(detections, self.tracks.values(), elapsed_s)
+        continued = (
+            continued_tracks(detections, self.tracks.values(), elapsed_s)
             if elapsed_s <= QUICK_S
             else {}
         )
         expected = self._regroup(
-            [detection for i, detection in enumerate(detections) if i not in steady], at_ns, floor
+            [detection for i, detection in enumerate(detections) if i not in continued],
+            at_ns,
+            floor,
         )
         if not keeps_places:
             detections = resolved(detections, expected.values())
@@ -187,9 +189,11 @@ class FloorTracker:
             track.filter.predict(elapsed_s, self._process_noise(track.kind))
             track.misses += 1
         self._at_ns, self.skipped = at_ns, 0
-        # A merge may have ended a steady track.
+        # A merge may have ended a continued track.
         chosen = {
-            i: track.object for i, track in steady.items() if self.tracks.get(track.object) is track
+            i: track.object
+            for i, track in continued.items()
+            if self.tracks.get(track.object) is track
         }
         self.jumped = []
         if len(chosen) < len(detections):

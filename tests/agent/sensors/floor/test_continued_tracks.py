@@ -4,7 +4,7 @@ import pytest
 
 from flockmq_agent.contract.payloads.floor import Track, TrackReport
 from flockmq_agent.core.interfaces.sensor import FloorDetection
-from flockmq_agent.sensors.floor.steady import steady_tracks
+from flockmq_agent.sensors.floor.continued_tracks import continued_tracks
 from flockmq_agent.sensors.floor.tracker import FloorTracker, TrackerSettings
 from flockmq_agent.world.floor.state import FloorState
 from flockmq_agent.world.floor.view import Floor
@@ -26,7 +26,7 @@ def tracker_of(*detections, scans=10):
 
 
 @pytest.mark.parametrize(
-    ("before", "now", "steady"),
+    ("before", "now", "continued"),
     [
         ([at(0), at(3)], [at(3.1), at(0.1)], [0, 1]),
         ([at(0), at(3)], [at(0.5), at(3)], [1]),
@@ -37,16 +37,16 @@ def tracker_of(*detections, scans=10):
         ([at(0)], [at(0)._replace(is_weak=True)], []),
     ],
 )
-def test_detection_is_steady_on_the_course_of_a_track_without_a_rival(before, now, steady):
-    assert list(steady_tracks(now, tracker_of(*before).tracks.values(), 0.1)) == steady
+def test_detection_is_continued_on_the_course_of_a_track_without_a_rival(before, now, continued):
+    assert list(continued_tracks(now, tracker_of(*before).tracks.values(), 0.1)) == continued
 
 
-def test_new_track_is_not_steady():
-    assert not steady_tracks([at(0)], tracker_of(at(0), scans=2).tracks.values(), 0.1)
+def test_new_track_is_not_continued():
+    assert not continued_tracks([at(0)], tracker_of(at(0), scans=2).tracks.values(), 0.1)
 
 
 @pytest.mark.parametrize("scans", range(5, 10))
-def test_steady_track_adopts_a_senior_id_within_half_a_second(scans):
+def test_continued_track_adopts_a_senior_id_within_half_a_second(scans):
     tracker, state = tracker_of(at(0), scans=scans), FloorState(View(), View())
     senior = Track("0-b", "person", (0, 0), (0, 0), (0.02, 0, 0.02, 0.1))
     state.set_report(("b", "top"), TrackReport("map", 5_000, 1_000, (senior,)), scans * 100 * MS)

@@ -18,7 +18,7 @@ RIVAL_M: Final = 0.8
 _x: Final = itemgetter(0)
 
 
-def steady_tracks(
+def continued_tracks(
     detections: Sequence[FloorDetection], tracks: Iterable[OwnTrack], seconds: float
 ) -> dict[int, OwnTrack]:
     """Return, by a detection's index, the established track on whose course it is, if neither of them has a rival.
@@ -30,21 +30,23 @@ def steady_tracks(
     """
     predicted = sorted([(track.place_after(seconds), track) for track in tracks], key=_x)
     xs = [place[0] for place, _ in predicted]
-    steady: dict[int, OwnTrack] = {}
-    claims: dict[str, int] = {}
+    continued: dict[int, OwnTrack] = {}
+    candidate_counts: dict[str, int] = {}
     """By object id: how many detections may belong to its track."""
     for index, detection in enumerate(detections):
         x, place = detection.x_m, (detection.x_m, detection.y_m)
         near = []
         for at, track in predicted[bisect_left(xs, x - RIVAL_M) : bisect_left(xs, x + RIVAL_M)]:
             if (off_m := math.dist(at, place)) < RIVAL_M and _may_belong(detection, track):
-                claims[track.object] = claims.get(track.object, 0) + 1
+                candidate_counts[track.object] = candidate_counts.get(track.object, 0) + 1
                 near.append((off_m, track))
         if len(near) == 1 and not (detection.is_weak or detection.other):
             off_m, track = near[0]
             if track.is_established and track.is_on_course(detection, off_m):
-                steady[index] = track
-    return {index: track for index, track in steady.items() if claims[track.object] == 1}
+                continued[index] = track
+    return {
+        index: track for index, track in continued.items() if candidate_counts[track.object] == 1
+    }
 
 
 def _may_belong(detection: FloorDetection, track: OwnTrack) -> bool:
