@@ -100,8 +100,8 @@ class Fleet:
             self._run(each.observe(began_ns, is_read=is_near or name in carried))
             if name != PROBE:
                 self._run(each.send_telemetry())
-            if self._graph.wishes(name, self._measured):
-                self._run(each.wish(self._measured))
+            if self._graph.has_interest(name, self._measured):
+                self._run(each.add_interest(self._measured))
 
     def check(self) -> None:
         """Raise the exception of a stand-in, if there was one."""

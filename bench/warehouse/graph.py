@@ -25,7 +25,7 @@ CABLE_S: Final = (0.0004, 0.001)
 RADIO_S: Final = (0.001, 0.003)
 """The range of a link's delay, and what each wireless end adds to it. Both are estimates."""
 DECIDING_M: Final = 15
-"""A robot that drives wishes for the reports about the ground within this distance."""
+"""A robot that drives wants the reports about the ground within this distance."""
 
 
 class Way(NamedTuple):
@@ -69,7 +69,7 @@ class Graph:
                     heapq.heappush(heap, (Way(way.delay_s + delay_s, (*way.devices, other)), other))
         return ways
 
-    def wishes(self, reader: str, origin: str) -> bool:
+    def has_interest(self, reader: str, origin: str) -> bool:
         """Return whether a device wants an origin's track reports as datagrams."""
         if HAS_LEAVES and not is_robot(origin):
             return self._reads(reader, origin, _view_m(origin))
@@ -81,7 +81,7 @@ class Graph:
             each
             for reader, way in self.ways_from(origin).items()
             if self._reads(reader, origin, 0 if of_pose else _view_m(origin))
-            and (of_pose or not (HAS_LEAVES and self.wishes(reader, origin)))
+            and (of_pose or not (HAS_LEAVES and self.has_interest(reader, origin)))
             for each in way.devices
         }
 

@@ -21,8 +21,8 @@ UDP_BYTES: Final = 28
 """The headers of a packet, those of IP included."""
 FRAME_BYTES: Final = 22 + 31
 """What TLS and MQTT add to a frame."""
-WISH_BYTES_MAX: Final = 120
-"""A datagram of up to this size is too short for a report. So it is a wish, or the answer to one."""
+INTEREST_BYTES_MAX: Final = 120
+"""A datagram of up to this size is too short for a report. So it is an interest, or the answer to one."""
 _SAMPLED: Final = {"tracks", "sensor", "inference", "command"}
 _CLASSES: Final = {"obstacle": "obstacle events", "count": "counts", "landmark": "landmarks"}
 _RECORDS: Final = {
@@ -65,7 +65,7 @@ class PacketLog:
     def note_datagram(self, size: int, *, is_in: bool) -> None:
         """Note a datagram."""
         if self.is_on:
-            purpose = "reports in datagrams" if size > WISH_BYTES_MAX else "wishes"
+            purpose = "reports in datagrams" if size > INTEREST_BYTES_MAX else "wishes"
             self._note("", size, purpose, is_in=is_in, is_tcp=False)
 
     def rates(self, seconds: float) -> dict[str, float]:

@@ -158,8 +158,9 @@ class StandIn:
             pallet = Landmark(FRAME, "pallet", (at.real, at.imag), 0.1)
             self._publish(f"{HOME}landmark/{pallet_id(number)}", pallet)
 
-    async def wish(self, origin: str) -> None:
+    async def add_interest(self, origin: str) -> None:
         """Fetch an origin's track reports as datagrams, until cancelled."""
+        # Earlier releases know `interests` only by this name.
         self.node.wishes.add(origin, Topics.of(origin).report, FOR_EVER_NS)
         await DatagramClient(self.node, self._calls, self.tls).run()
 

@@ -1,4 +1,4 @@
-"""Keeps a node's wishes, mutes and samples in step with the floor."""
+"""Keeps a node's interests, mutes and samples in step with the floor."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ if TYPE_CHECKING:
 
 ONCE_AGE_MS_MIN: Final = 500
 """A command with a shorter `age_max_ms` cannot wait until lost datagrams are noticed, so its inputs take both ways."""
-NEARBY_WISHES_MAX: Final = 32
-"""Reports that decide nothing are wished for up to this total, so half of the table stays free for decisions."""
-WISH_NS: Final = 5_000_000_000
-"""How long a wish outlasts its reason, so that an observer at the edge does not get a new channel again and again."""
+NEARBY_INTERESTS_MAX: Final = 32
+"""Reports that decide nothing are requested up to this total, so half of the table stays free for decisions."""
+INTEREST_NS: Final = 5_000_000_000
+"""How long an interest outlasts its reason, so that an observer at the edge does not get a new channel again and
+again."""
 
 
 class FloorInterest:
@@ -55,13 +56,13 @@ class FloorInterest:
         self._alone_ns = 0
         """When the device last had no link."""
         self.without_room: set[str] = set()
-        """The origins for which the table of wishes had no room."""
+        """The origins for which the table of interests had no room."""
 
     def reads(self, topic: str) -> bool:
         """Return whether the device needs every message of a topic. It does until it knows where an observer is."""
         if topic.startswith(self._reports_prefix):
             return topic not in self._wanted.distant
-        return topic in self._wanted.wishes
+        return topic in self._wanted.needed
 
     def renew(self) -> None:
         """Derive what the device wants now, and whether it samples."""
@@ -69,7 +70,7 @@ class FloorInterest:
         # In a dead spot all observers vanish, and the same ones are needed at once afterwards.
         if not node.has_neighbours():
             self._alone_ns = now_ns
-        elif now_ns - self._alone_ns > WISH_NS:
+        elif now_ns - self._alone_ns > INTEREST_NS:
             self._surroundings.forget_silent(now_ns)
         knows_hall = now_ns - self._alone_ns > SAMPLE_MS * 1_000_000
         before, self._wanted = (
@@ -79,7 +80,7 @@ class FloorInterest:
         self._wanted = self._surroundings.wanted(
             now_ns, self._parts.require(AnswersFloorQueries).queries(), knows_hall=knows_hall
         )
-        self._wish(now_ns + WISH_NS)
+        self._renew_interests(now_ns + INTEREST_NS)
         if before.distant - self._wanted.distant:
             node.review_interest()
         self._is_sampling = self._surroundings.has_observers
@@ -91,10 +92,10 @@ class FloorInterest:
                 for frame, floor in world.floors().items()
             }
 
-    def _wish(self, until_ns: int) -> None:
-        """Renew the wishes. Commands take both ways, since one that is lost may end a lease."""
+    def _renew_interests(self, until_ns: int) -> None:
+        """Renew the interests. Commands take both ways, since one that is lost may end a lease."""
         node, interest = self._node, self._wanted
-        needed = [(origin, topic, self._wants_twice) for topic, origin in interest.wishes.items()]
+        needed = [(origin, topic, self._wants_twice) for topic, origin in interest.needed.items()]
         needed += [(origin, topic, True) for origin, topic in node.leased_topics.subscribed()]
         self.without_room = {
             origin
@@ -103,7 +104,7 @@ class FloorInterest:
             and not node.interests.add(origin, topic, until_ns, twice=twice)
         }
         for topic, origin in islice(
-            interest.nearby.items(), max(NEARBY_WISHES_MAX - len(needed), 0)
+            interest.nearby.items(), max(NEARBY_INTERESTS_MAX - len(needed), 0)
         ):
             node.interests.add(origin, topic, until_ns)
 

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from flockmq_broker.api.topics import Delivered
 
 RENEW_S: Final = 1.0
-"""How often the wishes are derived again."""
+"""How often the interests are derived again."""
 
 
 class InterestPart(Part):
-    """The wishes and datagrams of a device. Without an identity, it only waits until the site has a floor."""
+    """The interests and datagrams of a device. Without an identity, it only waits until the site has a floor."""
 
     def __init__(self, context: PartContext) -> None:
         self._context, self._tls = context, context.tls
@@ -45,7 +45,7 @@ class InterestPart(Part):
             self._server = DatagramServer(self._context.node, self._context.calls, self._tls)
 
     def runs(self) -> PartTasks:
-        return {"wishes": self._keep_wishing} | (
+        return {"wishes": self._keep_interests_current} | (
             {"datagrams": self._client.run} if self._client else {}
         )
 
@@ -73,7 +73,7 @@ class InterestPart(Part):
         else:
             self._interest.on_report(message.topic, message.origin)
 
-    async def _keep_wishing(self) -> None:
+    async def _keep_interests_current(self) -> None:
         if self._tls is None:
             await self._has_floor.wait()
         from flockmq_agent.fleet.interest.floor_interest import FloorInterest  # noqa: PLC0415 - most sites have no floor

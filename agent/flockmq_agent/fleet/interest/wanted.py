@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
 
 AHEAD_S: Final = 3.0
-"""How far ahead a moving device looks. A wish changes what links carry at once, but a channel may take this long."""
+"""How far ahead a moving device looks. An interest changes what links carry at once, but a channel may take this
+long."""
 SILENT_NS: Final = 60_000_000_000
 """How long a silent observer keeps its footprint, so that it is wanted from its first report after an outage on."""
 
@@ -33,7 +34,7 @@ SILENT_NS: Final = 60_000_000_000
 class Wanted(NamedTuple):
     """What a device needs at one moment."""
 
-    wishes: dict[str, str]
+    needed: dict[str, str]
     """By topic that decisions rest on: its origin. The required ones come first."""
     distant: set[str]
     """The topics of the reports whose samples suffice."""
@@ -149,14 +150,14 @@ class Surroundings:
         self._searches = list(self._searches_of(read, now_ns)) if knows_hall else []
         interest = Wanted(dict(self._required_topics()), set(), {})
         for (device, sensor), place in places.items():
-            if device == world.device or place.topic in interest.wishes:
+            if device == world.device or place.topic in interest.needed:
                 continue
             box = place.box and place.box.widened(self._slack_m(device))
             is_bare = _is_bare_pose(sensor, place.kinds)
             if box is None or is_bare or not self._reads(place.frame, box, place.kinds):
                 interest.distant.add(place.topic)
             elif sensor != POSE_REPORT and _touches(deciding, place.frame, box):
-                interest.wishes[place.topic] = device
+                interest.needed[place.topic] = device
             elif (device, POSE_REPORT) not in places:
                 interest.nearby[place.topic] = device
         return interest

@@ -327,7 +327,7 @@ def test_parts_get_every_message_that_they_read(in_hall, tables, topic):
 
 
 @pytest.mark.slow
-def test_wishes_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_hall, monkeypatch):
+def test_interests_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_hall, monkeypatch):
     async def script(hall):
         hall.fleet.cut("robot")
         await hall.scan(100)

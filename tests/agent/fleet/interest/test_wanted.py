@@ -1,4 +1,4 @@
-"""The values that a device wishes for."""
+"""The values that a device wants."""
 
 import math
 
@@ -32,7 +32,7 @@ def hall():
 
 def wanted(world, **keys):
     command = msgspec.convert({"topic": "speed", "fallback": 0} | keys, ModelCommandConfig)
-    return {each.split("/", 3)[3] for each in Surroundings(world, [command]).wanted(NOW_NS).wishes}
+    return {each.split("/", 3)[3] for each in Surroundings(world, [command]).wanted(NOW_NS).needed}
 
 
 def test_sectors_want_the_observers_around_them_with_a_margin():
