@@ -30,7 +30,7 @@ from flockmq_agent.rules.engine import RuleEngine
 from flockmq_agent.rules.rule import Rule
 from flockmq_agent.rules.state_file import RuleStateFile
 from flockmq_agent.world.values.fleet_values import FLEET_PATHS
-from flockmq_agent.world.values.floor_news import FloorNews
+from flockmq_agent.world.values.floor_changes import FloorChanges
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import PublishForbidden, Refused
@@ -117,7 +117,7 @@ class RulesPart(Part):
             if rule.path.combines_messages
         ]
         self._watches_floor = any(rule.floor_field for rule in self._rules.values())
-        self._news = FloorNews(self._world, None) if self._watches_floor else None
+        self._floor_changes = FloorChanges(self._world, None) if self._watches_floor else None
         self._webhooks: dict[str, Webhook] = {}
         for name, rule in self._rules.items():
             if rule.webhook:
@@ -237,7 +237,7 @@ class RulesPart(Part):
         return value is not None and self._engine.would_act(kind, key, value)
 
     def _floor_matters(self) -> bool:
-        if self._news is None or not self._news.take():
+        if self._floor_changes is None or not self._floor_changes.take():
             return False
         floors, now_ns, device = (
             self._world.floors(),
@@ -245,8 +245,8 @@ class RulesPart(Part):
             self._local_device.device,
         )
         needs = [rule.need for rule in self._rules.values() if rule.floor_field]
-        if all(needs):  # a rule about `watched` has none, so every change is news for it
-            self._news.decided(
+        if all(needs):  # a rule about `watched` has none, so every change is relevant for it
+            self._floor_changes.decided(
                 {need: FloorMoment(floors, need.frame, device, now_ns) for need in needs if need}
             )
         return self._engine.would_act_on_floor(floors, now_ns)

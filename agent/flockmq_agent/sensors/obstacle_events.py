@@ -130,7 +130,7 @@ class ObstacleTracker:
             if (
                 reported is None
                 or (renews and sighting.tracked)
-                or self._is_news(reported, sighting, now_ns)
+                or self._has_changed(reported, sighting, now_ns)
             ):
                 events.append((sighting.id, self._event(sighting, "present", at_ms)))
         self.in_sight = len(seen)
@@ -141,7 +141,7 @@ class ObstacleTracker:
                 del self._reported[obstacle]
         return events
 
-    def _is_news(self, reported: _Reported, sighting: Sighting, now_ns: int) -> bool:
+    def _has_changed(self, reported: _Reported, sighting: Sighting, now_ns: int) -> bool:
         old = reported.sighting
         if not reported.present or now_ns >= reported.due_ns:
             return True

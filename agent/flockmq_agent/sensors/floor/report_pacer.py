@@ -26,10 +26,10 @@ REPORT_S: Final = 0.2
 So more frequent scans never make the evidence older."""
 JITTER: Final = 0.05
 """The fraction of `REPORT_S` by which a scan may be early or late, so that ten scans a second give five reports."""
-NEWS_M: Final = 0.05
-"""A track is news if it is this far from where its last report predicts it."""
-NEWS_M2: Final = 1.0
-"""A coverage is news if it has shrunk by this area, in which a person could stand."""
+CHANGE_M: Final = 0.05
+"""A track counts as changed if it is this far from where its last report predicts it."""
+CHANGE_M2: Final = 1.0
+"""A coverage counts as changed if it has shrunk by this area, in which a person could stand."""
 TTL_MS: Final = 2_500
 """The least lifetime of a report."""
 TTL_PERIODS: Final = 3
@@ -77,7 +77,7 @@ class ReportPacer:
                 or self._blind_ns is not None
                 or _is_other_coverage(self._last.covers, scan.covers)
                 or self._last.is_partial != scan.is_partial
-                or _is_news(self._last.tracks, tracks, passed_s)
+                or _has_changed(self._last.tracks, tracks, passed_s)
             ):
                 return None
             self._periods_ms.append(max(passed_s, REPORT_S) * 1_000)
@@ -147,22 +147,24 @@ def _is_other_coverage(sent: Coverage | None, covers: Coverage | None) -> bool:
         return sent != covers
     lost_m2 = _area_m2(sent.outline) - _area_m2(covers.outline)
     hidden_m2 = sum(map(_area_m2, covers.blind)) - sum(map(_area_m2, sent.blind))
-    return sent.kinds != covers.kinds or max(lost_m2, hidden_m2) >= NEWS_M2
+    return sent.kinds != covers.kinds or max(lost_m2, hidden_m2) >= CHANGE_M2
 
 
 def _area_m2(polygon: Polygon) -> float:
     return abs(sum(x1 * y2 - x2 * y1 for (x1, y1), (x2, y2) in sides_of(polygon))) / 2
 
 
-def _is_news(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) -> bool:
+def _has_changed(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) -> bool:
     """Return whether tracks differ from what readers predict from the last report."""
     if len(sent) != len(tracks):
         return True
     for old, new in zip(sent, tracks, strict=True):
         (x, y), (vx, vy) = old.position, old.velocity
-        if (old.object, old.state) != (new.object, new.state) or shift_change_m(old, new) > NEWS_M:
+        if (old.object, old.state) != (new.object, new.state) or shift_change_m(
+            old, new
+        ) > CHANGE_M:
             return True
-        if math.dist((x + vx * passed_s, y + vy * passed_s), new.position) > NEWS_M:
+        if math.dist((x + vx * passed_s, y + vy * passed_s), new.position) > CHANGE_M:
             return True
         if (
             new.detected_at

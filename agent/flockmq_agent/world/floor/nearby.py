@@ -1,6 +1,6 @@
 """`NearbySearch`: an incremental nearest-neighbour search around a pose. This module does no I/O.
 
-The inputs of a decision, its evidence and the test for news all ask for the nearest objects. They share one search,
+The inputs of a decision, its evidence and the test for changes all ask for the nearest objects. They share one search,
 which goes only as far as any of them reads.
 """
 

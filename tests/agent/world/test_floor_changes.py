@@ -10,7 +10,7 @@ from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.world.floor.ground import Need, Required, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.values.floor_basis import FloorBasis
-from flockmq_agent.world.values.floor_news import FloorNews
+from flockmq_agent.world.values.floor_changes import FloorChanges
 from flockmq_agent.world.values.floor_trigger import RENEW_AHEAD_NS, FloorTrigger
 from flockmq_agent.world.values.floor_values import FloorMoment
 from tests.agent.world.floor.reports import FRAME, NOW_NS, landmark, layout, report, track, world_of
@@ -33,15 +33,15 @@ def pose(*place, at=1):
     return report("reader", sensor=POSE_REPORT, pose=place, at=at)
 
 
-def is_news(*messages, need=PEOPLE, **required):
+def is_relevant(*messages, need=PEOPLE, **required):
     world = world_of(
         pose(0, 0, 0, at=0), layout(press=PRESS), scan(0, WALKER, at=0), scan(30, at=0)
     )
     world.floor_state.required = Required(**required)
-    news = FloorNews(world, RENEW_AHEAD_NS)
-    news.decided({need: FloorMoment(world.floors(), FRAME, "reader", NOW_NS)})
+    changes = FloorChanges(world, RENEW_AHEAD_NS)
+    changes.decided({need: FloorMoment(world.floors(), FRAME, "reader", NOW_NS)})
     world.apply_batch(messages, NOW_NS)
-    return news.take()
+    return changes.take()
 
 
 @pytest.mark.parametrize(
@@ -60,43 +60,43 @@ def is_news(*messages, need=PEOPLE, **required):
     ],
 )
 def test_report_that_can_change_the_nearest_person_is_relevant(message):
-    assert is_news(message)
+    assert is_relevant(message)
 
 
 def test_predicted_or_distant_tracks_and_other_kinds_are_not_relevant():
     near = scan(0, ON_COURSE, track("2-a", 1, 0, "pallet"), track("3-a", 8, 0))
     far = scan(30, track("4-a", 30, 0), is_partial=True)
 
-    assert not is_news(near, far, landmark("5-a", 1, 1), pose(0.1, 0, 0))
+    assert not is_relevant(near, far, landmark("5-a", 1, 1), pose(0.1, 0, 0))
 
 
 def test_distant_person_is_a_relevant_change_if_an_input_row_is_empty():
-    assert is_news(scan(30, track("2-a", 30, 0)), need=PEOPLE._replace(rows=2))
+    assert is_relevant(scan(30, track("2-a", 30, 0)), need=PEOPLE._replace(rows=2))
 
 
 def test_small_deviations_add_up_to_a_relevant_change():
     steps = [scan(0, replace(WALKER, position=(3.9, 0.15 * n)), at=n) for n in (1, 2)]
 
-    assert (is_news(steps[0]), is_news(*steps)) == (False, True)
+    assert (is_relevant(steps[0]), is_relevant(*steps)) == (False, True)
 
 
 def test_predicted_step_into_a_zone_is_relevant_and_so_is_a_landmark_in_it():
     zone = Need(FRAME, "press", frozenset())
 
-    assert is_news(scan(0, ON_COURSE), need=zone)
-    assert is_news(landmark("2-a", 5, 0), need=zone)
+    assert is_relevant(scan(0, ON_COURSE), need=zone)
+    assert is_relevant(landmark("2-a", 5, 0), need=zone)
 
 
 def test_scan_is_relevant_if_a_command_depends_on_one_that_will_soon_be_too_old():
-    assert is_news(scan(0, ON_COURSE), age_ns=400 * MS)
-    assert not is_news(scan(0, ON_COURSE), age_ns=500 * MS)
-    assert not is_news(scan(30), age_ns=400 * MS)
-    assert is_news(scan(30), age_ns=400 * MS, devices={"at-30"})
-    assert is_news(scan(30), age_ns=400 * MS, range_m=25)
+    assert is_relevant(scan(0, ON_COURSE), age_ns=400 * MS)
+    assert not is_relevant(scan(0, ON_COURSE), age_ns=500 * MS)
+    assert not is_relevant(scan(30), age_ns=400 * MS)
+    assert is_relevant(scan(30), age_ns=400 * MS, devices={"at-30"})
+    assert is_relevant(scan(30), age_ns=400 * MS, range_m=25)
 
 
 async def decisions_ms(scans_ms, x=0):
-    """Return which scans of an observer at `x` cause a decision. The first is news."""
+    """Return which scans of an observer at `x` cause a decision. The first is relevant."""
     world, decided_ms = world_of(layout("reader", (0, 0, 0)), scan(x, at=0)), []
 
     def decide():

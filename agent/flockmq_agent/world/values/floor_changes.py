@@ -1,8 +1,8 @@
-"""`FloorNews`: notices the changes of the floor that can change a decision.
+"""`FloorChanges`: notices the changes of the floor that can change a decision.
 
-A report is compared with the one from which the decision was made, so small steps add up. It is news if, on the ground
-and for the kinds of a need, a track begins, ends, crosses a zone's edge or leaves its predicted course; if the observer
-goes blind or sees again; or if it renews a scan that would soon be too old. This module does no I/O.
+A report is compared with the one from which the decision was made, so small steps add up. It is relevant if, on the
+ground and for the kinds of a need, a track begins, ends, crosses a zone's edge or leaves its predicted course; if the
+observer goes blind or sees again; or if it renews a scan that would soon be too old. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ class _Area(NamedTuple):
     zone: Polygon | None = None
 
 
-class FloorNews:
-    """Detects floor changes ("news") that could alter the last decision. Before the first one, all changes count.
+class FloorChanges:
+    """Detects the floor changes that could alter the last decision. Before the first one, all changes count.
 
     Args:
         world: The device's world.
-        ahead_ns: How long before a scan becomes too old for a command its successor is news. With None, every
+        ahead_ns: How long before a scan becomes too old for a command its successor is relevant. With None, every
             report about the needs' ground is.
     """
 
@@ -64,7 +64,7 @@ class FloorNews:
         self._areas: list[_Area] | None = None
         self._surroundings: dict[Floor, Circle] = {}
         """By floor: a circle around all areas that the last decision read or that commands require to be watched."""
-        self._has_news = True
+        self._has_changed = True
         self.has_scan = False
         """Whether a scan of the inputs' area has arrived since the decision, even one without a relevant change."""
         self._state.watchers.append(self)
@@ -72,7 +72,7 @@ class FloorNews:
     def decided(self, moments: Mapping[Need, FloorMoment]) -> None:
         """Record the floor state that a decision has just used, as the baseline for detecting changes."""
         self._moments, self._areas = moments, None
-        self._has_news = self.has_scan = False
+        self._has_changed = self.has_scan = False
 
     def prepare(self) -> list[_Area]:
         """Return and cache the areas that the last decision read. Calling this early speeds up the next report."""
@@ -82,18 +82,18 @@ class FloorNews:
 
     def take(self) -> bool:
         """Return whether the floor has had a relevant change since both the last call and the last decision."""
-        has_news, self._has_news = self._has_news, False
-        return has_news
+        has_changed, self._has_changed = self._has_changed, False
+        return has_changed
 
     def on_change(self, patch: Patch | None) -> None:
         """Record whether a changed report, landmark or obstacle could alter the last decision. None always can."""
-        if self._has_news or patch is None or not self._moments:
-            self._has_news = True
+        if self._has_changed or patch is None or not self._moments:
+            self._has_changed = True
             return
         areas = self.prepare()
         if self._is_distant(patch):
             return
-        self._has_news = any(self._is_news(patch, area) for area in areas)
+        self._has_changed = any(self._is_relevant(patch, area) for area in areas)
 
     def _is_distant(self, patch: Patch) -> bool:
         """Return whether an observer's new report, and its report at the last decision, miss all relevant areas.
@@ -139,7 +139,7 @@ class FloorNews:
                 objects = Circle(place, range_m + floor.bodies.widest_m(need.kinds))
                 yield _Area(moment, need.kinds, objects, ground)
 
-    def _is_news(self, patch: Patch, area: _Area) -> bool:
+    def _is_relevant(self, patch: Patch, area: _Area) -> bool:
         new = patch.observer
         if new is None:
             return bool(patch.touching(area.objects, area.kinds))
@@ -147,7 +147,7 @@ class FloorNews:
             return area.zone is None
         before = area.moment.floor.patch_of(new.device, new.sensor)
         if before is None or (old := before.observer) is None:
-            return False  # it is of another frame, since the first report of an observer is news anyway
+            return False  # it is of another frame, since the first report of an observer is relevant anyway
         if new.sensor == POSE_REPORT and new.device == self._device:
             return self._is_ageing(old, new) or _has_jumped(new, area.moment)
         for object_id in patch.spots.keys() - before.spots.keys():  # newcomers are quickest to find
