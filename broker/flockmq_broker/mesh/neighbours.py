@@ -103,7 +103,12 @@ class Neighbours:
                 self._control_handler.send_hello(peer, now_ns)
 
     def set_fleet_size(self, devices: int) -> None:
-        """Set the number of devices. In a large mesh, redundant links announce less (`leaves/detours.py`)."""
+        """Tell the mesh how many devices the fleet has.
+
+        A link that does not push a reliable bundle normally announces it, so that the neighbour notices a loss. In a
+        fleet of more than FLOODED_DEVICES_MAX devices, a link omits these announcements if two common neighbours of
+        its ends can repair the loss just as fast (`leaves/detours.py`).
+        """
         is_large = devices > FLOODED_DEVICES_MAX
         if is_large != self._attachments.is_large:
             self._attachments.is_large, self._attachments.needs_review = is_large, True

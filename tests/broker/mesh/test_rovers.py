@@ -58,8 +58,12 @@ def test_announcing_links_survive_each_failure_that_the_whole_graph_does(seed):
 
 @pytest.mark.parametrize(
     ("marks", "bundles"),
-    [([UPDATE, FULL_FANOUT, UPDATE], [FULL_FANOUT]), ([UPDATE, UPDATE], [UPDATE]), ([UPDATE, LIMITED_FANOUT], [UPDATE, LIMITED_FANOUT])],
-)  # fmt: skip
+    [
+        ([UPDATE, FULL_FANOUT, UPDATE], [FULL_FANOUT]),
+        ([UPDATE, UPDATE], [UPDATE]),
+        ([UPDATE, LIMITED_FANOUT], [UPDATE, LIMITED_FANOUT]),
+    ],
+)
 def test_updates_share_a_bundle_with_flooded_events_but_not_with_deferrable_ones(marks, bundles):
     mesh = Network(["a"], []).devices["a"].running
     for mark in marks:
@@ -129,8 +133,16 @@ def test_every_obstacle_arrives_while_packets_and_frames_are_lost(graph):
 
 @pytest.mark.parametrize(
     ("counter", "mark", "marked"),
-    [(3, FULL_FANOUT, 3), (3, UPDATE, UPDATE), (3, LIMITED_FANOUT, LIMITED_FANOUT), (UPDATE, LIMITED_FANOUT, LIMITED_FANOUT), (0x8001, LIMITED_FANOUT, 0x8001),
-     (UPDATE, FULL_FANOUT, 0x8000), (LIMITED_FANOUT, FULL_FANOUT, 0x8000), (LIMITED_FANOUT, UPDATE, 0x8000)],
-)  # fmt: skip
+    [
+        (3, FULL_FANOUT, 3),
+        (3, UPDATE, UPDATE),
+        (3, LIMITED_FANOUT, LIMITED_FANOUT),
+        (UPDATE, LIMITED_FANOUT, LIMITED_FANOUT),
+        (0x8001, LIMITED_FANOUT, 0x8001),
+        (UPDATE, FULL_FANOUT, 0x8000),
+        (LIMITED_FANOUT, FULL_FANOUT, 0x8000),
+        (LIMITED_FANOUT, UPDATE, 0x8000),
+    ],
+)
 def test_marked_stamp_never_decreases_and_never_encodes_a_mode_by_chance(counter, mark, marked):
     assert marked_stamp(7 << 16 | counter, mark) == 7 << 16 | marked
