@@ -90,11 +90,11 @@ class SensorRunner:
         self.silence = SilenceWatch()
         self._scans = ScanWatchdog(sensor.ttl_ms)
         self._state = ""
-        self._heard = False
+        self._has_delivered = False
         """Whether the sensor has yielded an observation."""
-        self._heard_s = time.monotonic()
+        self._received_s = time.monotonic()
         """The time of the last observation, or of this runner's creation."""
-        self._rejected_s = self._heard_s
+        self._rejected_s = self._received_s
         """The time of the last observation whose reading was rejected."""
         self._last_problem = ""
         self._logged: deque[str] = deque(maxlen=PROBLEMS_REMEMBERED)
@@ -110,7 +110,7 @@ class SensorRunner:
         loop = asyncio.get_running_loop()
         pause_s = PAUSE_S
         while True:
-            started_s, heard_s = loop.time(), self._heard_s
+            started_s, received_s = loop.time(), self._received_s
             try:
                 await self._observe()
             except SensorError as error:
@@ -118,7 +118,7 @@ class SensorRunner:
                 logger.error("%s: the sensor has failed: %s", self._device, self._last_problem)
                 return
             except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything
-                if self._heard_s != heard_s or loop.time() - started_s > PAUSE_S_MAX:
+                if self._received_s != received_s or loop.time() - started_s > PAUSE_S_MAX:
                     pause_s = PAUSE_S
                 self._note_failure(error, pause_s)
             else:
@@ -160,9 +160,9 @@ class SensorRunner:
 
     @property
     def _default_state(self) -> str:
-        if self._rejected_s - self._heard_s > QUIET_S:
+        if self._rejected_s - self._received_s > QUIET_S:
             return "away"
-        return "delivering" if self._heard else "starting"
+        return "delivering" if self._has_delivered else "starting"
 
     @property
     def readings_rejected(self) -> int:
@@ -171,7 +171,7 @@ class SensorRunner:
 
     def report(self) -> SensorState | None:
         """Return the sensor's state for `flockmq status`; None if there is nothing to report."""
-        own, quiet_s = self._own_report(), time.monotonic() - self._heard_s
+        own, quiet_s = self._own_report(), time.monotonic() - self._received_s
         is_quiet = quiet_s >= QUIET_S
         is_hung = self._scans.state(time.monotonic()) == HUNG
         if not (own or self._state or self._counters or self._has_name or is_quiet or is_hung):
@@ -216,11 +216,14 @@ class SensorRunner:
         observations = self._sensor.observations()
         try:
             async for observation in observations:
-                before, rejected = (self._heard, self._heard_s), self.readings_rejected
-                self._state, self._heard, self._heard_s = "", True, time.monotonic()
+                before, rejected = (self._has_delivered, self._received_s), self.readings_rejected
+                self._state, self._has_delivered, self._received_s = "", True, time.monotonic()
                 await self._take(observation)
                 if self.readings_rejected > rejected:
-                    self._rejected_s, (self._heard, self._heard_s) = self._heard_s, before
+                    self._rejected_s, (self._has_delivered, self._received_s) = (
+                        self._received_s,
+                        before,
+                    )
                 await self._throttle.pause()
         finally:
             if isinstance(observations, AsyncGenerator):
@@ -300,11 +303,11 @@ class SensorThrottle:
 
 
 class _ArrivalHistory:
-    __slots__ = ("intervals", "is_heard", "last_s")
+    __slots__ = ("has_arrived", "intervals", "last_s")
 
     def __init__(self, now_s: float) -> None:
         self.last_s = now_s
-        self.is_heard = False
+        self.has_arrived = False
         """Whether the reading has arrived since the device started."""
         self.intervals: deque[float] = deque(maxlen=INTERVALS)
 
@@ -325,9 +328,9 @@ class SilenceWatch:
         """Record the arrival of a reading."""
         history = self._readings.pop(reading, None) or _ArrivalHistory(now_s)
         interval_s = now_s - history.last_s
-        if interval_s >= BURST_S and history.is_heard:
+        if interval_s >= BURST_S and history.has_arrived:
             history.intervals.append(interval_s)
-        history.last_s, history.is_heard = now_s, True
+        history.last_s, history.has_arrived = now_s, True
         if len(self._readings) >= READINGS_PER_DEVICE_MAX:
             irregular = (
                 name for name, arrivals in self._readings.items() if not arrivals.is_regular

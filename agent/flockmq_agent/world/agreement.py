@@ -66,7 +66,7 @@ def shared_values(world: Snapshot) -> dict[str, object]:
 
 
 class _Compared(NamedTuple):
-    heard_ns: int
+    received_ns: int
     """When the newest digest of a device arrived."""
     misses: int
     """How many consecutive digests of the other device have matched none of this device's recent digests."""
@@ -95,10 +95,10 @@ class AgreementCheck:
             elif not heard.message.digest:
                 agreements[device] = "untold"
             else:
-                heard_ns, misses = before.get(device, _Compared(-1, 0))
+                received_ns, misses = before.get(device, _Compared(-1, 0))
                 if heard.message.digest in self._own:
                     misses = 0
-                elif heard.heard_ns != heard_ns:
+                elif heard.heard_ns != received_ns:
                     misses += 1
                 self._compared[device] = _Compared(heard.heard_ns, misses)
                 agreements[device] = _agreement(misses)

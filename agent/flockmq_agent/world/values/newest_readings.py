@@ -21,19 +21,19 @@ class NewestReadings(Mapping[tuple[str, str], dict[str, Any]]):
     """
 
     def __init__(self, world: Snapshot) -> None:
-        self._heard = world.all_readings
+        self._readings = world.all_readings
 
     def __getitem__(self, key: tuple[str, str]) -> dict[str, Any]:
-        if key not in self._heard:
+        if key not in self._readings:
             names = ", ".join(map(repr, sorted(self))) or "none"
             raise KeyError(f"no reading {key!r}; there are: {names}")
-        return fields_of(self._heard[key].message)
+        return fields_of(self._readings[key].message)
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
-        return iter(self._heard)
+        return iter(self._readings)
 
     def __len__(self) -> int:
-        return len(self._heard)
+        return len(self._readings)
 
     def __repr__(self) -> str:
         return repr(dict(self))

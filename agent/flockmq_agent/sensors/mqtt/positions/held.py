@@ -54,7 +54,7 @@ class HoldingMapper(Mapper):
     def __init__(self, expression: Expression, reader: ResultReader, hold_s: float) -> None:
         super().__init__(expression, reader)
         self.period_ns = int(hold_s * 1e9)
-        self._heard_ns: int | None = None
+        self._last_seen_ns: int | None = None
         """The time of the last sign of life; None before the first, and after the source has failed."""
         self._unplaced: dict[str, tuple[str, int]] = {}
         """By id: the kind and the time of a detection that was refused. Those without an id share the empty one, and
@@ -65,12 +65,12 @@ class HoldingMapper(Mapper):
 
         Each observation is then a blind scan, which covers no ground, until the next message from the source arrives.
         """
-        self._heard_ns, self.problem = None, problem
+        self._last_seen_ns, self.problem = None, problem
 
     def observation(self, now_ns: int) -> Observation | None:
         """Return the held values as a scan; None before the source's first message."""
         self._check_silence(now_ns)
-        scan = None if self._heard_ns is None else self._scan(self._heard_ns)
+        scan = None if self._last_seen_ns is None else self._scan(self._last_seen_ns)
         since_ns = now_ns - self.period_ns
         self._unplaced = {
             name: entry for name, entry in self._unplaced.items() if entry[1] >= since_ns
@@ -84,7 +84,7 @@ class HoldingMapper(Mapper):
         return scan._replace(captured_ns=now_ns, floor=floor)
 
     def _check_silence(self, now_ns: int) -> None:
-        if self._heard_ns is not None and now_ns - self._heard_ns > self.period_ns:
+        if self._last_seen_ns is not None and now_ns - self._last_seen_ns > self.period_ns:
             self.end(SILENT, now_ns)
 
     def _unplace(self, name: str, kinds: Iterable[str], at_ns: int) -> None:
@@ -94,14 +94,14 @@ class HoldingMapper(Mapper):
             self._unplaced |= {name: (kind, at_ns)} if is_named else {"": (ANY_KIND, at_ns)}
 
     @abstractmethod
-    def _scan(self, heard_ns: int) -> Observation | None:
+    def _scan(self, last_seen_ns: int) -> Observation | None:
         """Return the held values as a scan with the time of the oldest; None if they make none."""
 
 
 class _Entry(NamedTuple):
     sighting: Sighting
     measured_ns: int
-    heard_ns: int
+    last_seen_ns: int
     ambiguous: tuple[AmbiguousKey, ...]
 
 
@@ -126,7 +126,7 @@ class HeldById(HoldingMapper):
 
     def take_old(self, topic: str, payload: bytes, now_ns: int) -> None:
         """Hold retained sightings, which count only while the source lives, and have the greatest age."""
-        if payload and self._heard_ns is not None:
+        if payload and self._last_seen_ns is not None:
             self._read(topic, payload, now_ns, is_old=True)
 
     def _read(self, topic: str, payload: bytes, at_ns: int, *, is_old: bool) -> None:
@@ -155,9 +155,9 @@ class HeldById(HoldingMapper):
         self._whole_ns = math.inf
 
     def _hear(self, at_ns: int) -> None:
-        if self._heard_ns is None or at_ns >= self._whole_ns:
+        if self._last_seen_ns is None or at_ns >= self._whole_ns:
             self.problem = ""
-        self._heard_ns, self._whole_ns = at_ns, min(self._whole_ns, at_ns + self.period_ns)
+        self._last_seen_ns, self._whole_ns = at_ns, min(self._whole_ns, at_ns + self.period_ns)
 
     def _update(self, entry: Any, at_ns: int, age_ns: int, problems: list[str]) -> bool:
         """Hold or end an entry, and return whether it is a new measurement. What is wrong is added to `problems`."""
@@ -200,10 +200,10 @@ class HeldById(HoldingMapper):
             self._gone.add(name)
         return True
 
-    def _scan(self, heard_ns: int) -> Observation:
-        since_ns = heard_ns - self.period_ns
+    def _scan(self, last_seen_ns: int) -> Observation:
+        since_ns = last_seen_ns - self.period_ns
         self._entries = {
-            n: entry for n, entry in self._entries.items() if entry.heard_ns >= since_ns
+            n: entry for n, entry in self._entries.items() if entry.last_seen_ns >= since_ns
         }
         entries = self._entries.values()
         empty_ns, gone, self._gone = int(max(self._changed_ns, since_ns)), tuple(self._gone), set()
@@ -212,7 +212,7 @@ class HeldById(HoldingMapper):
             None,
             tuple(entry.sighting for entry in entries),
             floor=self._reader.view._replace(
-                is_whole=heard_ns >= self._whole_ns,
+                is_whole=last_seen_ns >= self._whole_ns,
                 gone=gone,
                 ambiguous=tuple(key for entry in entries for key in entry.ambiguous),
             ),
@@ -246,7 +246,7 @@ class HeldByTopic(HoldingMapper):
     def take(self, topic: str, payload: bytes, at_ns: int) -> None:
         """Hold a value. Any message is a sign of life."""
         self._hold(topic, payload, at_ns)
-        self._heard_ns = at_ns
+        self._last_seen_ns = at_ns
 
     def take_old(self, topic: str, payload: bytes, now_ns: int) -> None:  # noqa: ARG002 - values do not expire
         """Hold a retained value, which counts only while the source lives, and has the greatest age."""
@@ -268,31 +268,31 @@ class HeldByTopic(HoldingMapper):
         problem = problem and with_message(problem, topic, payload)
         self._values[topic] = _Value(content, at_ns, problem)
 
-    def _scan(self, heard_ns: int) -> Observation | None:
+    def _scan(self, last_seen_ns: int) -> Observation | None:
         if self._unread is not None:
             (topic, payload), self._unread = self._unread, None
             self._unplaced.clear()
             try:
-                self._newest, problem = self._read(topic, heard_ns)
+                self._newest, problem = self._read(topic, last_seen_ns)
             except RepeatedScanError:
                 if not self._repetitions.is_frozen:
                     return self._newest
                 self._newest, problem = None, FROZEN
             except PlacementError as error:
                 self._newest, problem = None, str(error)
-                self._unplace(UNREADABLE, unplaced_by(error), heard_ns)
+                self._unplace(UNREADABLE, unplaced_by(error), last_seen_ns)
             self.problem = problem and with_message(problem, topic, payload)
         if unreadable := next((value for value in self._values.values() if value.problem), None):
             self.problem = unreadable.problem
-            self._unplace(UNREADABLE, [UNREADABLE], heard_ns)
+            self._unplace(UNREADABLE, [UNREADABLE], last_seen_ns)
         return self._newest
 
-    def _read(self, topic: str, heard_ns: int) -> tuple[Observation, str]:
+    def _read(self, topic: str, last_seen_ns: int) -> tuple[Observation, str]:
         result = self._expression.one(
             topic, {t: value.content for t, value in self._values.items()}
         )
         if result is None:
             raise PlacementError("jq gives nothing; give [] for an empty view")
         oldest_ns = min((value.at_ns for value in self._values.values()), default=-math.inf)
-        at_ns = int(max(oldest_ns, heard_ns - self.period_ns))
+        at_ns = int(max(oldest_ns, last_seen_ns - self.period_ns))
         return self._reader.scan(result, at_ns, self._repetitions)
