@@ -82,6 +82,8 @@ _ALIASES: Final = {
     "broker.links.link": "flockmq_broker.server.links.link",
     "broker.payload": "flockmq_broker.base.values.payload",
     "flockmq.messages": "flockmq_agent.core.program_api.messages",
+    # A module that was renamed after its package had moved.
+    "agent.payloads.counted": "flockmq_agent.contract.payloads.counters",
     # A module that did not move with its package.
     "agent.junctions.summary": "flockmq_agent.core.optional_names.junctions",
     "agent.traffic.summary": "flockmq_agent.core.optional_names.junctions",

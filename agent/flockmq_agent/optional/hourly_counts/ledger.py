@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
-from flockmq_agent.contract.payloads.counted import Hourly
+from flockmq_agent.contract.payloads.counters import Hourly
 from flockmq_broker.api.runtime import StoredValue
 
 FILE: Final = "hourly.json"

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, read_fields
-from flockmq_agent.contract.payloads.counted import Hourly
+from flockmq_agent.contract.payloads.counters import Hourly
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES

@@ -20,11 +20,11 @@ failed, the scans of an observer that had missed the object do not count, so a f
 observer sees into a shelf or below this robot, so such a place counts as seen if the free ground next to it is. An
 operator's release forgets the places that the operator has checked.
 
-With `age_ns`, a tracker's association of detections with tracks is not trusted either (`following.py`). If an object
-stood, or was merged with a bystander, a track with its id ends the presumption. The place stays possibly occupied
-unless that track has moved continuously from there. So when a track jumps, its previous position stays possibly
-occupied. A track that its tracker discards as a false detection, with no other track nearby, is presumed present for as
-long as a missed one counts.
+With `age_ns`, a tracker's association of detections with tracks is not trusted either (`track_history.py`). If an
+object stood, or was merged with a bystander, a track with its id ends the presumption. The place stays possibly
+occupied unless that track has moved continuously from there. So when a track jumps, its previous position stays
+possibly occupied. A track that its tracker discards as a false detection, with no other track nearby, is presumed
+present for as long as a missed one counts.
 
 Unlike the rest of the world, this memory depends on which messages one device has received, and in which order. Its
 only clock is the time of the newest report.
@@ -51,11 +51,17 @@ from flockmq_agent.world.floor.cautious import (
     reach_m,
 )
 from flockmq_agent.world.floor.coverage import distance_m, hides, is_within
-from flockmq_agent.world.floor.following import EDGE_M, SAME_ID_M, Followed, Following, Others
 from flockmq_agent.world.floor.fusion import ObservedTrack
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.scatter import Scatter
+from flockmq_agent.world.floor.track_history import (
+    EDGE_M,
+    SAME_ID_M,
+    Others,
+    TrackHistories,
+    TrackHistory,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -156,15 +162,15 @@ class _Lost:
     """For each reliable observer: since when it has seen the object's place empty, and its last such report."""
 
     @classmethod
-    def of(cls, followed: Followed, others: Others) -> _Lost:
+    def of(cls, history: TrackHistory, others: Others) -> _Lost:
         last, report, place = (
-            followed.last,
-            followed.observer.report,
-            detected_place(followed.last.track),
+            history.last,
+            history.observer.report,
+            detected_place(history.last.track),
         )
         outside_m = SAME_PLACE_M if report.covers is None else distance_m(report.covers, place)
-        reports = _SUSTAINED if followed.is_sustained else 1
-        track = (_standing(last) if followed.speed_max_mps < STANDING_MPS else last).track
+        reports = _SUSTAINED if history.is_sustained else 1
+        track = (_standing(last) if history.speed_max_mps < STANDING_MPS else last).track
         stored = LostTrack(
             report.frame, last.device, last.sensor, track, outside_m, reports, *others[:2]
         )
@@ -185,7 +191,7 @@ class LostObjects:
         self._hold_ns = max(EMPTY_NS, age_ns)
         self._device, self._decider, self._miss_ns = device, decider, miss_ns
         self._evidence_ns = age_ns and max(EMPTY_NS, age_ns + UNREPORTED_NS)
-        self._following = Following(self._evidence_ns)
+        self._histories = TrackHistories(self._evidence_ns)
         self._unplaced: dict[str, tuple[str, Unplaced]] = {}
         """By observer with detections that it cannot locate: their frame and possible area."""
         self._lost: list[_Lost] = []
@@ -215,14 +221,14 @@ class LostObjects:
             for lost in self._lost
             if not (lost.has_failed or lost.discarded_ns) and self._is_near(lost)
         ]
-        followed = [
-            _Lost.of(followed, followed.others()).stored
-            for followed in _by_each_interpretation(self._following)
-            if self._decider.is_near(followed.observer.report.frame, followed.last.track.position)
-            and followed.is_sustained
-            and self._decider.takes(followed.last)
+        history = [
+            _Lost.of(history, history.others()).stored
+            for history in _by_each_interpretation(self._histories)
+            if self._decider.is_near(history.observer.report.frame, history.last.track.position)
+            and history.is_sustained
+            and self._decider.takes(history.last)
         ]
-        return lost + followed[:LOST_MAX]
+        return lost + history[:LOST_MAX]
 
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
         """Restore the lost tracks saved before a restart. Their observers count as failed until they report."""
@@ -246,22 +252,22 @@ class LostObjects:
     def on_silence(self, name: str) -> None:
         """Note that an observer's report has expired."""
         self._unplaced.pop(name, None)
-        for followed in _by_each_interpretation(self._following.on_silence(name)):
-            self._lose(followed, None, None)
+        for history in _by_each_interpretation(self._histories.on_silence(name)):
+            self._lose(history, None, None)
 
     def on_report(self, observer: Observing, patch: Patch) -> Patch:
         """Update the lost objects with a report. Return its index entry, plus the positions tracks jumped from."""
         name, report = observer.name, observer.report
-        earlier = self._following.patches.get(name)
+        earlier = self._histories.patches.get(name)
         before = earlier.observer if earlier else None
         self._unplaced.pop(name, None)
         if report.unplaced is not None:
             self._unplaced[name] = report.frame, report.unplaced
-        step = self._following.on_report(observer, patch)
-        for followed in _by_each_interpretation(step.ended):
-            self._lose(followed, observer, before)
-        for followed in _by_each_interpretation(step.jumped):
-            self._keep_previous_place(followed, observer)
+        step = self._histories.on_report(observer, patch)
+        for history in _by_each_interpretation(step.ended):
+            self._lose(history, observer, before)
+        for history in _by_each_interpretation(step.jumped):
+            self._keep_previous_place(history, observer)
         if self._lost:
             concerned = self._concerned(name, patch.extent)
             self._forget([lost for lost in concerned if not self._stays(lost, observer, before)])
@@ -270,44 +276,44 @@ class LostObjects:
         return step.patch
 
     def _lose(
-        self, followed: Followed, observer: Observing | None, before: Observing | None
+        self, history: TrackHistory, observer: Observing | None, before: Observing | None
     ) -> None:
         """Remember an ended track as lost. `observer` has the report that omits it, or is None if it is silent."""
-        if not self._decider.takes(followed.last):
+        if not self._decider.takes(history.last):
             return
-        alone, track = _Lost.of(followed, _NOBODY), followed.last.track
+        alone, track = _Lost.of(history, _NOBODY), history.last.track
         sees = observer is not None and not track.is_held and self._sees(observer, alone)
         has_failed = not sees and (observer is None or not self._has_moved_on(observer, alone))
         # Its tracker has then missed it for as long as a hold would last, or has merged it. After a pause the observer
         # may have restarted instead.
         has_vanished = sees and observer and before and observer.published_ns <= before.due_ns
         is_discarded = has_vanished and not (
-            self._miss_ns and followed.is_sustained and track.age_ms
+            self._miss_ns and history.is_sustained and track.age_ms
         )
-        if is_discarded and (followed.has_heir or not self._evidence_ns):
+        if is_discarded and (history.has_heir or not self._evidence_ns):
             return
         if not (has_failed or alone.stored.has_stood or self._is_near(alone)):
             return
-        others = followed.others()
-        lost = _Lost.of(followed, others.after_failure() if has_failed else others)
+        others = history.others()
+        lost = _Lost.of(history, others.after_failure() if has_failed else others)
         lost.has_failed = has_failed
         if self._is_found(lost, lost.others.seen_by, lost.last.at_ns):
             return
         if is_discarded:
-            lost.discarded_ns = followed.detected_ns + self._evidence_ns
+            lost.discarded_ns = history.detected_ns + self._evidence_ns
         if has_vanished and before:
-            lost.empty[lost.last.observer] = followed.detected_ns, before
+            lost.empty[lost.last.observer] = history.detected_ns, before
         self._add(lost)
 
-    def _keep_previous_place(self, followed: Followed, observer: Observing) -> None:
+    def _keep_previous_place(self, history: TrackHistory, observer: Observing) -> None:
         """Keep the previous position of a track that has jumped as possibly occupied.
 
         That applies only if the object stood or was merged, and no observer has followed it from there.
         """
         now_ns = observer.published_ns
-        may_be_guess = followed.former_id or _Lost.of(followed, _NOBODY).stored.has_stood
-        if may_be_guess and self._decider.takes(followed.last):
-            lost = _Lost.of(followed, followed.others())
+        may_be_guess = history.former_id or _Lost.of(history, _NOBODY).stored.has_stood
+        if may_be_guess and self._decider.takes(history.last):
+            lost = _Lost.of(history, history.others())
             lost.has_failed = False
             if not self._is_found(lost, (observer.name, *lost.others.seen_by), now_ns):
                 self._end_hold(lost, now_ns)
@@ -345,8 +351,8 @@ class LostObjects:
         last = lost.last
         distrusts_ids = self._evidence_ns and not last.track.is_held
         for name in names:
-            for successor in self._following.successors(name, last, lost.others):
-                self._following.keep_misses(successor, lost.others)
+            for successor in self._histories.successors(name, last, lost.others):
+                self._histories.keep_misses(successor, lost.others)
                 is_bystander = successor.former_id in lost.others.beside
                 is_guess = distrusts_ids and (lost.stored.has_stood or is_bystander)
                 if (
@@ -388,7 +394,7 @@ class LostObjects:
             )
             if is_unreliable and lost.has_failed and stored.reports >= _SUSTAINED:
                 return False
-        return self._sees(observer, lost) and not self._following.has_track_at(
+        return self._sees(observer, lost) and not self._histories.has_track_at(
             name, lost.place, stored.track.kind
         )
 
@@ -397,7 +403,7 @@ class LostObjects:
         name, covers = observer.name, observer.report.covers
         if name == lost.last.observer or name in lost.stored.seen_by:
             return True
-        is_scanner = covers is None or covers.is_nominal or self._following.is_on_robot(observer)
+        is_scanner = covers is None or covers.is_nominal or self._histories.is_on_robot(observer)
         return not is_scanner and name not in lost.stored.missed_by
 
     def _has_moved_on(self, observer: Observing, lost: _Lost) -> bool:
@@ -405,7 +411,7 @@ class LostObjects:
         return (
             observer.report.covers is not None
             and not (observer.is_blind or observer.report.unplaced or lost.stored.track.is_held)
-            and self._following.is_on_robot(observer)
+            and self._histories.is_on_robot(observer)
             and not self._sees(observer, lost)
         )
 
@@ -462,8 +468,8 @@ class LostObjects:
         self._expiry_ns = min(map(self._end_ns, self._lost), default=math.inf)
 
 
-def _by_each_interpretation(tracks: Iterable[Followed]) -> Iterator[Followed]:
-    return chain.from_iterable(map(Followed.interpretations, tracks))
+def _by_each_interpretation(tracks: Iterable[TrackHistory]) -> Iterator[TrackHistory]:
+    return chain.from_iterable(map(TrackHistory.interpretations, tracks))
 
 
 def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:

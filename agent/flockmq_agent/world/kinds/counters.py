@@ -33,7 +33,7 @@ from flockmq_agent.contract.operations import (
     read_struct,
     read_typed,
 )
-from flockmq_agent.contract.payloads.counted import CountReset
+from flockmq_agent.contract.payloads.counters import CountReset
 from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_agent.contract.typed_names import unless_id
 from flockmq_agent.world.crdt.counters import PnCounter

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from flockmq.testing import run
 from flockmq_agent.optional.hall.lost_objects.part import _are_alike
-from flockmq_agent.world.floor.following import JUMPS_MAX
 from flockmq_agent.world.floor.ground import Need, Sector
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.lost import MISS_NS
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.track_history import JUMPS_MAX
 from tests.agent.optional.hall.commands.drives import FULL, Drive
 from tests.agent.sensors.floor.simulation import HALL, Simulation
 from tests.agent.world.floor.memories import (

@@ -72,7 +72,7 @@ class Others(NamedTuple):
 
 
 @dataclass(slots=True)
-class Followed:
+class TrackHistory:
     """One observer's track, from its first report to its last."""
 
     first: ObservedTrack
@@ -129,7 +129,7 @@ class Followed:
             )
         )
 
-    def interpretations(self) -> list[Followed]:
+    def interpretations(self) -> list[TrackHistory]:
         """Return this track, or one copy for each alternative of an ambiguous position, to remember separately."""
         if not self.last.track.shift:
             return [self]
@@ -191,14 +191,14 @@ class Followed:
 class Step(NamedTuple):
     """The changes that one report makes to its observer's tracks."""
 
-    ended: list[Followed]
-    jumped: list[Followed]
+    ended: list[TrackHistory]
+    jumped: list[TrackHistory]
     """The tracks that have suddenly left their predicted course, in their state before that jump."""
     patch: Patch
     """The report's entry for the spatial index, including the earlier positions of tracks that have jumped."""
 
 
-class Following:
+class TrackHistories:
     """The tracks of all observers whose reports have not expired.
 
     Args:
@@ -209,14 +209,14 @@ class Following:
         self._evidence_ns = evidence_ns
         self.patches: Mapping[str, Patch] = {}
         """The newest report of each observer, as an entry of the spatial index. The mapping is copied on write."""
-        self._tracks: dict[str, dict[str, Followed]] = {}
+        self._tracks: dict[str, dict[str, TrackHistory]] = {}
         """The history of each current track, by observer name and object id."""
 
-    def __iter__(self) -> Iterator[Followed]:
+    def __iter__(self) -> Iterator[TrackHistory]:
         """Yield all tracks."""
-        return (followed for tracks in self._tracks.values() for followed in tracks.values())
+        return (history for tracks in self._tracks.values() for history in tracks.values())
 
-    def on_silence(self, name: str) -> Iterable[Followed]:
+    def on_silence(self, name: str) -> Iterable[TrackHistory]:
         """Note that an observer's report has expired, and return its tracks."""
         if before := self.patches.get(name):
             self.patches = {other: patch for other, patch in self.patches.items() if other != name}
@@ -227,7 +227,7 @@ class Following:
         """Update an observer's track histories with its new report, and return which tracks ended or jumped."""
         name, report = observer.name, observer.report
         before = self.patches.get(name)
-        left: list[Followed] = []
+        left: list[TrackHistory] = []
         if before and before.observer and before.observer.report.frame != report.frame:
             left += self.on_silence(name)
         self.patches = patches = {**self.patches, name: patch}
@@ -247,7 +247,7 @@ class Following:
             at_ns = detected_ns(observed)
             continued = ended.pop(object_id, None) or _renamed(observed, ended, patch)
             if continued is None:
-                continued = Followed(
+                continued = TrackHistory(
                     observed,
                     detected_place(observed.track),
                     observed,
@@ -273,42 +273,42 @@ class Following:
             tracks[object_id] = continued
         if tracks:
             self._tracks[name] = tracks
-        for followed in ended.values() if may_jump else ():
-            self._bequeath(followed, tracks.values())
-        wider = [followed.last for followed in tracks.values() if followed.last.jumped_from]
+        for history in ended.values() if may_jump else ():
+            self._bequeath(history, tracks.values())
+        wider = [history.last for history in tracks.values() if history.last.jumped_from]
         return Step([*left, *ended.values()], jumped, patch.with_tracks(wider) if wider else patch)
 
-    def keep_misses(self, followed: Followed, others: Others) -> None:
+    def keep_misses(self, history: TrackHistory, others: Others) -> None:
         """Remember the observers that missed a track's object, and may since have stopped covering its place.
 
         Otherwise a failure would make an observer look reliable. A working one shows its miss in each report.
         """
-        failed = {name for name in others.missed_by if self._has_failed_at(name, followed)}
-        followed.missed_by |= (others.failed | failed) - {followed.last.observer}
+        failed = {name for name in others.missed_by if self._has_failed_at(name, history)}
+        history.missed_by |= (others.failed | failed) - {history.last.observer}
 
-    def _has_failed_at(self, name: str, followed: Followed) -> bool:
+    def _has_failed_at(self, name: str, history: TrackHistory) -> bool:
         """Return whether an observer is silent, covers nothing, or is fixed and does not cover a track's place."""
         patch = self.patches.get(name)
         if not (patch and patch.observer and (covers := patch.observer.report.covers)):
             return True
-        return patch.observer.report.frame != followed.observer.report.frame or not (
+        return patch.observer.report.frame != history.observer.report.frame or not (
             self.is_on_robot(patch.observer)
-            or is_within(covers, detected_place(followed.last.track), EDGE_M)
+            or is_within(covers, detected_place(history.last.track), EDGE_M)
         )
 
     def _on_view_changed(self, name: str, before: Patch) -> None:
         """Remember which objects an observer had missed in the area that it has stopped covering."""
         if not (before.observer and (covers := before.observer.report.covers)):
             return
-        for followed in self:
-            place = detected_place(followed.last.track)
+        for history in self:
+            place = detected_place(history.last.track)
             if (
-                followed.last.observer != name
+                history.last.observer != name
                 and before.extent.touches(place, EDGE_M)
-                and self._has_failed_at(name, followed)
+                and self._has_failed_at(name, history)
                 and is_within(covers, place, EDGE_M)
             ):
-                self.keep_misses(followed, followed.others())
+                self.keep_misses(history, history.others())
 
     def _has_object(self, name: str, observed: ObservedTrack) -> bool:
         twin = (
@@ -318,7 +318,7 @@ class Following:
         )
         return twin is not None and _is_twin(observed, twin)
 
-    def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
+    def _bequeath(self, ended: TrackHistory, tracks: Iterable[TrackHistory]) -> None:
         """Pass the detections of an ended track to the nearest one of its kind, if that may be the same object."""
         old = ended.last.track
         alike = (candidate for candidate in tracks if candidate.last.track.kind == old.kind)
@@ -341,33 +341,33 @@ class Following:
         ]
         return replace(observed, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
-    def successors(self, name: str, lost: ObservedTrack, others: Others) -> Iterator[Followed]:
+    def successors(self, name: str, lost: ObservedTrack, others: Others) -> Iterator[TrackHistory]:
         """Yield an observer's tracks that show a lost object again, rather than another object that is near it."""
         old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
         ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
         place = detected_place(old)
-        for object_id, followed in tracks.items():
+        for object_id, history in tracks.items():
             is_known = object_id in ids
-            if not (is_known or old.is_held or math.dist(followed.began_at, place) <= BEGUN_M_MAX):
+            if not (is_known or old.is_held or math.dist(history.began_at, place) <= BEGUN_M_MAX):
                 continue
-            new = followed.last.track
-            if new.kind != old.kind or followed.detected_ns <= lost_ns or not followed.is_sustained:
+            new = history.last.track
+            if new.kind != old.kind or history.detected_ns <= lost_ns or not history.is_sustained:
                 continue
             has_source_id = name == lost.observer and old.is_held and new.obstacle == old.obstacle
             has_begun_since = (
-                detected_ns(followed.first) > lost_ns and object_id not in others.beside
+                detected_ns(history.first) > lost_ns and object_id not in others.beside
             )
             limit_m = SAME_ID_M if object_id == old.object else SAME_PLACE_M
             if (
                 is_known
                 or has_source_id
-                or (has_begun_since and gap_m(lost, followed.first) <= limit_m)
+                or (has_begun_since and gap_m(lost, history.first) <= limit_m)
             ):
-                yield followed
+                yield history
 
     def has_track_at(self, name: str, place: Point, kind: str) -> bool:
         """Return whether an observer has any object of a kind at a place."""
-        tracks = (followed.last.track for followed in self._tracks.get(name, {}).values())
+        tracks = (history.last.track for history in self._tracks.get(name, {}).values())
         return any(
             track.kind == kind and math.dist(detected_place(track), place) <= SAME_PLACE_M
             for track in tracks
@@ -392,15 +392,17 @@ def _is_twin(one: ObservedTrack, other: ObservedTrack) -> bool:
     return one.track.kind == other.track.kind and gap_m(one, other) <= limit_m
 
 
-def _former_id(observed: ObservedTrack, ended: Mapping[str, Followed], patch: Patch) -> str:
+def _former_id(observed: ObservedTrack, ended: Mapping[str, TrackHistory], patch: Patch) -> str:
     """Return the id of the ended track that a merge has turned into `observed`; empty if there is none."""
-    for object_id, followed in ended.items():
-        if object_id not in patch.observed_tracks and _is_twin(followed.last, observed):
+    for object_id, history in ended.items():
+        if object_id not in patch.observed_tracks and _is_twin(history.last, observed):
             return object_id
     return ""
 
 
-def _renamed(observed: ObservedTrack, ended: dict[str, Followed], patch: Patch) -> Followed | None:
+def _renamed(
+    observed: ObservedTrack, ended: dict[str, TrackHistory], patch: Patch
+) -> TrackHistory | None:
     """Remove from `ended` and return the track that a merge has renamed to `observed`, if any."""
     former_id = _former_id(observed, ended, patch)
     if renamed := ended.pop(former_id, None):
