@@ -156,7 +156,7 @@ class Endings:
             return False
         kinds = moment.floor.kinds
         if field.kind in kinds if field.kind else kinds:
-            return moment.pose is not None and rule.holds(moment.known(field)) is False
+            return moment.pose is not None and rule.holds(moment.known_value(field)) is False
         return field.measure not in _WITHOUT_OBJECTS or not rule.holds(
             _WITHOUT_OBJECTS[field.measure]
         )

@@ -89,7 +89,7 @@ class SensorsPart(Part, ReadsClientTopics):
         }
         self._scanning: asyncio.Queue[str] = asyncio.Queue()
         """The names of new scan sensors, until their tasks start. At most SENSORS_MAX exist."""
-        self._unclaimed: dict[str, Obstacle] = {}
+        self._orphaned_obstacles: dict[str, Obstacle] = {}
         """By id: obstacles from before a restart that belong to programs which have not scanned since."""
         self._refused_scan: tuple[str, int] = ("", 0)
         """Why the last scan topic got no sensor, and how often that has happened."""
@@ -215,9 +215,9 @@ class SensorsPart(Part, ReadsClientTopics):
         self._sensors[name].runner.source = f"{SCAN_TOPIC}{name}"
         sensor.reject = self._sensors[name].runner.reject
         for obstacle in [
-            obstacle for obstacle in self._unclaimed if obstacle.startswith(f"{name}-")
+            obstacle for obstacle in self._orphaned_obstacles if obstacle.startswith(f"{name}-")
         ]:
-            self._sensors[name].obstacles.remember(obstacle, self._unclaimed.pop(obstacle))
+            self._sensors[name].obstacles.remember(obstacle, self._orphaned_obstacles.pop(obstacle))
         self._scanning.put_nowait(name)
 
     async def _run_scan_sensors(self) -> None:
@@ -246,7 +246,9 @@ class SensorsPart(Part, ReadsClientTopics):
             for publisher in self._sensors.values():
                 watch = publisher.runner.silence
                 is_fine = publisher.runner.state in {*WORKING_STATES, "ended"}
-                silent_names.update(watch.silent(time.monotonic()) if is_fine else watch.known())
+                silent_names.update(
+                    watch.silent(time.monotonic()) if is_fine else watch.reading_names()
+                )
             self._parts.emit(SilentReadingsEvent(sorted(silent_names)))
             await asyncio.sleep(SILENCE_CHECK_S)
 
@@ -278,8 +280,8 @@ class SensorsPart(Part, ReadsClientTopics):
         names = [name for name in self._sensors if not name or obstacle.startswith(f"{name}-")]
         if names:  # the longest prefix wins: door-2-seen-1 belongs to door-2, not to door
             self._sensors[max(names, key=len)].obstacles.remember(obstacle, event)
-        elif obstacle in self._unclaimed or len(self._unclaimed) < OBSTACLES_MAX:
-            self._unclaimed[obstacle] = event
+        elif obstacle in self._orphaned_obstacles or len(self._orphaned_obstacles) < OBSTACLES_MAX:
+            self._orphaned_obstacles[obstacle] = event
 
     def _keep_field(self, message: Delivered, _: object) -> None:
         """Make the sensors keep reporting the field that an active alert is about, so that the alert can end."""

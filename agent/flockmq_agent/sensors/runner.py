@@ -344,7 +344,7 @@ class SilenceWatch:
             history = self._readings[reading] = _ArrivalHistory(now_s)
             history.intervals.extend([interval_s] * INTERVALS)
 
-    def known(self) -> list[str]:
+    def reading_names(self) -> list[str]:
         """Return the names of all readings that have arrived or are expected."""
         return list(self._readings)
 

@@ -185,8 +185,8 @@ def _changes(
             yield Change(kind, key, None)
         for key, value in new.items():
             if old.get(key) is not value:
-                plain = _plain(value)
-                yield Change(kind, key, fields_of(plain) if kind == "reading" else plain)
+                message = _unwrap(value)
+                yield Change(kind, key, fields_of(message) if kind == "reading" else message)
 
 
 def _floor_changes(kind: ChangeKind, before: Snapshot | None, now: Snapshot) -> Iterator[Change]:
@@ -219,7 +219,7 @@ def _zones(world: Snapshot) -> dict[Any, tuple[object, object]]:
     }
 
 
-def _plain(value: object) -> Any:
+def _unwrap(value: object) -> Any:
     """Return the published message without its `Heard` or `Seen` wrapper."""
     if isinstance(value, Heard):
         return value.message

@@ -59,11 +59,11 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
         devices[name]["status"] = msgspec.to_builtins(status)
     for name, resources in world.resources.items():
         devices.setdefault(name, {"alive": False})["resources"] = _with_age(resources, now_ns)
-    fresh: dict[str, Mapping[tuple[str, str], Heard[Any]]] = {
+    telemetry: dict[str, Mapping[tuple[str, str], Heard[Any]]] = {
         "links": world.links,
         "inferences": world.inferences,
     }
-    for kind, view in fresh.items():
+    for kind, view in telemetry.items():
         for (name, about), value in view.items():
             device = devices.setdefault(name, {"alive": False})
             device.setdefault(kind, {})[about] = _with_age(value, now_ns)

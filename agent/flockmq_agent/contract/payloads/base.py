@@ -12,7 +12,7 @@ from flockmq_broker.api.topics import INCARNATION_MAX
 Id: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}\Z")]
 AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=AT_MS_MAX)]
 Incarnation: TypeAlias = Annotated[int, Meta(ge=0, le=INCARNATION_MAX)]
-Tally: TypeAlias = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
+NonNegativeInt: TypeAlias = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
 Version: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32)]
 Sha256: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
 DURATION_MS_MAX: Final = 3_600_000

@@ -5,7 +5,7 @@ from typing import Annotated
 from msgspec import Meta, Struct, field
 
 from flockmq_agent.contract.limits import REPLICAS_MAX
-from flockmq_agent.contract.payloads.base import AtMs, Id, Payload, Tally
+from flockmq_agent.contract.payloads.base import AtMs, Id, NonNegativeInt, Payload
 from flockmq_agent.contract.typed_names import TypedName
 
 StartId = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -15,12 +15,13 @@ class CountReset(Struct, frozen=True, omit_defaults=True):
     """The last `set` that a device has applied to a counter (`world/crdt/resets.py`)."""
 
     clock: StartId
-    total: Tally
+    total: NonNegativeInt
     seen: Annotated[
-        tuple[tuple[Id, StartId, StartId, Tally, Tally], ...], Meta(max_length=3 * REPLICAS_MAX)
+        tuple[tuple[Id, StartId, StartId, NonNegativeInt, NonNegativeInt], ...],
+        Meta(max_length=3 * REPLICAS_MAX),
     ]
     """What it replaces, in about two parts of each share: the device, a first and a last start, and their two sums."""
-    below_zero: Tally = 0
+    below_zero: NonNegativeInt = 0
     """Is subtracted from `total`, since release 0.10.0 refuses a share whose `total` is negative."""
 
 
@@ -28,13 +29,16 @@ class Count(Payload, frozen=True, omit_defaults=True):
     """One device's replica of a counter. Each message replaces the previous one."""
 
     replicas: Annotated[
-        dict[Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,9})\Z")], tuple[Tally, Tally]],
+        dict[
+            Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,9})\Z")],
+            tuple[NonNegativeInt, NonNegativeInt],
+        ],
         Meta(max_length=REPLICAS_MAX),
     ]
     """Maps an incarnation to (sum of increments, sum of decrements). Earlier incarnations may be summed into one."""
-    starts: Annotated[dict[StartId, tuple[Tally, Tally]], Meta(max_length=REPLICAS_MAX)] = field(
-        default_factory=dict
-    )
+    starts: Annotated[
+        dict[StartId, tuple[NonNegativeInt, NonNegativeInt]], Meta(max_length=REPLICAS_MAX)
+    ] = field(default_factory=dict)
     """How much of `replicas` each of the device's last starts has counted (`world/crdt/shares.py`)."""
     folded_until: StartId = 0
     """The id of the last start that `starts` no longer lists."""
@@ -53,6 +57,6 @@ class Hourly(Payload, frozen=True):
 
     from_ms: AtMs
     """When the hour began, milliseconds since 1970."""
-    count: Tally
+    count: NonNegativeInt
     noise: Annotated[float, Meta(ge=0, le=1e7)]
     """The typical error of `count` due to the noise."""

@@ -4,7 +4,7 @@ from typing import Final
 
 import msgspec
 
-KEPT_MAX: Final = 32
+LISTED_OBJECTS_MAX: Final = 32
 """Maximum number of lost objects that an answer names. They fill about ten lines of a terminal."""
 
 

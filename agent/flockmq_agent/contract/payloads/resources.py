@@ -21,9 +21,9 @@ from flockmq_agent.contract.payloads.base import (
     DurationMs,
     Id,
     Megabytes,
+    NonNegativeInt,
     Payload,
     Sha256,
-    Tally,
     Version,
 )
 from flockmq_agent.contract.payloads.command import COMMANDS_MAX, CommandStatus
@@ -95,9 +95,9 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The device's commands. It publishes this message whenever one switches to or from its fallback."""
     cameras: Annotated[tuple[Id, ...], Meta(max_length=SENSORS_MAX)] = ()
     """The names of the readings of the device's cameras, which do not satisfy `requires` in place of scans."""
-    quiet: Tally = 0
+    quiet: NonNegativeInt = 0
     """The checksum of the device's own quiet readings (`fleet/readings/`)."""
-    absent: Tally = 0
+    absent: NonNegativeInt = 0
     """The checksum of the readings that it has of absent devices."""
     settings: Annotated[str, Meta(max_length=32)] = ""
     """The digest of the settings in force (`fleet/agreement/`); empty in most messages."""

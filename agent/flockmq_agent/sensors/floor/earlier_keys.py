@@ -78,16 +78,16 @@ def with_documented_keys(
     """
     renamed = dict(scan)
     for key in others:
-        plain, value = _plain(key), scan[key]
-        name = _DOCUMENTED.get(plain)
-        if plain in _RELATIVE and value is True:
+        normalised_key, value = _normalise(key), scan[key]
+        name = _DOCUMENTED.get(normalised_key)
+        if normalised_key in _RELATIVE and value is True:
             name, value = "frame", OWN_FRAME
-        elif plain == "frameid" and isinstance(value, int):
+        elif normalised_key == "frameid" and isinstance(value, int):
             name = "seq"  # the number of an image
         if name == "frame" and frame and value not in (frame, f"/{frame}", OWN_FRAME, "", None):
             continue
         if name is None:
-            is_read = plain in _FLAGS and value in (_FLAGS[plain], None)
+            is_read = normalised_key in _FLAGS and value in (_FLAGS[normalised_key], None)
         else:
             is_read = value in ("", None) or renamed.setdefault(name, value) == value
         if is_read or name in {"timestamp", "seq"}:
@@ -98,7 +98,11 @@ def with_documented_keys(
 def former_frame(fields: object, frames: Collection[str]) -> str:
     """Return the frame that a JSON object names with a key of release 0.6.0; empty unless it is in `frames`."""
     for key, value in fields.items() if isinstance(fields, dict) else ():
-        if isinstance(value, str) and value in frames and _DOCUMENTED.get(_plain(key)) == "frame":
+        if (
+            isinstance(value, str)
+            and value in frames
+            and _DOCUMENTED.get(_normalise(key)) == "frame"
+        ):
             return value
     return ""
 
@@ -106,7 +110,7 @@ def former_frame(fields: object, frames: Collection[str]) -> str:
 def items_of(fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield the keys of a JSON object and of its header that have a value."""
     for key, value in fields.items():
-        is_header = isinstance(value, dict) and _plain(key) == "header"
+        is_header = isinstance(value, dict) and _normalise(key) == "header"
         for name, content in value.items() if is_header else [(key, value)]:
             if content is not None:
                 yield name[:KEY_CHARACTERS_MAX], content
@@ -117,14 +121,14 @@ def former_timestamps(fields: Mapping[str, Any]) -> dict[str, object]:
     return {
         key: value
         for key, value in items_of(fields)
-        if _DOCUMENTED.get(_plain(key)) == "timestamp"
+        if _DOCUMENTED.get(_normalise(key)) == "timestamp"
         and (any(value.values()) if isinstance(value, dict) else value)
     }
 
 
 def says_invalid(key: str) -> bool:
     """Return whether an ambiguous key of a pose is another word for `valid`."""
-    return _plain(key) in _VALID or _FLAGS.get(_plain(key), False)
+    return _normalise(key) in _VALID or _FLAGS.get(_normalise(key), False)
 
 
 def ambiguous_in(
@@ -132,20 +136,22 @@ def ambiguous_in(
 ) -> Iterator[AmbiguousKey]:
     """Yield the keys from which 0.6.0 read a flaw, or another frame or a greater age than the documented keys give."""
     for key, value in items_of(fields):
-        plain = _plain(key)
-        name = _DOCUMENTED.get(plain, "")
+        normalised_key = _normalise(key)
+        name = _DOCUMENTED.get(normalised_key, "")
         if key in SIGHTING_AGE_KEYS and key in fields:
             continue  # all releases that read it agree
         try:
             if name in AGE_KEYS:
                 if (more_ms := read_age_ms({name: value}) - age_ms) > 0:
                     yield AmbiguousKey(key, age_ms=more_ms)
-            elif name == "frame" or (plain in _RELATIVE and value is True):
-                is_image = counts_images and plain == "frameid" and isinstance(value, int | float)
+            elif name == "frame" or (normalised_key in _RELATIVE and value is True):
+                is_image = (
+                    counts_images and normalised_key == "frameid" and isinstance(value, int | float)
+                )
                 named = "" if is_image else read_text({key: value}, key) if name else OWN_FRAME
                 if named and named.removeprefix("/") != frame.removeprefix("/"):
                     yield AmbiguousKey(key, frame=named)
-            elif _is_flaw(plain, value):
+            elif _is_flaw(normalised_key, value):
                 yield AmbiguousKey(key, is_flaw=True)
         except PlacementError:
             yield AmbiguousKey(key, is_flaw=True)
@@ -182,9 +188,9 @@ def ambiguous_in_pose(
     for ambiguity in ambiguous_in(fields, frame, age_ms, counts_images=False):
         yield AmbiguousKey(ambiguity.key, is_flaw=True) if ambiguity.frame else ambiguity
     for key, value in fields.items():
-        plain = _plain(key)
-        if (plain in _VALID and is_false(value)) or (
-            plain in {"age", "latency", "delay"} and value
+        normalised_key = _normalise(key)
+        if (normalised_key in _VALID and is_false(value)) or (
+            normalised_key in {"age", "latency", "delay"} and value
         ):
             yield AmbiguousKey(key[:KEY_CHARACTERS_MAX], is_flaw=True)
     if _has_two_headings(fields):
@@ -201,16 +207,16 @@ def _has_two_headings(pose: Mapping[str, Any]) -> bool:
     return abs(math.remainder(radians - math.radians(degrees % 360), math.tau)) > SAME_ANGLE_RAD
 
 
-def _is_flaw(plain: str, value: object) -> bool:
-    if plain in _FLAGS:
-        return is_false(value) if _FLAGS[plain] else bool(value)
-    if _DOCUMENTED.get(plain) == "unit" and isinstance(value, str):
+def _is_flaw(normalised_key: str, value: object) -> bool:
+    if normalised_key in _FLAGS:
+        return is_false(value) if _FLAGS[normalised_key] else bool(value)
+    if _DOCUMENTED.get(normalised_key) == "unit" and isinstance(value, str):
         unit = value.strip().lower()
         return unit in _FORMER_UNITS or OTHER_UNIT.fullmatch(unit) is not None
     return False
 
 
-def _plain(key: str) -> str:
+def _normalise(key: str) -> str:
     return _letters(key[:KEY_CHARACTERS_MAX])
 
 

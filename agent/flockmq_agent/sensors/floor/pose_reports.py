@@ -75,8 +75,8 @@ class PoseReporter:
             if can_wait or own.at_ns - self._measured_ns < MOVING_MS * 1_000_000:
                 return None
             # A pause that outlasts a report is an outage, and no period.
-            if (passed_ms := (now_ns - self._published_ns) // 1_000_000) <= last.ttl_ms:
-                self._periods_ms.append(max(passed_ms, STANDING_MS))
+            if (elapsed_ms := (now_ns - self._published_ns) // 1_000_000) <= last.ttl_ms:
+                self._periods_ms.append(max(elapsed_ms, STANDING_MS))
         self._measured_ns, self._published_ns = own.at_ns, now_ns
         self._last = TrackReport(
             frame=own.frame,

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 __all__ = ["PlacementError", "PoseHistory", "PoseReader"]
 
-_WANTED: Final = "x_m, y_m, and heading_rad or heading_deg"
+_REQUIRED_KEYS: Final = "x_m, y_m, and heading_rad or heading_deg"
 _HEADING_KEYS: Final = ("heading_rad", "heading_deg", "compass_deg")
 _PLACE_KEYS: Final = frozenset({"x_m", "y_m", "lat", "lon", *_HEADING_KEYS})
 
@@ -107,7 +107,7 @@ class PoseHistory:
         self._lifetime_ns = max(
             [POSE_LIFETIME_NS, *(command.age_max_ms * 1_000_000 for command in commands)]
         )
-        self._is_guarded = any(command.safe for command in commands)
+        self._has_safe_commands = any(command.safe for command in commands)
         self._repetitions = Repetitions()
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
@@ -149,7 +149,7 @@ class PoseHistory:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
         elif at_ns >= self.own.at_ns:
             self.own = self.own.followed_by(at_ns, pose)
-        if self._is_guarded and before is not None and at_ns >= before.at_ns:
+        if self._has_safe_commands and before is not None and at_ns >= before.at_ns:
             self.own = self.own._replace(jump=before.jump_to(at_ns, pose))
         if self.ambiguous:
             worst = max(self.ambiguous, key=lambda key: (key.is_flaw, key.age_ms))
@@ -184,7 +184,7 @@ class PoseHistory:
     def _check_place(self, pose: Pose) -> None:
         """Raise PlacementError if nobody can stand at a pose, and a command with a safe direction rests on it."""
         (x, y, _), hall = pose, self._hall_of(self._config.frame)
-        self.is_off_map = self._is_guarded and hall.depth_m(x, y) > 0
+        self.is_off_map = self._has_safe_commands and hall.depth_m(x, y) > 0
         if self.is_off_map:
             raise PlacementError(
                 f"the pose ({x:.1f}, {y:.1f}) is inside a solid, or outside the walls; "
@@ -221,7 +221,7 @@ class PoseHistory:
         """Return the cause and the remedy for a robot that has no current pose."""
         name = self._config.pose_reading
         if self.own is None:
-            return f'the reading "{name}" with the pose has not come yet; publish it with {_WANTED}'
+            return f'the reading "{name}" with the pose has not come yet; publish it with {_REQUIRED_KEYS}'
         if self._repetitions.is_frozen and not self.problem:
             return f'the reading "{name}" repeats a pose with the same time stamp; check the localisation'
         return (
@@ -275,7 +275,7 @@ def _number(fields: Mapping[str, Any], name: str) -> float:
     if name not in fields:
         present_keys = ", ".join(map(str, list(fields)[:6]))[:80] or "nothing"
         is_geodetic = "x_m" not in fields and not fields.keys().isdisjoint(("lat", "latitude"))
-        required_keys = "lat, lon and compass_deg" if is_geodetic else _WANTED
+        required_keys = "lat, lon and compass_deg" if is_geodetic else _REQUIRED_KEYS
         raise PlacementError(f"the pose has {present_keys}; give {required_keys}")
     if is_non_finite(fields[name]):
         raise PlacementError(f"{name} of the pose is {json.dumps(fields[name])}; give a number")

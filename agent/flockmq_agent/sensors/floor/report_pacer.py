@@ -71,16 +71,16 @@ class ReportPacer:
         self._scans_ns.append(scan.at_ns)
         if self._last is not None:
             next_s = max(b - a for a, b in pairwise(self._scans_ns)) / 1e9
-            passed_s = max(scan.at_ns - self._last_ns, 0) / 1e9
+            elapsed_s = max(scan.at_ns - self._last_ns, 0) / 1e9
             if not (
-                passed_s + next_s > REPORT_S * (1 + JITTER)
+                elapsed_s + next_s > REPORT_S * (1 + JITTER)
                 or self._blind_ns is not None
                 or _is_other_coverage(self._last.covers, scan.covers)
                 or self._last.is_partial != scan.is_partial
-                or _has_changed(self._last.tracks, tracks, passed_s)
+                or _has_changed(self._last.tracks, tracks, elapsed_s)
             ):
                 return None
-            self._periods_ms.append(max(passed_s, REPORT_S) * 1_000)
+            self._periods_ms.append(max(elapsed_s, REPORT_S) * 1_000)
         # Until its second scan, an observer may be as slow as its sensor's `ttl_ms` allows.
         period_ms = round(max(self._periods_ms, default=self._ttl_ms / TTL_PERIODS))
         ttl_ms = math.ceil(TTL_PERIODS * period_ms / TTL_STEP_MS) * TTL_STEP_MS
@@ -154,7 +154,7 @@ def _area_m2(polygon: Polygon) -> float:
     return abs(sum(x1 * y2 - x2 * y1 for (x1, y1), (x2, y2) in sides_of(polygon))) / 2
 
 
-def _has_changed(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) -> bool:
+def _has_changed(sent: Sequence[Track], tracks: Sequence[Track], elapsed_s: float) -> bool:
     """Return whether tracks differ from what readers predict from the last report."""
     if len(sent) != len(tracks):
         return True
@@ -164,7 +164,7 @@ def _has_changed(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float
             old, new
         ) > CHANGE_M:
             return True
-        if math.dist((x + vx * passed_s, y + vy * passed_s), new.position) > CHANGE_M:
+        if math.dist((x + vx * elapsed_s, y + vy * elapsed_s), new.position) > CHANGE_M:
             return True
         if (
             new.detected_at

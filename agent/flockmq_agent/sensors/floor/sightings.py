@@ -79,13 +79,13 @@ def _coordinates(
     entry: Mapping[str, Any], axis: str, faults: ScanFaults
 ) -> tuple[float | None, float | None]:
     """Return a coordinate, and a second one that contradicts it."""
-    if (plain := read_number(entry, axis)) is None:
+    if (unitless := read_number(entry, axis)) is None:
         return read_number(entry, f"{axis}_m"), None
     metres = faults.optional(read_number, entry, f"{axis}_m")
-    if metres is None or abs(plain - metres) <= SAME_M:
-        return plain, None
-    faults.end_coverage(f"{axis} is {plain:g}, but {axis}_m is {metres:g}; give one, in metres")
-    return plain, metres
+    if metres is None or abs(unitless - metres) <= SAME_M:
+        return unitless, None
+    faults.end_coverage(f"{axis} is {unitless:g}, but {axis}_m is {metres:g}; give one, in metres")
+    return unitless, metres
 
 
 def _polar(entry: Mapping[str, Any], faults: ScanFaults) -> list[Point]:

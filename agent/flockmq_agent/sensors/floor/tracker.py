@@ -80,7 +80,7 @@ UNCONFIRMED_COST: Final = 8.0
 """The extra cost of an object that no observer has confirmed yet."""
 WITNESSES: Final = 2
 """A detection is disputed if this many other devices cover its place. With one, a single faulty device could veto."""
-CROWD_MAX: Final = 64
+CELL_OBJECTS_MAX: Final = 64
 """Maximum objects of one other device that are considered per square of REACH_M, whose cost is quadratic. That is seven
 people per square metre."""
 APART_SCANS: Final = 5
@@ -358,16 +358,16 @@ class FloorTracker:
     def _ids_of_others(self, floor: Floor, ground: Circle, near: set[float]) -> set[str]:
         """Return the ids of other observers' tracks in the cells `near`, which lie within `ground`."""
         index, own = floor.track_index, floor.patch_of(self._device, self._sensor)
-        crowds: dict[tuple[str, float], set[str]] = {}
+        ids_by_cell: dict[tuple[str, float], set[str]] = {}
         for patch in index.near(ground):
             for object_id, (place, _, _) in patch.spots.items() if patch is not own else ():
                 if (cell := cell_of(*place)) in near:
-                    crowd = crowds.setdefault(
+                    cell_ids = ids_by_cell.setdefault(
                         (patch.observed_tracks[object_id].device, cell), set()
                     )
-                    if len(crowd) < CROWD_MAX:
-                        crowd.add(object_id)
-        return set[str]().union(*crowds.values())
+                    if len(cell_ids) < CELL_OBJECTS_MAX:
+                        cell_ids.add(object_id)
+        return set[str]().union(*ids_by_cell.values())
 
     def _expect(self, observed_tracks: list[ObservedTrack], at_ns: int) -> Expected:
         """Predict one object from the tracks that have it in sight, or else from those that had it last."""

@@ -37,7 +37,7 @@ class UnusedKinds:
             *config.accelerations_mps2,
             *([config.body.kind] if config.body else []),
         )
-        self._known, self._world = set(map(kind_name, named)), world
+        self._named_kinds, self._world = set(map(kind_name, named)), world
         self._reported: dict[str, list[str]] = {}
         """By observer; the used kinds come first."""
 
@@ -54,7 +54,7 @@ class UnusedKinds:
             for observer in moment.floor.observers:
                 tracked = (track.kind for track in observer.report.tracks)
                 kinds = set(observer.kinds) or {*before.get(observer.name, ()), *tracked}
-                named = [*(kinds & used), *sorted(kinds - used - self._known)][:NAMED_MAX]
+                named = [*(kinds & used), *sorted(kinds - used - self._named_kinds)][:NAMED_MAX]
                 self._reported[observer.name] = named
                 if named and named[0] not in used and grounds and may_see(observer, grounds[0]):
                     yield ProblemFinding(

@@ -188,8 +188,8 @@ def predicted_place(observed: ObservedTrack, at_ns: int) -> Point:
     )
 
 
-def _moved(place: Point, velocity: Point, passed_ns: int) -> Point:
-    seconds = min(max(passed_ns / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
+def _moved(place: Point, velocity: Point, elapsed_ns: int) -> Point:
+    seconds = min(max(elapsed_ns / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
     return place[0] + velocity[0] * seconds, place[1] + velocity[1] * seconds
 
 

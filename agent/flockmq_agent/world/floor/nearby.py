@@ -59,13 +59,13 @@ class NearbySearch:
         self._bodies = bodies
         self._widest_m = bodies.widest_m(kinds)
         self._steps = floor.outward(Circle(pose[:2], range_m + self._widest_m), kinds)
-        self._found: list[Nearby] = []
+        self._nearest: list[Nearby] = []
         self._clear_m = -math.inf
-        """The distance up to which the search is complete: the sorted `_found` has every nearer position."""
+        """The distance up to which the search is complete: the sorted `_nearest` has every nearer position."""
 
     def within(self, range_m: float) -> Iterator[Nearby]:
         """Yield the possible positions of objects, nearest first, within `range_m` (at most the search's range)."""
-        nearest = self._found
+        nearest = self._nearest
         for index in count():
             while index == len(nearest) or nearest[index].distance_m >= self._clear_m:
                 if self._clear_m > range_m or self._clear_m == math.inf:
@@ -87,7 +87,7 @@ class NearbySearch:
                 ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
                 centre_m = way_m(hall, (own_x, own_y), (x, y), self.range_m + radius_m)
                 near = Nearby(max(centre_m - radius_m, 0.0), ahead_m, left_m, (x, y), cautious)
-                insort(self._found, near, key=_nearest_first)
+                insort(self._nearest, near, key=_nearest_first)
 
     def _is_in_own_sight(self, cautious: CautiousObject) -> bool:
         """Return whether a sensor of the device detects an object, or did so until it failed.

@@ -107,14 +107,14 @@ class Occluders:
         if (sight := self._sight(pose, reach_m, 360)) is None:
             return None
         eye, range_m, fan, low = sight
-        claimed = [to_pose(eye, *point) for point in outline]
-        bounds, casting = bounds_of(claimed), []
+        stated_outline = [to_pose(eye, *point) for point in outline]
+        bounds, casting = bounds_of(stated_outline), []
         for far_m, shelf in low:
             behind = _behind_low(eye, shelf, self.height_m, reach_m)
             if shadows := [shadow for shadow in behind if boxes_touch(bounds_of(shadow), bounds)]:
                 casting.append((far_m, shelf, shadows))
         while range_m >= RANGE_M_MIN:
-            spots = list(_behind_fan(fan, claimed, reach_m))
+            spots = list(_behind_fan(fan, stated_outline, reach_m))
             spots += [shadow for _, _, shadows in casting for shadow in shadows]
             if len(spots) <= spots_max and sum(map(len, spots)) <= points_max:
                 return tuple([tuple([from_pose(eye, *point) for point in spot]) for spot in spots])
@@ -287,10 +287,14 @@ def _is_straight(start: Point, middle: Point, end: Point) -> bool:
     )
 
 
-def _behind_fan(fan: list[_Wedge], claimed: list[Point], reach_m: float) -> Iterator[list[Point]]:
-    """Yield polygons over the parts of `claimed` outside the visible area `fan`, all relative to the sensor."""
+def _behind_fan(
+    fan: list[_Wedge], stated_outline: list[Point], reach_m: float
+) -> Iterator[list[Point]]:
+    """Yield polygons over the parts of `stated_outline` outside the visible area `fan`, all relative to the sensor."""
     hiding: set[int] = set()
-    sides = [(a, b) if cross_product((0, 0), a, b) > 0 else (b, a) for a, b in sides_of(claimed)]
+    sides = [
+        (a, b) if cross_product((0, 0), a, b) > 0 else (b, a) for a, b in sides_of(stated_outline)
+    ]
     for start, end, (p, q) in _wedges(sides):
         for index in range(
             max(bisect_right(fan, start, key=_first) - 1, 0), bisect_left(fan, end, key=_first)

@@ -92,11 +92,11 @@ def _read_report(text: str) -> ReportObstacle | WithWarning:
     return WithWarning(read, warning) if (warning := _warning_about(read, text)) else read
 
 
-def _metres(axis: str, plain: float | None, metres: float | None) -> float | None:
+def _metres(axis: str, unitless: float | None, metres: float | None) -> float | None:
     """Return a coordinate that may be given as `x` or `x_m`, for example. Raises ValueError if the two differ."""
-    if plain is not None and metres is not None and plain != metres:
-        raise ValueError(f"{axis} is {plain}, but {axis}_m is {metres}; give one {axis}")
-    return metres if plain is None else plain
+    if unitless is not None and metres is not None and unitless != metres:
+        raise ValueError(f"{axis} is {unitless}, but {axis}_m is {metres}; give one {axis}")
+    return metres if unitless is None else unitless
 
 
 def _degrees(fields: Mapping[str, Any], keys: tuple[str, ...], most: int) -> float | None:

@@ -336,7 +336,7 @@ def parse_path(text: str, device: str = "") -> ValuePath:
     if len(text) > PATH_CHARACTERS_MAX:
         raise ValuePathError(f"{shown} is longer than {PATH_CHARACTERS_MAX} characters; shorten it")
     if "(" not in text.partition("/")[0]:
-        path = _parse_plain(text, shown)
+        path = _parse_without_function(text, shown)
         if path.kind == "table" and path.has_wildcard:
             raise ValuePathError(f"{shown} selects all records; combine them, as in count({shown})")
         return path
@@ -344,7 +344,7 @@ def parse_path(text: str, device: str = "") -> ValuePath:
         raise ValuePathError(
             f"{shown} is not a valid function; write F(PATH) or F(PATH, NUMBER), where F is {', '.join(FUNCTIONS)}"
         )
-    path = _parse_plain(call[2], shown)
+    path = _parse_without_function(call[2], shown)
     if "," in path.field or (
         path.kind in {"count", "table"} and "," in path.name and not path.field
     ):
@@ -361,7 +361,7 @@ def parse_path(text: str, device: str = "") -> ValuePath:
     return path._replace(function=call[1], default=None if call[3] is None else float(call[3]))
 
 
-def _parse_plain(text: str, shown: str) -> ValuePath:
+def _parse_without_function(text: str, shown: str) -> ValuePath:
     kind, _, rest = text.partition("/")
     if kind in FLEET_PATHS:
         if (parts := FLEET_PATHS[kind].split(rest)) is None:

@@ -121,5 +121,5 @@ async def test_pile_of_false_tracks_is_compared_only_up_to_the_limit(monkeypatch
     simulation.add("a", is_camera=True)
     lie(liar, [copy_of(f"1-x{number}", 2, 2) for number in range(TRACKS_MAX)])
     await asyncio.sleep(5 * SCAN_S)
-    assert max(compared) == tracker.CROWD_MAX + 1
+    assert max(compared) == tracker.CELL_OBJECTS_MAX + 1
     assert simulation.objects_at("anna")

@@ -33,7 +33,7 @@ class Curve(NamedTuple):
             nearest = next(moment.nearby(self.need.kinds, where), None)
             # Unrounded, a robot would approach the point at which it stops for ever.
             return FAR_M if nearest is None else round(nearest.distance_m, 3)
-        return moment.known(self.field)
+        return moment.known_value(self.field)
 
 
 def interpolate(points: Points, x: float) -> float:

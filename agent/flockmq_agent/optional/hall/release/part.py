@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC, RELEASED_TOPIC
-from flockmq_agent.contract.payloads.release import KEPT_MAX, ReleaseAnswer
+from flockmq_agent.contract.payloads.release import LISTED_OBJECTS_MAX, ReleaseAnswer
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.optional.hall.release.payloads import asks_for_release
@@ -137,7 +137,9 @@ class ReleasePart(Part):
             (lost.track.kind, *detected_place(lost.track)) for lost in self._floor.lasting_lost()
         )
         remaining = sorted({f"a {kind} at ({x:z.1f}, {y:z.1f})" for kind, x, y in places})
-        answer = ReleaseAnswer(device, kept=tuple(remaining[:KEPT_MAX]), kept_count=len(remaining))
+        answer = ReleaseAnswer(
+            device, kept=tuple(remaining[:LISTED_OBJECTS_MAX]), kept_count=len(remaining)
+        )
         if remaining:
             logger.info("%s", answer.kept_text)
         return answer
