@@ -10,6 +10,8 @@ import asyncio
 import itertools
 import random
 import time
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -39,7 +41,6 @@ from flockmq_agent.contract.payloads.floor import (
 )
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
-from flockmq_agent.fleet.interest.news import SAMPLE_MS, ReportNews, sample_interval_ms
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.report_pacer import ReportPacer
@@ -51,6 +52,18 @@ from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.api.node import DatagramClient, DatagramServer, Store
 from flockmq_broker.services.rpc.calls import Calls
+
+if TYPE_CHECKING or find_spec("flockmq_agent.fleet.interest.urgent_reports"):
+    from flockmq_agent.fleet.interest.urgent_reports import (
+        SAMPLE_MS,
+        UrgencyCheck,
+        sample_interval_ms,
+    )
+else:  # releases up to 0.11.0 have other names
+    _news = import_module("flockmq_agent.fleet.interest.news")
+    SAMPLE_MS, sample_interval_ms = _news.SAMPLE_MS, _news.sample_interval_ms
+    UrgencyCheck = _news.ReportNews
+    UrgencyCheck.is_urgent = UrgencyCheck.is_news
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -120,7 +133,7 @@ class StandIn:
         self._objects: dict[str, _Followed] = {}
         self._pacer, self._poses = ReportPacer(SENSOR_TTL_MS), PoseReporter(name, None)
         self._events = ObstacleTracker(SENSOR_TTL_MS, lambda: 1, time.monotonic_ns)
-        self._news = ReportNews(slack_m(is_robot=is_robot(name)))
+        self._urgency_check = UrgencyCheck(slack_m(is_robot=is_robot(name)))
         self._zones = [
             (Box.around(each), each)
             for of, each in hall.zones.items()
@@ -260,10 +273,10 @@ class StandIn:
         placed = PlacedScan(FRAME, now_ns, scan.pose, covers, (), [], is_camera, is_partial=False)
         if report := self._pacer.report(placed, tracks, now_ns):
             self._publish(self._topics.report, report)
-            is_news = self._news.is_news(
+            is_urgent = self._urgency_check.is_urgent(
                 Observing(self._name, "sensor", report, now_ns), self._zones
             )
-            self.node.sample(self._topics.report, sample_interval_ms(report), is_news=is_news)
+            self.node.sample(self._topics.report, sample_interval_ms(report), is_news=is_urgent)
 
     def _decide(self, at_s: float) -> None:
         speed = round(self._random.random(), 7)

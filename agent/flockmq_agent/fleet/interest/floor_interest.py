@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.core.parts.protocols import AnswersFloorQueries
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
-from flockmq_agent.fleet.interest.news import SAMPLE_MS, ReportNews, sample_interval_ms
+from flockmq_agent.fleet.interest.urgent_reports import SAMPLE_MS, UrgencyCheck, sample_interval_ms
 from flockmq_agent.fleet.interest.wanted import Surroundings, Wanted
 from flockmq_broker.api.topics import topic_names
 
@@ -50,7 +50,7 @@ class FloorInterest:
         if pose := config.floor.pose_topic(site, device) if config.floor else "":
             self._sampled.append(pose)
         self._slack_m = slack_m(is_robot=bool(pose))
-        self._news: dict[str, ReportNews] = {}
+        self._urgency_checks: dict[str, UrgencyCheck] = {}
         self._zones: dict[str, list[tuple[Box, Polygon]]] = {}
         self._is_sampling = False
         self._alone_ns = 0
@@ -86,7 +86,7 @@ class FloorInterest:
         self._is_sampling = self._surroundings.has_observers
         for topic in self._sampled:
             node.sample(topic, SAMPLE_MS if self._is_sampling else 0)
-        if self._news:
+        if self._urgency_checks:
             self._zones = {
                 frame: [(Box.around(outline), outline) for outline in floor.outlines.values()]
                 for frame, floor in world.floors().items()
@@ -116,14 +116,16 @@ class FloorInterest:
             return
         is_own = device == origin == self._node.device
         if is_own and (
-            topic in self._news or (self._is_sampling and len(self._news) <= SENSORS_MAX)
+            topic in self._urgency_checks
+            or (self._is_sampling and len(self._urgency_checks) <= SENSORS_MAX)
         ):
-            news = self._news[topic] = self._news.get(topic) or ReportNews(self._slack_m)
-            is_news = news.is_news(observer, self._zones.get(observer.report.frame, ()))
+            check = self._urgency_checks.get(topic) or UrgencyCheck(self._slack_m)
+            self._urgency_checks[topic] = check
+            is_urgent = check.is_urgent(observer, self._zones.get(observer.report.frame, ()))
             self._node.sample(
                 topic,
                 sample_interval_ms(observer.report) if self._is_sampling else 0,
-                is_news=is_news,
+                is_news=is_urgent,
             )
         if (
             self._is_sampling

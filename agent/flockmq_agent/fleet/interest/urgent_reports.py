@@ -31,8 +31,8 @@ def sample_interval_ms(report: TrackReport) -> int:
     return max(min(SAMPLE_MS, report.ttl_ms - TRANSIT_MS), 0)
 
 
-class ReportNews:
-    """The recent reports of one observer, of which one was the last sample.
+class UrgencyCheck:
+    """Compares each report of one observer with its recent ones, one of which distant devices have as their sample.
 
     Args:
         slack_m: The margin that other devices add to the observer's footprint.
@@ -44,7 +44,7 @@ class ReportNews:
         self._reaches: deque[tuple[int, Box, frozenset[str]]] = deque()
         """Time, widened footprint and kinds of the reports of the last `SAMPLE_MS`."""
 
-    def is_news(self, observer: Observing, zones: Iterable[tuple[Box, Polygon]]) -> bool:
+    def is_urgent(self, observer: Observing, zones: Iterable[tuple[Box, Polygon]]) -> bool:
         """Note a report, and return whether it must be a sample. `zones` has bounds and outline of each zone."""
         report, box, reaches = observer.report, footprint_of(observer), self._reaches
         inside = sorted(
@@ -62,11 +62,11 @@ class ReportNews:
         while reaches and observer.published_ns - reaches[0][0] > SAMPLE_MS * 1_000_000:
             reaches.popleft()
         kinds = kinds_of(observer)
-        is_news = before != self._essence or not all(
+        is_urgent = before != self._essence or not all(
             box and reach.holds(box) and kinds <= had for _, reach, had in reaches
         )
-        if is_news:
+        if is_urgent:
             reaches.clear()
         if box is not None:
             reaches.append((observer.published_ns, box.widened(self._slack_m), kinds))
-        return is_news
+        return is_urgent
