@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.core.parts.protocols import AnswersFloorQueries
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
+from flockmq_agent.fleet.interest.surroundings import Surroundings, TopicNeeds
 from flockmq_agent.fleet.interest.urgent_reports import SAMPLE_MS, UrgencyCheck, sample_interval_ms
-from flockmq_agent.fleet.interest.wanted import Surroundings, Wanted
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class FloorInterest:
         )
         commands = [command.for_device(device) for command in config.command]
         self._surroundings = Surroundings(context.world, commands)
-        self._wanted = Wanted({}, set(), {})
+        self._topic_needs = TopicNeeds({}, set(), {})
         self._wants_twice = any(command.age_max_ms < ONCE_AGE_MS_MIN for command in commands)
         self._reports_prefix = f"flock/v1/{site}/tracks/"
         self._sampled = [command.topic for command in commands]
@@ -61,8 +61,8 @@ class FloorInterest:
     def reads(self, topic: str) -> bool:
         """Return whether the device needs every message of a topic. It does until it knows where an observer is."""
         if topic.startswith(self._reports_prefix):
-            return topic not in self._wanted.distant
-        return topic in self._wanted.needed
+            return topic not in self._topic_needs.distant
+        return topic in self._topic_needs.needed
 
     def renew(self) -> None:
         """Derive what the device wants now, and whether it samples."""
@@ -73,15 +73,15 @@ class FloorInterest:
         elif now_ns - self._alone_ns > INTEREST_NS:
             self._surroundings.forget_silent(now_ns)
         knows_hall = now_ns - self._alone_ns > SAMPLE_MS * 1_000_000
-        before, self._wanted = (
-            self._wanted,
-            Wanted({}, set(), {}),
+        before, self._topic_needs = (
+            self._topic_needs,
+            TopicNeeds({}, set(), {}),
         )  # a defect must leave nothing muted
-        self._wanted = self._surroundings.wanted(
+        self._topic_needs = self._surroundings.topic_needs(
             now_ns, self._parts.require(AnswersFloorQueries).queries(), knows_hall=knows_hall
         )
         self._renew_interests(now_ns + INTEREST_NS)
-        if before.distant - self._wanted.distant:
+        if before.distant - self._topic_needs.distant:
             node.review_interest()
         self._is_sampling = self._surroundings.has_observers
         for topic in self._sampled:
@@ -94,7 +94,7 @@ class FloorInterest:
 
     def _renew_interests(self, until_ns: int) -> None:
         """Renew the interests. Commands take both ways, since one that is lost may end a lease."""
-        node, interest = self._node, self._wanted
+        node, interest = self._node, self._topic_needs
         needed = [(origin, topic, self._wants_twice) for topic, origin in interest.needed.items()]
         needed += [(origin, topic, True) for origin, topic in node.leased_topics.subscribed()]
         self.without_room = {
@@ -129,7 +129,7 @@ class FloorInterest:
             )
         if (
             self._is_sampling
-            and (is_own or topic in self._wanted.distant)
+            and (is_own or topic in self._topic_needs.distant)
             and self._surroundings.is_outdated(observer, sensor)
         ):
             self.renew()

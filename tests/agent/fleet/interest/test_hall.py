@@ -337,5 +337,5 @@ def test_interests_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_
         await asyncio.sleep(15)
         assert not hall.robot.node.interests.origins()
 
-    monkeypatch.setattr("flockmq_agent.fleet.interest.wanted.SILENT_NS", 3 * 10**9)
+    monkeypatch.setattr("flockmq_agent.fleet.interest.surroundings.SILENT_NS", 3 * 10**9)
     in_hall(script)

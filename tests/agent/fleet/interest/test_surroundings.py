@@ -8,7 +8,7 @@ import pytest
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.optional_names.commands import ModelCommandConfig
-from flockmq_agent.fleet.interest.wanted import Surroundings
+from flockmq_agent.fleet.interest.surroundings import Surroundings
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.ground import Need, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
@@ -32,7 +32,9 @@ def hall():
 
 def wanted(world, **keys):
     command = msgspec.convert({"topic": "speed", "fallback": 0} | keys, ModelCommandConfig)
-    return {each.split("/", 3)[3] for each in Surroundings(world, [command]).wanted(NOW_NS).needed}
+    return {
+        each.split("/", 3)[3] for each in Surroundings(world, [command]).topic_needs(NOW_NS).needed
+    }
 
 
 def test_sectors_want_the_observers_around_them_with_a_margin():
@@ -60,7 +62,7 @@ def test_nearest_reads_each_observer_of_its_kind_that_may_see_a_nearer_object(ro
         covers = Coverage(outline=((x - 9, -1), (x + 9, -1), (x + 9, 1), (x - 9, 1)))
         world.apply(scan(seen, device=name, covers=covers), NOW_NS)
     world.floor_state.needs.add(Need("", Sector(math.inf, view_deg), frozenset(["person"]), rows))
-    distant = Surroundings(world, []).wanted(NOW_NS).distant
+    distant = Surroundings(world, []).topic_needs(NOW_NS).distant
     assert places.keys() - {each.split("/")[4] for each in distant} == read
 
 
@@ -95,11 +97,11 @@ def test_samples_suffice_of_a_near_robot_without_a_body(has_body):
     world.floor_state.needs.add(Need("", Sector(4, 360), frozenset()))
     surroundings = Surroundings(world, [])
     world.apply(pose(1, 0, device="other"), NOW_NS)
-    assert any("other" in each for each in surroundings.wanted(NOW_NS).distant)
+    assert any("other" in each for each in surroundings.topic_needs(NOW_NS).distant)
     body = [thing(1, 1, 0, kind="robot")] * has_body
     world.apply(
         scan(*body, device="other", sensor=POSE_REPORT, covers=None, pose=(1, 0, 0)), NOW_NS + 1
     )
     report = world.floor_state.reports["other", POSE_REPORT]
     assert surroundings.is_outdated(report, POSE_REPORT) is has_body
-    assert any("other" in each for each in surroundings.wanted(NOW_NS).distant) is not has_body
+    assert any("other" in each for each in surroundings.topic_needs(NOW_NS).distant) is not has_body

@@ -31,7 +31,7 @@ SILENT_NS: Final = 60_000_000_000
 """How long a silent observer keeps its footprint, so that it is wanted from its first report after an outage on."""
 
 
-class Wanted(NamedTuple):
+class TopicNeeds(NamedTuple):
     """What a device needs at one moment."""
 
     needed: dict[str, str]
@@ -103,7 +103,7 @@ class Surroundings:
         return bool(self._places)
 
     def is_outdated(self, observer: Observing, sensor: str) -> bool:
-        """Return whether an own report has left its footprint since `wanted`, or a distant one has come near."""
+        """Return whether an own report has left its footprint since `topic_needs`, or a distant one has come near."""
         box, frame, slack = (
             footprint_of(observer),
             observer.report.frame,
@@ -129,9 +129,9 @@ class Surroundings:
             if now_ns - place.published_ns < SILENT_NS
         }
 
-    def wanted(
+    def topic_needs(
         self, now_ns: int, queries: Iterable[Need] = (), *, knows_hall: bool = True
-    ) -> Wanted:
+    ) -> TopicNeeds:
         """Return what decisions, trackers and the `queries` of clients need now.
 
         Until a device `knows_hall` after a dead spot, any object would seem to be the nearest, so it searches for none.
@@ -148,7 +148,7 @@ class Surroundings:
             if device == world.device and sensor != POSE_REPORT and place.box
         }
         self._searches = list(self._searches_of(read, now_ns)) if knows_hall else []
-        interest = Wanted(dict(self._required_topics()), set(), {})
+        interest = TopicNeeds(dict(self._required_topics()), set(), {})
         for (device, sensor), place in places.items():
             if device == world.device or place.topic in interest.needed:
                 continue
