@@ -332,11 +332,9 @@ class ReportedObstacles(StateWriter):
     ) -> None:
         """Publish a report with the next version, and with at least the rest of its lifetime."""
         event = replace(report, ttl_ms=report.ttl_ms - waited_ms) if waited_ms else report
-        local_device, topic, now_ns = (
-            self._local_device,
-            self._prefix + obstacle,
-            time.monotonic_ns(),
-        )
+        local_device = self._local_device
+        topic = self._prefix + obstacle
+        now_ns = time.monotonic_ns()
         version = max(local_device.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
         ends_ns = stored_until_ns = now_ns + event.ttl_ms * _MS
         renewal_ns = now_ns + _deferral_ms(event.ttl_ms) * _MS

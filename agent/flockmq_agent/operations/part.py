@@ -85,7 +85,7 @@ class OperationsPart(Part):
         """The writers by the name of their kind, such as `obstacle`. Each adds itself when it is created."""
         self._refusals = RecentRefusals(self._node.device)
         self._last_completion: Completion = None
-        """That of the last operation that took further turns. They complete in order, so it stands for all."""
+        """The future of the last operation that took further turns. Once it is done, so are all earlier ones."""
         self._warnings = context.parts.require(InputWarnings)
         self._catch_up = context.parts.require(CatchesUp)
         self._waiting = WaitingOperations(context, self._apply, self._catch_up.is_worth_waiting)
@@ -116,9 +116,8 @@ class OperationsPart(Part):
         if operation.warning is not None:
             self._warnings.warn(operation.topic, operation.warning)
         if self._waiting.must_enqueue(operation):
-            self._waiting.enqueue(
-                operation, payload, self.writers[operation.kind].seen_by(operation)
-            )
+            seen_writes = self.writers[operation.kind].seen_by(operation)
+            self._waiting.enqueue(operation, payload, seen_writes)
             return None
         return self._apply(operation)
 

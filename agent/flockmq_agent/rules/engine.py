@@ -52,7 +52,7 @@ WAIT_NS: Final = 10 * _S
 """Wait before acting after a start or stall. Resources messages arrive every 5 s, and one may be lost."""
 TAKEOVER_NS: Final = 1 * _S
 """Delay before taking over from a lost device, whose last messages may be in flight. An estimate, not measured."""
-NEVER_SEEN_NS: Final = 60 * _S
+FIRST_READINGS_NS: Final = 60 * _S
 """Time after a start by which most sensors have reported. An estimate, not measured."""
 
 
@@ -290,7 +290,7 @@ class RuleEngine:
         for key, text in self._values.type_errors.items():
             if key[0] == rule:
                 return text
-        if self._time.now_ns - self._time.listening_ns < NEVER_SEEN_NS:
+        if self._time.now_ns - self._time.listening_ns < FIRST_READINGS_NS:
             return ""
         for key, alert in self._alerts.newest.items():
             has_value = key in self._values.watched and key not in self._values.restored

@@ -239,11 +239,9 @@ class RulesPart(Part):
     def _floor_matters(self) -> bool:
         if self._floor_changes is None or not self._floor_changes.take():
             return False
-        floors, now_ns, device = (
-            self._world.floors(),
-            time.monotonic_ns(),
-            self._local_device.device,
-        )
+        floors = self._world.floors()
+        now_ns = time.monotonic_ns()
+        device = self._local_device.device
         needs = [rule.need for rule in self._rules.values() if rule.floor_field]
         if all(needs):  # a rule about `watched` has none, so every change is relevant for it
             self._floor_changes.decided(

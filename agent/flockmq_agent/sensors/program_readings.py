@@ -47,10 +47,8 @@ class ProgramReadings:
         self._is_withheld = is_withheld
         self._withheld = ""
         """The name of the last reading that was withheld."""
-        self._prefix, self._emit = (
-            f"flock/v1/{local_device.site}/sensor/{local_device.device}/",
-            emit,
-        )
+        self._prefix = f"flock/v1/{local_device.site}/sensor/{local_device.device}/"
+        self._emit = emit
         self.sensor_clocks: deque[int] = deque(maxlen=UNDELIVERED_MAX)
         """The clocks of the sensors' readings that have not been delivered yet."""
 

@@ -51,11 +51,9 @@ class CatchUpPart(Part, CatchesUp):
     """Keeps `World.catch_up` current, and publishes it."""
 
     def __init__(self, context: PartContext) -> None:
-        self._node, self._world, self._local_device = (
-            context.node,
-            context.world,
-            context.local_device,
-        )
+        self._node = context.node
+        self._world = context.world
+        self._local_device = context.local_device
         self._emit = context.parts.emit
         self._neighbourhood = context.parts.require(NetworkPart).neighbourhood
         config = context.config

@@ -31,11 +31,9 @@ class FloorInterest:
 
     def __init__(self, context: PartContext) -> None:
         self._node, self._world, self._parts = context.node, context.world, context.parts
-        config, site, device = (
-            context.config,
-            context.local_device.site,
-            context.local_device.device,
-        )
+        config = context.config
+        site = context.local_device.site
+        device = context.local_device.device
         commands = [command.for_device(device) for command in config.command]
         self._surroundings = Surroundings(context.world, commands)
         self._topic_needs = TopicNeeds({}, set(), {})

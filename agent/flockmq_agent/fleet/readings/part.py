@@ -80,11 +80,9 @@ class ReadingsPart(Part):
     """Announces, stores and repairs quiet readings, and names the sensors that fail."""
 
     def __init__(self, context: PartContext) -> None:
-        self._local_device, self._world, config = (
-            context.local_device,
-            context.world,
-            context.config,
-        )
+        self._local_device = context.local_device
+        self._world = context.world
+        config = context.config
         self._emit = context.parts.emit
         self._replica = ReadingsReplica(context.world, time.monotonic_ns())
         self._typed = TypedReadings(
