@@ -24,7 +24,11 @@ class Timeline:
         self.listening_ns = now_ns
         """Since when this device has been receiving without a stall."""
         self.next_deadline_ns: int | None = None
-        """When, as of the last evaluation, the passing of time alone can next change what this device does."""
+        """When the rules must be evaluated again even if no message arrives; None if nothing waits for a time.
+
+        For example, a rule that needs a door to be open for 30 s sets a deadline 30 s after the door has opened. Each
+        evaluation collects the deadlines anew, and keeps the earliest.
+        """
 
     def note_stall(self, now_ns: int) -> int:
         """Return for how long the device has stalled since the last evaluation, or 0. After a stall it listens anew."""

@@ -37,9 +37,14 @@ class HeartbeatPublisher:
         )
         self._sequence = 0
         self._silent_s = 0
+        """The seconds since the last heartbeat."""
 
     def on_second(self, *, uptime_s: float, links: int) -> None:
-        """Count one second, and publish a heartbeat if one is due."""
+        """Count one second, and publish a heartbeat if one is due.
+
+        `links` is the number of neighbours that the device is linked to. The heartbeat also has the device's
+        *incarnation*, a number that rises with each start, so that others can tell a restart from a pause.
+        """
         self._silent_s += 1
         if self._silent_s < self._interval_s():
             return
