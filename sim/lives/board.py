@@ -34,7 +34,8 @@ __all__ = ["CLOCK_UNSTORED_S", "OLD_RELEASES", "UNSTORED_S", "Board", "Image"]
 T = TypeVar("T")
 
 OLD_RELEASES: Final = "0.6.0", "0.7.0"
-"""The releases that forget deletions, join no shares of a count, repair no readings, and report no differences."""
+"""The releases that forget deletions, join no contributions to a count, repair no readings, and report no
+differences."""
 UNSTORED_S: Final = {"stop": 0.0, "kill": 1.5, "power": 6.0}
 """By the way in which a process ends: for how long a device may have shown a value without having stored it."""
 BOOT_S: Final = 0.3

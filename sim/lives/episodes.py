@@ -90,7 +90,7 @@ class Episode(Step):
         await self._start(board)
 
     async def _detour(self) -> None:
-        """A board counts on a new disk, and the board that has its old share hears of that through a third one."""
+        """A board counts on a new disk, and the board with its old contribution hears of that through a third one."""
         fleet, (counter, messenger, *others) = self._fleet, self._cast()
         await self._end(messenger)
         await self._contribute_and_lose_disk(counter)
@@ -104,7 +104,7 @@ class Episode(Step):
         fleet.heal(counter, messenger)
         await fleet.wait(SYNC_S)
         if all(each.release.name == PRESENT for each in fleet.running):
-            # Only earlier releases need their logs for the old share, which a restart empties.
+            # Only earlier releases need their logs for the old contribution, which a restart empties.
             await self._restart_together(fleet.running)
         await self._start(counter)
         await fleet.wait(SYNC_S)
@@ -123,7 +123,7 @@ class Episode(Step):
         await self._fleet.wait(SYNC_S)
 
     async def _pioneer(self) -> None:
-        """The only upgraded board counts on a new disk, before it links to the boards that have its old share."""
+        """The only upgraded board counts on a new disk, before it links to the boards with its old contribution."""
         counter, *others = await self._cast_with_one_upgraded()
         await self._contribute_and_lose_disk(counter)
         await self._restart_together(others)
@@ -185,7 +185,7 @@ class Episode(Step):
         return deletion
 
     async def _contribute(self, board: Board) -> None:
-        """Change the board's share of a count, and its replica of a set."""
+        """Change the board's contribution to a count, and its replica of a set."""
         await self._count(board)
         if board.release.name == PRESENT:
             await self._change_set(board, "add", f"jobs/{self._fleet.next_number()}")

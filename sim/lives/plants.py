@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.fleet.readings.replica import Reading
-    from flockmq_agent.world.crdt.shares import Share
+    from flockmq_agent.world.crdt.contributions import Contribution
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 
 __all__ = ["PLANTS"]
@@ -106,8 +106,8 @@ def _removes_if_present(original: Any) -> Any:
 
 
 def _ignores_resets(_: Any) -> Any:
-    def bug(shares: Mapping[str, Share]) -> int:
-        return sum(ups - downs for ups, downs in (each.sums for each in shares.values()))
+    def bug(contributions: Mapping[str, Contribution]) -> int:
+        return sum(ups - downs for ups, downs in (each.sums for each in contributions.values()))
 
     return bug
 
@@ -154,7 +154,7 @@ PLANTS: Final = {
         "pioneer", ReadBack, "topics", returns(()),
     ),
     "no-superseded-counts": PlantedBug(
-        "a share of a count that a newer message lacks is not retained by the others",
+        "a contribution to a count that a newer message lacks is not retained by the others",
         "detour", FleetCounters, "_retain_if_superseded", returns(None),
     ),
     "no-document-repair": PlantedBug(

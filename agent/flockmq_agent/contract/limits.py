@@ -64,9 +64,10 @@ AMOUNT_MAX: Final = 1_000_000_000
 """Maximum amount of one addition to a counter, so that a timestamp sent by mistake is refused."""
 COUNTERS_WRITTEN_MAX: Final = 200
 """Maximum counters to which the agents of one device add, without those at 0. Every world has room for their largest
-shares."""
-COUNTER_SHARES_MAX: Final = 1_000
-"""Maximum shares of one device, with those of counters at 0 that it cannot delete. They take half of its quota."""
+contributions."""
+CONTRIBUTIONS_MAX: Final = 1_000
+"""Maximum contributions of one device, with those of counters at 0 that it cannot delete. They take half of its
+quota."""
 OPERATION_IDS_MAX: Final = 1_024
 """Ids of additions that a device remembers. A client repeats at most its window, which is 20 messages in paho."""
 OBSTACLE_TTL_S: Final = 60.0

@@ -1,9 +1,9 @@
 """Tracks the counters at 0 that a device cannot give up, and names the devices that prevent it.
 
 A device that is out of reach stops the cleanup even if it has never written a counter, since it may be doing so now.
-The operator must start or remove it. A removed device leaves its shares behind, and with identities no other device may
-delete them. The shares that cancel them out must then stay, too. These *stranded* shares have an allowance of their
-own, so that they take no slot from new counters. This module does no I/O.
+The operator must start or remove it. A removed device leaves its contributions behind, and with identities no other
+device may delete them. The contributions that cancel them out must then stay, too. These *stranded* contributions have
+an allowance of their own, so that they take no slot from new counters. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,20 +21,23 @@ NAMED_MAX: Final = 5
 
 
 class CounterBacklog:
-    """What holds up the cleanup of one device's counters. `shares_max` limits its shares, and its stranded ones."""
+    """What holds up the cleanup of one device's counters.
 
-    def __init__(self, shares_max: int) -> None:
-        self._shares_max = shares_max
+    `contributions_max` limits the device's contributions, and separately its stranded ones.
+    """
+
+    def __init__(self, contributions_max: int) -> None:
+        self._contributions_max = contributions_max
         self.stranded: dict[str, str] = {}
-        """By the id of a counter at 0: a removed device that has a share of it."""
+        """By the id of a counter at 0: a removed device that has a contribution to it."""
 
-    def slots_taken(self, shares: int) -> int:
-        """Return how many of the device's shares count towards its limit."""
-        return shares - min(len(self.stranded), self._shares_max)
+    def slots_taken(self, contributions: int) -> int:
+        """Return how many of the device's contributions count towards its limit."""
+        return contributions - min(len(self.stranded), self._contributions_max)
 
-    def is_long(self, shares: int) -> bool:
-        """Return whether the shares take half of the limit, which leaves the operator time to act."""
-        return self.slots_taken(shares) >= self._shares_max // 2
+    def is_long(self, contributions: int) -> bool:
+        """Return whether the contributions take half of the limit, which leaves the operator time to act."""
+        return self.slots_taken(contributions) >= self._contributions_max // 2
 
     def problem(self, absent: Collection[str], outdated: Collection[str]) -> ProblemFinding | None:
         """Name the devices that stop the cleanup: those out of reach, on an earlier release, or removed."""
@@ -50,7 +53,7 @@ class CounterBacklog:
         elif outdated:
             devices, why = outdated, "releases up to 0.9.0 cannot take part in the cleanup"
             remedy = "upgrade that device"
-        elif len(self.stranded) > self._shares_max:
+        elif len(self.stranded) > self._contributions_max:
             devices, why = (
                 set(self.stranded.values()),
                 "only a device itself can delete its contributions",
@@ -61,5 +64,5 @@ class CounterBacklog:
         names = ", ".join(sorted(devices)[:NAMED_MAX]) + " and others" * (len(devices) > NAMED_MAX)
         return ProblemFinding(
             "counters", f"the cleanup of counters at 0 is waiting for {names}",
-            f"{why}, and new counters are refused once {self._shares_max:,} have piled up", remedy, NOTE,
+            f"{why}, and new counters are refused once {self._contributions_max:,} have piled up", remedy, NOTE,
         )  # fmt: skip

@@ -1,23 +1,24 @@
-"""Publishes this device's share of the fleet-wide counters: those of its agents, of obstacles, and of line crossings.
+"""Publishes this device's contribution to the fleet's counters: those of its agents, obstacles and line crossings.
 
-`count/{device}/{name}` holds this device's share, and the total is the sum over all devices. What sensors count is
-published once a second. An agent's addition is published at once, since the agent waits for it to be stored.
+`count/{device}/{name}` holds this device's contribution, and the total is the sum over all devices. What sensors count
+is published once a second. An agent's addition is published at once, since the agent waits for it to be stored.
 
-An agent may also set a total. The share then carries a reset (`world/crdt/resets.py`). Releases up to 0.9.0 ignore that
-and only add shares, so this device also adds the difference, which the reset replaces like everything else that it has
-seen. Concurrent resets overshoot at those releases, and the device with the newest one adds a *correction*. That
-counts as a start of its own, so that the reset can replace it without replacing the device's later additions.
+An agent may also set a total. The contribution then carries a reset (`world/crdt/resets.py`). Releases up to 0.9.0
+ignore that and only add contributions, so this device also adds the difference, which the reset replaces like
+everything else that it has seen. Concurrent resets overshoot at those releases, and the device with the newest one adds
+a *correction*. That counts as a start of its own, so that the reset can replace it without replacing the device's later
+additions.
 
-A device publishes its share at once, also without a link and from an empty or restored disk. Its message may then
-supersede a share that it has never seen. Each world joins the two (`world/kinds/counters.py`). The device publishes the
-joined share as soon as it knows it. Until then, the other devices retain the superseded share on `outdone-count/`.
-Plain brokers and earlier releases do not do that, so the device also reads its shares back from each new neighbour
-(`BrokerNode.read_back`).
+A device publishes its contribution at once, also without a link and from an empty or restored disk. Its message may
+then supersede a contribution that it has never seen. Each world joins the two (`world/kinds/counters.py`). The device
+publishes the joined contribution as soon as it knows it. Until then, the other devices retain the superseded
+contribution on `outdone-count/`. Plain brokers and earlier releases do not do that, so the device also reads its
+contributions back from each new neighbour (`BrokerNode.read_back`).
 
-A device at its limit deletes its shares of the oldest counters at 0. If shares only cancel each other out, as when one
-device adds and another subtracts, no single one may go. The device then waits until the fleet agrees on the counter
-(`settled_counters.py`), and sets it to 0. The others delete the shares that this reset replaces, and the share with the
-reset goes last. `counter_backlog.py` deals with the devices that hold this up.
+A device at its limit deletes its contributions to the oldest counters at 0. If contributions only cancel each other
+out, as when one device adds and another subtracts, no single one may go. The device then waits until the fleet agrees
+on the counter (`settled_counters.py`), and sets it to 0. The others delete the contributions that this reset replaces,
+and the contribution with the reset goes last. `counter_backlog.py` deals with the devices that hold this up.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -34,7 +35,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import OperationRefused
-from flockmq_agent.contract.limits import COUNT_MAX, COUNTER_SHARES_MAX, COUNTERS_WRITTEN_MAX
+from flockmq_agent.contract.limits import CONTRIBUTIONS_MAX, COUNT_MAX, COUNTERS_WRITTEN_MAX
 from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encode
 from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for
@@ -46,13 +47,13 @@ from flockmq_agent.operations.earlier_devices import misreading_negative_resets
 from flockmq_agent.operations.replaced_counts import all_writes, earlier_writes
 from flockmq_agent.operations.settled_counters import SettledCounters
 from flockmq_agent.operations.writer import StateWriter
+from flockmq_agent.world.crdt.contributions import Contribution, Sums, add_up
 from flockmq_agent.world.crdt.resets import Mark, Reset
-from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.kinds.counters import (
     KIND,
     OBSTACLES_COUNT,
+    contribution_of,
     newest_setter,
-    share_of,
     to_count,
     to_superseded_count,
     total_of,
@@ -73,9 +74,10 @@ if TYPE_CHECKING:
 COUNTERS_MAX: Final = 512
 """Maximum number of counters with unpublished changes: 32 lines for each of 16 cameras."""
 STARTS_LISTED: Final = 8
-"""Starts that a share lists, at 30 bytes each in every message. A lost share must turn up within that many."""
+"""Starts that a contribution lists, at 30 bytes each in every message. A lost contribution must turn up within that
+many."""
 STARTS_LISTED_ALONE: Final = 64
-"""Starts that a share lists without a link. Folding them sooner would cover the starts of a replaced disk."""
+"""Starts that a contribution lists without a link. Folding them sooner would cover the starts of a replaced disk."""
 START_RANDOM_BITS: Final = 15
 """Random bits in a start's id, below the clock's millisecond: a restored board may also repeat its time."""
 RETIRED_AT_ONCE: Final = 4
@@ -95,20 +97,20 @@ class _Written(NamedTuple):
     corrections: Sums = (0, 0)
 
     @property
-    def share(self) -> Share:
-        """This as a part of the device's share. The corrections have the id after that of the start."""
+    def contribution(self) -> Contribution:
+        """This as a part of the device's contribution. The corrections have the id after that of the start."""
         starts = {self.start: self.sums}
         if not any(self.corrections):
-            return Share(starts=starts, reset=self.reset)
-        return Share(starts=starts | {self.start + 1: self.corrections}, reset=self.reset)
+            return Contribution(starts=starts, reset=self.reset)
+        return Contribution(starts=starts | {self.start + 1: self.corrections}, reset=self.reset)
 
 
 class _Change(NamedTuple):
-    """What a message adds to this device's share."""
+    """What a message adds to this device's contribution."""
 
     added: Sums = (0, 0)
     reset: Reset | None = None
-    """A new reset, with the marks of the other devices. It replaces the whole share, including `added`."""
+    """A new reset, with the marks of the other devices. It replaces the whole contribution, including `added`."""
     correction: Sums = (0, 0)
 
 
@@ -128,17 +130,17 @@ class FleetCounters(StateWriter):
         self._own: dict[str, _Written] = {}
         """By the id of a counter."""
         self._deleted: set[str] = set()
-        """The counters whose shares this device has deleted in this turn."""
+        """The counters whose contributions this device has deleted in this turn."""
         self._settled = SettledCounters(time.monotonic())
-        self._backlog = CounterBacklog(COUNTER_SHARES_MAX)
+        self._backlog = CounterBacklog(CONTRIBUTIONS_MAX)
 
     def listens(self) -> Listeners:
-        return {"count": self._on_share, CountEvent: self._on_count}
+        return {"count": self._on_contribution, CountEvent: self._on_count}
 
     def others_have_written(self, name: str) -> bool:
         return any(
             device != self._local_device.device
-            for device in self._world.counts.shares(id_for(name))
+            for device in self._world.counts.contributions(id_for(name))
         )
 
     def _on_count(self, counted: CountEvent) -> None:
@@ -148,7 +150,9 @@ class FleetCounters(StateWriter):
     def seen_by(self, operation: Operation) -> SeenWrites:
         if not operation.undoes:
             return SeenWrites()
-        return all_writes(self._shares(id_for(operation.arguments[0])), self._local_device.device)
+        return all_writes(
+            self._contributions(id_for(operation.arguments[0])), self._local_device.device
+        )
 
     def add(self, name: str, addition: tuple[int, str], _: Acceptance | None = None) -> None:
         """Add an agent's amount to a counter, unless its idempotency key has been applied."""
@@ -167,17 +171,18 @@ class FleetCounters(StateWriter):
     def set(self, name: str, total: int, accepted: Acceptance | None = None) -> None:
         """Give a counter this total in place of all that this device knows to be earlier."""
         counter, node = id_for(name), self._local_device.node
-        shares = self._shares(counter)
+        contributions = self._contributions(counter)
         if accepted is None:
-            clock, replaced = node.clock(), all_writes(shares, node.device)
+            clock, replaced = node.clock(), all_writes(contributions, node.device)
         else:
             topics = f"flock/v1/{self._local_device.site}/count/"
             stamps = {
-                device: node.retained_clock(f"{topics}{device}/{counter}") for device in shares
+                device: node.retained_clock(f"{topics}{device}/{counter}")
+                for device in contributions
             }
-            replaced = earlier_writes(shares, stamps, node.device, accepted)
+            replaced = earlier_writes(contributions, stamps, node.device, accepted)
             # This reset must lose against a later one, even if a lagging clock has given that an earlier date.
-            has_lost = replaced.versions != all_writes(shares, node.device).versions
+            has_lost = replaced.versions != all_writes(contributions, node.device).versions
             clock = 0 if has_lost else accepted.at_ms << LOGICAL_BITS
         self._reset(name, total, clock, replaced)
         self._pending.pop(name, None)  # the new total includes it
@@ -192,7 +197,7 @@ class FleetCounters(StateWriter):
         clock = max(clock, max(replaced.versions.values(), default=-1) + 1)
         reset = Reset(clock, total, replaced.additions)
         # Sums that differ are how a world notices that a lost disk had more. So even a reset to the same total adds.
-        difference = total - _net_of(self._shares(id_for(name)).values())
+        difference = total - _net_of(self._contributions(id_for(name)).values())
         self._add_now(name, _Change(_as_sums(difference) if difference else (1, 1), reset=reset))
 
     def problems(self) -> Iterator[ProblemFinding]:
@@ -202,7 +207,7 @@ class FleetCounters(StateWriter):
     def check(self) -> None:
         world = self._world.snapshot()
         self._settled.review(world, time.monotonic())
-        self._delete_replaced_shares()
+        self._delete_replaced_contributions()
         stranded = self._backlog.stranded.items()
         self._backlog.stranded = {counter: by for counter, by in stranded if by not in world.status}
         if self._backlog.is_long(len(written := self._written())):
@@ -217,24 +222,27 @@ class FleetCounters(StateWriter):
         )
 
     def _note_stranded(self, counters: list[str]) -> None:
-        """Find the counters at 0 whose shares must stay, because they cancel out those of a removed device."""
+        """Find the counters at 0 whose contributions must stay, because they cancel out those of a removed device."""
         device, stranded = self._local_device.device, self._backlog.stranded
         members = {device, *self._world.snapshot().status}
         for counter in counters:
             if counter not in stranded and (
-                removed := self._world.counts.shares(counter).keys() - members
+                removed := self._world.counts.contributions(counter).keys() - members
             ):
-                shares = self._shares(counter)
-                if not total_of(shares) and not _is_void(device, shares):
+                contributions = self._contributions(counter)
+                if not total_of(contributions) and not _is_void(device, contributions):
                     stranded[counter] = min(removed)
 
-    def _delete_replaced_shares(self) -> None:
-        """Delete this device's shares of the counters at 0 that a full device is waiting to give up."""
+    def _delete_replaced_contributions(self) -> None:
+        """Delete this device's contributions to the counters at 0 that a full device is waiting to give up."""
         counts, device = self._world.counts, self._local_device.device
         by_setter: dict[str, list[str]] = {}
         for counter in sorted(counts.with_resets - self._deleted):
-            if device in (shares := counts.shares(counter)) and len(shares) > 1:
-                by_setter.setdefault(newest_setter(shares), []).append(counter)
+            if (
+                device in (contributions := counts.contributions(counter))
+                and len(contributions) > 1
+            ):
+                by_setter.setdefault(newest_setter(contributions), []).append(counter)
         for setter, counters in by_setter.items():
             if (
                 setter == device
@@ -243,42 +251,43 @@ class FleetCounters(StateWriter):
                 continue
             with suppress(Refused):  # the next call tries again
                 for counter in counters:
-                    shares = self._shares(counter)
-                    if not total_of(shares) and _is_reset_to_zero(shares):
+                    contributions = self._contributions(counter)
+                    if not total_of(contributions) and _is_reset_to_zero(contributions):
                         self._delete(counter)
 
     def restate_resets(self) -> None:
         """Give the earlier releases the right total of each counter that this device has set last."""
         device = self._local_device.device
         for counter in list(self._world.counts.with_resets):
-            shares = self._shares(counter)
-            if newest_setter(shares) != device:
+            contributions = self._contributions(counter)
+            if newest_setter(contributions) != device:
                 continue
-            if difference := total_of(shares) - _net_of(shares.values()):
+            if difference := total_of(contributions) - _net_of(contributions.values()):
                 change = _Change(correction=_as_sums(difference))
                 with suppress(OperationRefused, Refused):  # the next call tries again
                     self._add_now(self._world.counts.name_of(counter), change)
 
-    def _on_share(self, message: Delivered, _: object) -> None:
+    def _on_contribution(self, message: Delivered, _: object) -> None:
         """Handle a message on `count/` that the world has applied."""
         device, name = message.topic.split("/")[-2:]
         self._note_change(name)
         if device != self._local_device.device:
-            # The message has replaced the older share on this disk, so a kill before the next second would lose it.
+            # The message has replaced the older contribution on this disk, so a kill before the next second
+            # would lose it.
             self._retain_if_superseded(device, name)
         if message.topic == self._prefix + name and not message.payload:
             self._deleted.discard(name)
         if name not in self._own or message.topic != self._prefix + name:
             return
-        share = self._world.counts.share((self._local_device.device, name))
+        contribution = self._world.counts.contribution((self._local_device.device, name))
         is_new = message.incarnation == self._local_device.node.incarnation and not message.rebuild
-        if is_new and share.folded_until == message.clock:
-            del self._own[name]  # a program has replaced or deleted the share
-        elif self._own[name].start not in share.starts:
-            self._add_pending(name, 0)  # a share of a lost disk has displaced this start
+        if is_new and contribution.folded_until == message.clock:
+            del self._own[name]  # a program has replaced or deleted the contribution
+        elif self._own[name].start not in contribution.starts:
+            self._add_pending(name, 0)  # a contribution of a lost disk has displaced this start
 
     def _merge_read_back(self) -> None:
-        """Give the world the older shares and set replicas that the mesh has read back."""
+        """Give the world the older contributions and set replicas that the mesh has read back."""
         for topic, old in self._local_device.node.read_back.take():
             message = Delivered(
                 old.origin, 0, old.clock, old.rank, topic, old.payload, retained=True, rebuild=True
@@ -286,30 +295,30 @@ class FleetCounters(StateWriter):
             self._world.apply(message, time.monotonic_ns())
 
     def publish(self) -> None:
-        """Publish this device's changed counters, and repair the shares whose retained message is incomplete."""
+        """Publish this device's changed counters, and repair the contributions whose retained message is incomplete."""
         local_device = self._local_device
         for name, added in list(self._pending.items()):
-            if self._publish_share(id_for(name), added, name):
+            if self._publish_contribution(id_for(name), added, name):
                 del self._pending[name]
-        for (device, name), shares in list(self._world.counts.unsettled.items()):
+        for (device, name), contributions in list(self._world.counts.unsettled.items()):
             if device != local_device.device:
                 self._retain_if_superseded(device, name)
-            elif shares.joined.sums != shares.newest.sums:
-                self._publish_share(name, (0, 0))
-            elif shares.newest != Share():
-                for share_id in shares.superseded:
-                    local_device.delete(self._superseded_topic(device, name, share_id))
+            elif contributions.joined.sums != contributions.newest.sums:
+                self._publish_contribution(name, (0, 0))
+            elif contributions.newest != Contribution():
+                for contribution_id in contributions.superseded:
+                    local_device.delete(self._superseded_topic(device, name, contribution_id))
 
     def _add_now(self, name: str, change: _Change) -> None:
         counter = id_for(name)
         if counter in self._deleted:
             raise Refused("this device's contribution to the counter is being deleted")
         if (
-            self._local_device.device not in self._world.counts.shares(counter)
+            self._local_device.device not in self._world.counts.contributions(counter)
             and counter not in self._own
         ):
             self._make_room(name)
-        message, own = self._next_share(counter, change, name)
+        message, own = self._next_contribution(counter, change, name)
         try:
             payload = encode(message)
         except PayloadInvalid:
@@ -327,7 +336,7 @@ class FleetCounters(StateWriter):
         self._backlog.stranded.pop(counter, None)
 
     def _check_quota(self, counter: str, payload: bytes) -> None:
-        """Raise OperationRefused if a share would make the worlds evict another. A reset grows with the fleet."""
+        """Raise OperationRefused if a contribution would make the worlds evict another. Resets grow with the fleet."""
         retained = self._local_device.node.retained_value
         others = {*self._world.counts.written_by(self._local_device.device), *self._own} - {counter}
         payloads = [payload, *(retained(self._prefix + other) or b"" for other in others)]
@@ -338,11 +347,11 @@ class FleetCounters(StateWriter):
             )
 
     def _make_room(self, name: str) -> None:
-        """Make room for the share of another counter. Counters at 0 give up their place. Raises OperationRefused."""
+        """Make room for a contribution to another counter, at the cost of those at 0. Raises OperationRefused."""
         written = self._written()
         if len(written) < COUNTERS_WRITTEN_MAX:
             return
-        if self._backlog.slots_taken(len(written)) >= COUNTER_SHARES_MAX:
+        if self._backlog.slots_taken(len(written)) >= CONTRIBUTIONS_MAX:
             self._note_stranded(written)  # after a start, an operation may precede the first check
         in_use = self._retire_oldest(written, RETIRED_AT_ONCE)
         if in_use >= COUNTERS_WRITTEN_MAX:
@@ -352,7 +361,7 @@ class FleetCounters(StateWriter):
             )
         if self._backlog.slots_taken(
             len(written)
-        ) >= COUNTER_SHARES_MAX and self._deleted.isdisjoint(written):
+        ) >= CONTRIBUTIONS_MAX and self._deleted.isdisjoint(written):
             problem = self._cleanup_problem()
             raise OperationRefused(
                 f"{len(written) - in_use} counters are at 0 but still hold contributions of other devices, so {name} "
@@ -362,12 +371,12 @@ class FleetCounters(StateWriter):
                 else "reuse the name of a counter, or try again in a minute",
             )
         if (
-            len(written) > COUNTER_SHARES_MAX
-        ):  # the quota has room for stranded shares unless many others are large
+            len(written) > CONTRIBUTIONS_MAX
+        ):  # the quota has room for stranded contributions unless many others are large
             self._check_quota(id_for(name), b"")
 
     def _written(self) -> list[str]:
-        """Return the ids of the counters of which this device has a share, the oldest first."""
+        """Return the ids of the counters to which this device has contributed, the oldest first."""
         counters = dict.fromkeys(
             [*self._world.counts.written_by(self._local_device.device), *self._own]
         )
@@ -380,18 +389,18 @@ class FleetCounters(StateWriter):
         for counter in candidates:
             if in_use < COUNTERS_WRITTEN_MAX and retired == retired_max:
                 break
-            if not total_of(shares := self._shares(counter)):
+            if not total_of(contributions := self._contributions(counter)):
                 in_use -= 1
-                retired += retired < retired_max and self._retire(counter, shares)
+                retired += retired < retired_max and self._retire(counter, contributions)
         return in_use
 
-    def _retire(self, counter: str, shares: Mapping[str, Share]) -> bool:
+    def _retire(self, counter: str, contributions: Mapping[str, Contribution]) -> bool:
         """Take the next step towards giving up a counter at 0. Return False if that is up to other devices."""
-        if counter not in self._settled and _cancel_out(shares):
+        if counter not in self._settled and _cancel_out(contributions):
             return False
-        if _is_void(self._local_device.device, shares):
+        if _is_void(self._local_device.device, contributions):
             self._delete(counter)
-        elif _is_reset_to_zero(shares) or self._world.devices_without(Feature.SHARED_STATE):
+        elif _is_reset_to_zero(contributions) or self._world.devices_without(Feature.SHARED_STATE):
             return False
         else:
             # With the lowest possible clock, this reset loses against an agent's concurrent `set`.
@@ -399,7 +408,7 @@ class FleetCounters(StateWriter):
                 self._world.counts.name_of(counter),
                 0,
                 clock=0,
-                replaced=all_writes(shares, self._local_device.device),
+                replaced=all_writes(contributions, self._local_device.device),
             )
         return True
 
@@ -408,65 +417,85 @@ class FleetCounters(StateWriter):
         self._own.pop(counter, None)
         self._deleted.add(counter)
 
-    def _shares(self, counter: str) -> dict[str, Share]:
-        """Return a counter's shares by device, with what this device has published in this turn."""
-        shares = dict(self._world.counts.shares(counter))
+    def _contributions(self, counter: str) -> dict[str, Contribution]:
+        """Return a counter's contributions by device, with what this device has published in this turn."""
+        contributions = dict(self._world.counts.contributions(counter))
         if (own := self._own.get(counter)) is not None:
             device = self._local_device.device
-            shares[device] = self._world.counts.share((device, counter)).join(own.share)
-        return shares
+            contributions[device] = self._world.counts.contribution((device, counter)).join(
+                own.contribution
+            )
+        return contributions
 
-    def _publish_share(self, counter: str, added: Sums, name: str = "") -> bool:
-        """Publish this device's joined share plus `added`. Return whether the node has accepted the message."""
+    def _publish_contribution(self, counter: str, added: Sums, name: str = "") -> bool:
+        """Publish this device's joined contribution plus `added`. Return whether the node has accepted the message."""
         if counter in self._deleted:
             return False
-        message, own = self._next_share(counter, _Change(added), name)
+        message, own = self._next_contribution(counter, _Change(added), name)
         if not self._local_device.publish(self._prefix + counter, message):
             return False
         self._own[counter] = own
         return True
 
-    def _next_share(self, counter: str, change: _Change, name: str = "") -> tuple[Count, _Written]:
+    def _next_contribution(
+        self, counter: str, change: _Change, name: str = ""
+    ) -> tuple[Count, _Written]:
         """Return the message with a change, and the entry for `_own` once it is published."""
         node, counts = self._local_device.node, self._world.counts
-        share = counts.share((node.device, counter))
-        if share == Share() and (stored := node.retained_value(topic := self._prefix + counter)):
-            with suppress(PayloadInvalid):  # the world has evicted a share that is still retained
-                share = share_of(cast("Count", decode("count", stored)), node.retained_clock(topic))
+        contribution = counts.contribution((node.device, counter))
+        if contribution == Contribution() and (
+            stored := node.retained_value(topic := self._prefix + counter)
+        ):
+            with suppress(
+                PayloadInvalid
+            ):  # the world has evicted a contribution that is still retained
+                contribution = contribution_of(
+                    cast("Count", decode("count", stored)), node.retained_clock(topic)
+                )
         own = self._own.get(counter, _Written())
         start, sums = own.start, add_up((own.sums, change.added))
         corrections = add_up((own.corrections, change.correction))
-        if start <= share.folded_until:  # the first count, or the clock was behind a lost disk's
-            start = max(node.clock(), share.folded_until, *share.starts)
+        if (
+            start <= contribution.folded_until
+        ):  # the first count, or the clock was behind a lost disk's
+            start = max(node.clock(), contribution.folded_until, *contribution.starts)
             start += 1 + secrets.randbits(START_RANDOM_BITS)
         name = name or own.name or counts.name_of(counter)
         own = _Written(start, sums, own.reset, name, corrections)
-        share = share.join(own.share)
+        contribution = contribution.join(own.contribution)
         if change.reset is not None:
-            reset = change.reset.with_marks(share.marks(node.device, len(share.starts)))
-            share = share.join(Share(reset=reset))
-        elif share.reset is not None and any(corrections):
+            reset = change.reset.with_marks(
+                contribution.marks(node.device, len(contribution.starts))
+            )
+            contribution = contribution.join(Contribution(reset=reset))
+        elif contribution.reset is not None and any(corrections):
             mark = Mark(node.device, start + 1, start + 1, *corrections)
-            share = share.join(Share(reset=share.reset.with_marks([mark])))
+            contribution = contribution.join(
+                Contribution(reset=contribution.reset.with_marks([mark]))
+            )
         listed = STARTS_LISTED if node.has_neighbours() else STARTS_LISTED_ALONE
-        share = share.fold(max(listed, sum(other >= start for other in share.starts)))
-        return to_count(share, start, node.incarnation, name), own._replace(reset=share.reset)
+        contribution = contribution.fold(
+            max(listed, sum(other >= start for other in contribution.starts))
+        )
+        return to_count(contribution, start, node.incarnation, name), own._replace(
+            reset=contribution.reset
+        )
 
     def _retain_if_superseded(self, device: str, name: str) -> None:
-        """Publish another device's joined share if the retained values lack a part of it."""
-        shares = self._world.counts.unsettled.get((device, name))
-        if shares is None or shares.is_retained:
+        """Publish another device's joined contribution if the retained values lack a part of it."""
+        contributions = self._world.counts.unsettled.get((device, name))
+        if contributions is None or contributions.is_retained:
             return
-        message = to_superseded_count(shares.joined)
-        share_id = blake2b(repr(message).encode(), digest_size=8).hexdigest()
-        topic = self._superseded_topic(device, name, share_id)
+        message = to_superseded_count(contributions.joined)
+        contribution_id = blake2b(repr(message).encode(), digest_size=8).hexdigest()
+        topic = self._superseded_topic(device, name, contribution_id)
         if not self._local_device.node.retained_value(topic):
             self._local_device.publish(topic, message)
 
-    def _superseded_topic(self, device: str, name: str, share_id: str) -> str:
+    def _superseded_topic(self, device: str, name: str, contribution_id: str) -> str:
         site = self._local_device.site
         return topic_names.superseded_count_topic(
-            site=site, device=device, name=name, share=share_id
+            site=site, device=device, name=name, share=contribution_id
         )
 
     def _add_pending(self, name: str, amount: int) -> None:
@@ -478,31 +507,33 @@ def _as_sums(amount: int) -> Sums:
     return max(amount, 0), max(-amount, 0)
 
 
-def _net_of(shares: Iterable[Share]) -> int:
+def _net_of(contributions: Iterable[Contribution]) -> int:
     """Return the total as releases up to 0.9.0 have it."""
-    ups, downs = add_up(share.sums for share in shares)
+    ups, downs = add_up(contribution.sums for contribution in contributions)
     return ups - downs
 
 
-def _is_reset_to_zero(shares: Mapping[str, Share]) -> bool:
-    """Return whether the newest reset keeps a counter at 0, whichever of the other shares are deleted."""
-    setter = newest_setter(shares)
+def _is_reset_to_zero(contributions: Mapping[str, Contribution]) -> bool:
+    """Return whether the newest reset keeps a counter at 0, whichever of the other contributions are deleted."""
+    setter = newest_setter(contributions)
     return bool(setter) and not any(
-        total_of({device: replace(share, reset=None), setter: shares[setter]})
-        for device, share in shares.items()
+        total_of({device: replace(contribution, reset=None), setter: contributions[setter]})
+        for device, contribution in contributions.items()
     )
 
 
-def _cancel_out(shares: Mapping[str, Share]) -> bool:
-    """Return whether a counter at 0 has shares that are not 0 themselves."""
-    if newest_setter(shares):
-        return not _is_reset_to_zero(shares)
-    return any(_net_of([share]) for share in shares.values())
+def _cancel_out(contributions: Mapping[str, Contribution]) -> bool:
+    """Return whether a counter at 0 has contributions that are not 0 themselves."""
+    if newest_setter(contributions):
+        return not _is_reset_to_zero(contributions)
+    return any(_net_of([contribution]) for contribution in contributions.values())
 
 
-def _is_void(device: str, shares: Mapping[str, Share]) -> bool:
-    """Return whether a device may delete its share of a counter at 0. The newest reset must outlive all others."""
-    others = {writer: share for writer, share in shares.items() if writer != device}
-    if others and shares[device].reset:
-        return newest_setter(shares) != device and _is_reset_to_zero(shares)
+def _is_void(device: str, contributions: Mapping[str, Contribution]) -> bool:
+    """Return whether a device may delete its contribution to a counter at 0. The newest reset must go last."""
+    others = {
+        writer: contribution for writer, contribution in contributions.items() if writer != device
+    }
+    if others and contributions[device].reset:
+        return newest_setter(contributions) != device and _is_reset_to_zero(contributions)
     return not total_of(others)

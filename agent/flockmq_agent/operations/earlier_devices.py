@@ -27,8 +27,8 @@ def _misread_counters(world: World) -> Iterator[ProblemFinding]:
     """Yield a problem for each device that has joined after a counter was set below 0, and cannot read that."""
     older = misreading_negative_resets(world) if world.counts.with_resets else ()
     for counter in sorted(world.counts.with_resets) if older else ():
-        shares = world.counts.shares(counter)
-        if (reset := shares[newest_setter(shares)].reset) and reset.total < 0:
+        contributions = world.counts.contributions(counter)
+        if (reset := contributions[newest_setter(contributions)].reset) and reset.total < 0:
             for device in older:
                 yield ProblemFinding(
                     "release", f"its total of {world.counts.name_of(counter)} is too high by {-reset.total}",

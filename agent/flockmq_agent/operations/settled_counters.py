@@ -29,7 +29,7 @@ class SettledCounters:
         """By id: when a counter last changed, if that was within `SETTLED_S`."""
 
     def note_change(self, counter: str, now_s: float) -> None:
-        """Record that a share of a counter has changed."""
+        """Record that a contribution to a counter has changed."""
         self._changed_s[counter] = now_s
 
     def review(self, world: Snapshot, now_s: float) -> None:

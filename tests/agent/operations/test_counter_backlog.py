@@ -11,13 +11,13 @@ from sim.lives.fleet import run_fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
-SHARES_MAX = 20
+CONTRIBUTIONS_MAX = 20
 
 
 @pytest.fixture(autouse=True)
 def few_counters(monkeypatch):
     monkeypatch.setattr(counters, "COUNTERS_WRITTEN_MAX", 6)
-    monkeypatch.setattr(counters, "COUNTER_SHARES_MAX", SHARES_MAX)
+    monkeypatch.setattr(counters, "CONTRIBUTIONS_MAX", CONTRIBUTIONS_MAX)
     monkeypatch.setattr(settled_counters, "SETTLED_S", 3)
 
 
@@ -48,7 +48,9 @@ def test_stopped_spare_is_named_in_time_and_the_remedy_works(remedy, has_contrib
             board.observe = lambda: None  # the simulator's judge reads only its own counters
             await board.start()
         await fleet.wait(2)
-        await finish_orders(store, spare if has_contributed else picker, range(SHARES_MAX - 2))
+        await finish_orders(
+            store, spare if has_contributed else picker, range(CONTRIBUTIONS_MAX - 2)
+        )
         await spare.end("stop")
         assert await warnings(store) == ["the cleanup of counters at 0 is waiting for spare"]
         with pytest.raises(ValueError, match="flockmq fleet remove spare"):

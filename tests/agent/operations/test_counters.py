@@ -46,7 +46,7 @@ class CounterView:
         self.receive("shop", self.at + 1, payload, topic.rpartition("/")[2])
 
 
-def test_start_whose_clock_is_behind_the_share_of_a_lost_disk_still_counts():
+def test_start_whose_clock_is_behind_the_contribution_of_a_lost_disk_still_counts():
     fleet = CounterView()
     fleet.count([("entry", 1)])
     fleet.counts.publish()

@@ -9,7 +9,7 @@ from flockmq_agent.contract.limits import COUNT_MAX, COUNTERS_WRITTEN_MAX, OPERA
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.operations.counters import STARTS_LISTED_ALONE
 from flockmq_agent.optional.hourly_counts.part import HourlyCountsPart
-from flockmq_agent.world.crdt.shares import Share
+from flockmq_agent.world.crdt.contributions import Contribution
 from flockmq_agent.world.kinds.counters import to_count
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.base.errors import Refused
@@ -48,7 +48,7 @@ async def test_operations_of_one_turn_apply_in_their_order():
         assert await merged(fleet, "a", "count/rocks") == 31
 
 
-async def test_addition_right_after_the_start_builds_on_the_stored_share():
+async def test_addition_right_after_the_start_builds_on_the_stored_contribution():
     async with swarm("a") as fleet:
         await fleet.device("a").add_to_count("rocks", 5)
         for add in (
@@ -153,13 +153,15 @@ async def test_all_counters_of_a_device_fit_its_quota_after_many_starts_without_
         device = fleet.device("a")
         first, large = device.node.clock(), COUNT_MAX // STARTS_LISTED_ALONE
         starts = {first + each: (large, large - 1) for each in range(STARTS_LISTED_ALONE)}
-        payload = encode(to_count(Share(starts=starts), first, device.node.incarnation))
+        payload = encode(to_count(Contribution(starts=starts), first, device.node.incarnation))
     quota = CLASS_QUOTAS["count"]
     assert COUNTERS_WRITTEN_MAX * quota.cost(payload) <= quota.safe_bytes
 
 
 @pytest.mark.slow
-async def test_addition_to_a_share_that_the_world_has_evicted_keeps_the_share(monkeypatch):
+async def test_addition_to_a_contribution_that_the_world_has_evicted_keeps_the_contribution(
+    monkeypatch,
+):
     monkeypatch.setitem(CLASS_QUOTAS, "count", CLASS_QUOTAS["count"]._replace(bytes_max=512 * 1024))
     async with swarm("a") as fleet:
         await fleet.device("a").add_to_count("rocks", 5)

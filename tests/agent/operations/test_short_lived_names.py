@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 @pytest.fixture(autouse=True)
 def few_counters(monkeypatch):
     monkeypatch.setattr(counters, "COUNTERS_WRITTEN_MAX", 10)
-    monkeypatch.setattr(counters, "COUNTER_SHARES_MAX", 25)
+    monkeypatch.setattr(counters, "CONTRIBUTIONS_MAX", 25)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,8 @@
 """Random histories of a counter that several devices set, against an oracle that keeps every operation.
 
 Each device has its real counters and world. Its messages reach the others late, in any order, or only as part of a
-later one. The oracle knows no shares or marks: a device has seen the operations behind each message that it has got.
+later one. The oracle knows no contributions or marks: a device has seen the operations behind each message that it has
+got.
 """
 
 from itertools import count
@@ -193,7 +194,7 @@ def test_correction_for_earlier_releases_replaces_no_addition():
     assert c.total == 1_007
 
 
-def test_set_is_refused_before_the_worlds_would_evict_a_share(monkeypatch):
+def test_set_is_refused_before_the_worlds_would_evict_a_contribution(monkeypatch):
     monkeypatch.setattr(counters, "_QUOTA", ClassQuota(12_000, has_tables=True))
     history = History(0, [f"d{number}" for number in range(16)])
     for device in history.devices.values():

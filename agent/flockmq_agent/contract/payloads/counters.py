@@ -39,7 +39,7 @@ class Count(Payload, frozen=True, omit_defaults=True):
     starts: Annotated[
         dict[StartId, tuple[NonNegativeInt, NonNegativeInt]], Meta(max_length=REPLICAS_MAX)
     ] = field(default_factory=dict)
-    """How much of `replicas` each of the device's last starts has counted (`world/crdt/shares.py`)."""
+    """How much of `replicas` each of the device's last starts has counted (`world/crdt/contributions.py`)."""
     folded_until: StartId = 0
     """The id of the last start that `starts` no longer lists."""
     folded_from: StartId = 0

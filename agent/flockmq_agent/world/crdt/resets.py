@@ -1,10 +1,10 @@
 """Setting a counter, as a CRDT: the newest total wins, and additions that no `set` had seen are added to it.
 
-A *reset* has the total, and marks how much of each device's share it replaces. Each device carries its own last reset
-in its share, so a reset is stored and repaired with the share, and needs no topic of its own.
+A *reset* has the total, and marks how much of each device's contribution it replaces. Each device carries its own last
+reset in its contribution, so a reset is stored and repaired with the contribution, and needs no topic of its own.
 
 A *mark* names a range of starts and their sums. Marks that have no start in common add up, and the greatest such sum is
-what the resets replace. A share that was deleted begins behind all earlier marks, and so counts in full.
+what the resets replace. A contribution that was deleted begins behind all earlier marks, and so counts in full.
 
 After a disk was replaced or restored, two resets may each have seen starts that the other lacks. A mark for every start
 would keep them apart, but the reset travels with each addition. So a device marks only its own starts singly, and the
@@ -72,11 +72,11 @@ class Reset(NamedTuple):
         return self._replace(seen=seen)
 
 
-def replaced_by(marks: Iterable[Mark], share: Mark) -> int:
+def replaced_by(marks: Iterable[Mark], contribution: Mark) -> int:
     """Return how much of a device's contribution to a counter is overridden by resets that had seen `marks`."""
-    ordered = sorted(filter(share.overlaps, marks), key=_LAST)
+    ordered = sorted(filter(contribution.overlaps, marks), key=_LAST)
     ups, downs = (_greatest_sum(ordered, attrgetter(field)) for field in ("ups", "downs"))
-    return min(ups, share.ups) - min(downs, share.downs)
+    return min(ups, contribution.ups) - min(downs, contribution.downs)
 
 
 def _greatest_sum(ordered: Sequence[Mark], amount: Callable[[Mark], int]) -> int:

@@ -1,14 +1,15 @@
-"""Counters: the world merges the versions of each device's share, and sums the shares of all devices.
+"""Counters: the world merges the versions of each device's contribution, and sums those of all devices.
 
-A *share* is what one device has added to one counter (`crdt/shares.py`). The mesh retains only the newest message on
-`count/{device}/{name}`. After a disk was replaced or restored, that message may supersede one with counts that it
-lacks. So the world joins every version of a share that it has seen. Devices also retain such *superseded shares* on
-`outdone-count/`, so that a device that joins later gets the same total; `operations/counters.py` publishes them.
+A *contribution* is what one device has added to one counter (`crdt/contributions.py`). The mesh retains only the newest
+message on `count/{device}/{name}`. After a disk was replaced or restored, that message may supersede one with counts
+that it lacks. So the world joins every version of a contribution that it has seen. Devices also retain such *superseded
+contributions* on `outdone-count/`, so that a device that joins later gets the same total; `operations/counters.py`
+publishes them.
 
-A share that lists no starts comes from a user's program or from a release up to 0.7.0. It replaces all earlier
+A contribution that lists no starts comes from a user's program or from a release up to 0.7.0. It replaces all earlier
 versions instead of joining them, and so does a deletion.
 
-If shares have resets (`crdt/resets.py`), the total is the newest reset's, plus what none of them replaces.
+If contributions have resets (`crdt/resets.py`), the total is the newest reset's, plus what none of them replaces.
 
 The path `count/NAME` is not among a `SharedKind`'s `paths`. Rules and models follow a total message by message, like a
 reading, so the row `count` of `CLASSES` declares it.
@@ -36,10 +37,10 @@ from flockmq_agent.contract.operations import (
 from flockmq_agent.contract.payloads.counters import CountReset
 from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_agent.contract.typed_names import unless_id
+from flockmq_agent.world.crdt.contributions import Contribution, Sums, add_up
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap
 from flockmq_agent.world.crdt.resets import Mark, Reset, replaced_by
-from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.kinds.base import Merge, SharedKind
 from flockmq_agent.world.view import Key, View
 
@@ -50,42 +51,51 @@ _TOTAL_MAX: Final = 2**63 - 1
 
 
 @dataclass(slots=True)
-class KnownShares:
-    """All known versions of one device's contribution ("share") to one counter."""
+class ContributionVersions:
+    """All known versions of one device's contribution to one counter."""
 
     message: Count | None = None
     """The newest message on the device's topic."""
-    newest: Share = field(default_factory=Share)
+    newest: Contribution = field(default_factory=Contribution)
     """The device's contribution to the counter according to its newest message alone."""
-    superseded: dict[str, Share] = field(default_factory=dict)
+    superseded: dict[str, Contribution] = field(default_factory=dict)
     """Overwritten versions of the device's contribution that are retained on `outdone-count/`, by their topic's id."""
-    joined: Share = field(default_factory=Share)
+    joined: Contribution = field(default_factory=Contribution)
     """The merge of all known versions of the device's contribution, from which the counter's total is computed."""
 
     @property
     def is_retained(self) -> bool:
         """Whether the retained values alone give the same sums, so that a new device would agree."""
-        return reduce(Share.join, self.superseded.values(), self.newest).sums == self.joined.sums
+        return (
+            reduce(Contribution.join, self.superseded.values(), self.newest).sums
+            == self.joined.sums
+        )
 
 
-def newest_setter(shares: Mapping[str, Share]) -> str:
-    """Return the device with the newest reset among the shares of a counter; empty if there is no reset."""
-    resets = [(share.reset.clock, device) for device, share in shares.items() if share.reset]
+def newest_setter(contributions: Mapping[str, Contribution]) -> str:
+    """Return the device with the newest reset among the contributions to a counter; empty if there is no reset."""
+    resets = [
+        (contribution.reset.clock, device)
+        for device, contribution in contributions.items()
+        if contribution.reset
+    ]
     return max(resets, default=(0, ""))[1]
 
 
-def total_of(shares: Mapping[str, Share]) -> int:
-    """Return the total of a counter from its shares by device."""
-    total = sum(ups - downs for ups, downs in (share.sums for share in shares.values()))
-    setter = newest_setter(shares)
+def total_of(contributions: Mapping[str, Contribution]) -> int:
+    """Return the total of a counter from its contributions by device."""
+    total = sum(
+        ups - downs for ups, downs in (contribution.sums for contribution in contributions.values())
+    )
+    setter = newest_setter(contributions)
     marks: dict[str, list[Mark]] = {}
-    for device, share in shares.items():
-        if share.reset is not None:
-            total += share.reset.total if device == setter else 0
-            for mark in share.reset.seen:
+    for device, contribution in contributions.items():
+        if contribution.reset is not None:
+            total += contribution.reset.total if device == setter else 0
+            for mark in contribution.reset.seen:
                 marks.setdefault(mark.device, []).append(mark)
-    for device in marks.keys() & shares.keys():
-        total -= replaced_by(marks[device], shares[device].mark(device))
+    for device in marks.keys() & contributions.keys():
+        total -= replaced_by(marks[device], contributions[device].mark(device))
     return total
 
 
@@ -95,98 +105,99 @@ class Counts(Merge):
     def __init__(self, view: View[str, int]) -> None:
         super().__init__(view)
         self._counters: JoinMap[PnCounter] = JoinMap()
-        self._shares: dict[Key, KnownShares] = {}
-        self._joined: dict[str, dict[str, Share]] = {}
+        self._versions: dict[Key, ContributionVersions] = {}
+        self._joined: dict[str, dict[str, Contribution]] = {}
         """Each device's merged contribution to each counter's total, by counter id and device."""
         self.with_resets: set[str] = set()
         """The ids of the counters that have been set."""
-        self.unsettled: dict[Key, KnownShares] = {}
-        """The shares that need repair: their newest message is incomplete, or superseded shares are still retained."""
+        self.unsettled: dict[Key, ContributionVersions] = {}
+        """The contributions that need repair: their newest message is incomplete, or superseded ones are still
+        retained."""
 
     def counter(self, name: str) -> PnCounter:
         """Return the additions to a counter, joined over all devices. They include the difference of each `set`."""
         return self._counters.get(name) or PnCounter()
 
-    def share(self, key: Key) -> Share:
+    def contribution(self, key: Key) -> Contribution:
         """Return all that a device is known to have counted."""
-        return self._shares[key].joined if key in self._shares else Share()
+        return self._versions[key].joined if key in self._versions else Contribution()
 
-    def shares(self, counter: str) -> Mapping[str, Share]:
-        """Return the shares of the counter with this id, by device."""
+    def contributions(self, counter: str) -> Mapping[str, Contribution]:
+        """Return the contributions to the counter with this id, by device."""
         return self._joined.get(counter, {})
 
     def written_by(self, device: str) -> list[str]:
-        """Return the ids of the counters that have a share of a device."""
-        return [counter for counter, shares in self._joined.items() if device in shares]
+        """Return the ids of the counters that have a contribution from a device."""
+        return [
+            counter for counter, contributions in self._joined.items() if device in contributions
+        ]
 
     def put(self, key: tuple[str, ...], message: Count | None, clock: int) -> None:
         """Apply a device's newest count. A `key` with three ids is an overwritten count from `outdone-count/`."""
-        shares = self._shares.setdefault(share := (key[0], key[1]), KnownShares())
+        versions = self._versions.setdefault(own_key := (key[0], key[1]), ContributionVersions())
         if len(key) == 2:
-            shares.message = message
-            shares.newest = Share(clock) if message is None else share_of(message, clock)
-            self._update(share, shares.newest)
+            versions.message = message
+            versions.newest = (
+                Contribution(clock) if message is None else contribution_of(message, clock)
+            )
+            self._update(own_key, versions.newest)
             return
         if message is None:
-            shares.superseded.pop(key[2], None)
+            versions.superseded.pop(key[2], None)
         else:
-            shares.superseded[key[2]] = share_of(message, 0)
-        self._update(share, Share())
+            versions.superseded[key[2]] = contribution_of(message, 0)
+        self._update(own_key, Contribution())
 
     def put_older(self, key: tuple[str, ...], message: Count, clock: int, _newest: object) -> None:
         """Merge a device's count that has arrived after a newer one, since it may contain further additions."""
-        if len(key) == 2 and key in self._shares:
-            self._update(key, share_of(message, clock))
+        if len(key) == 2 and key in self._versions:
+            self._update(key, contribution_of(message, clock))
 
-    def _update(self, key: Key, seen: Share) -> None:
-        (device, name), known_shares = key, self._shares[key]
-        if known_shares.newest.starts:
-            versions = (known_shares.joined, seen, *known_shares.superseded.values())
-            known_shares.joined = reduce(Share.join, versions).fold(REPLICAS_MAX)
+    def _update(self, key: Key, seen: Contribution) -> None:
+        (device, name), versions = key, self._versions[key]
+        if versions.newest.starts:
+            candidates = (versions.joined, seen, *versions.superseded.values())
+            versions.joined = reduce(Contribution.join, candidates).fold(REPLICAS_MAX)
         else:
-            known_shares.joined = known_shares.newest
-        is_whole = known_shares.joined.sums == known_shares.newest.sums
-        if is_whole and known_shares.joined.reset != known_shares.newest.reset:
+            versions.joined = versions.newest
+        is_whole = versions.joined.sums == versions.newest.sums
+        if is_whole and versions.joined.reset != versions.newest.reset:
             # Each reset changes the sums, so the newest message has the last one, unless an earlier release wrote it.
-            known_shares.joined = replace(known_shares.joined, reset=known_shares.newest.reset)
-        if is_whole and not known_shares.superseded:
+            versions.joined = replace(versions.joined, reset=versions.newest.reset)
+        if is_whole and not versions.superseded:
             self.unsettled.pop(key, None)
         else:
-            self.unsettled[key] = known_shares
+            self.unsettled[key] = versions
         replica = (
-            None
-            if known_shares.message is None
-            else _counter_of(device, known_shares.message.replicas)
+            None if versions.message is None else _counter_of(device, versions.message.replicas)
         )
         if not is_whole:
-            replica = _counter_of(device, {"0": known_shares.joined.sums})
+            replica = _counter_of(device, {"0": versions.joined.sums})
         self._counters.put(name, device, replica)
-        if known_shares.message is None and not (
-            known_shares.superseded or known_shares.newest.folded_until
-        ):
-            del self._shares[key]
-        shares = self._joined.setdefault(name, {})
+        if versions.message is None and not (versions.superseded or versions.newest.folded_until):
+            del self._versions[key]
+        contributions = self._joined.setdefault(name, {})
         if replica is None:
-            shares.pop(device, None)
+            contributions.pop(device, None)
         else:
-            shares[device] = known_shares.joined
-        if known_shares.joined.reset is not None:
+            contributions[device] = versions.joined
+        if versions.joined.reset is not None:
             self.with_resets.add(name)
-        if name in self.with_resets and not newest_setter(shares):
+        if name in self.with_resets and not newest_setter(contributions):
             self.with_resets.remove(name)
         if (joined := self._counters.get(name)) is None:
             del self._joined[name]
             self.show(name, None)
         else:
-            total = total_of(shares) if name in self.with_resets else joined.value
-            self.show(name, max(-_TOTAL_MAX, min(total, _TOTAL_MAX)), known_shares.message)
+            total = total_of(contributions) if name in self.with_resets else joined.value
+            self.show(name, max(-_TOTAL_MAX, min(total, _TOTAL_MAX)), versions.message)
 
 
 def _counter_of(device: str, sums: Mapping[str, Sums]) -> PnCounter:
     return PnCounter.of({f"{device}:{incarnation}": pair for incarnation, pair in sums.items()})
 
 
-def share_of(message: Count, clock: int) -> Share:
+def contribution_of(message: Count, clock: int) -> Contribution:
     """Decode a device's contribution to a counter from its message.
 
     If the sums for the device's runs are missing or exceed the total, that total stands for all runs up to `clock`.
@@ -195,39 +206,42 @@ def share_of(message: Count, clock: int) -> Share:
     listed_ups, listed_downs = add_up(message.starts.values())
     folded = ups - listed_ups, downs - listed_downs
     if min(folded) < 0 or not (message.starts or message.folded_until):
-        return Share(clock, (ups, downs))
+        return Contribution(clock, (ups, downs))
     reset = None
     if (sent_reset := message.reset) is not None:
         seen = tuple(map(Mark._make, sent_reset.seen))
         reset = Reset(sent_reset.clock, sent_reset.total - sent_reset.below_zero, seen)
-    return Share(message.folded_until, folded, message.starts, message.folded_from, reset)
+    return Contribution(message.folded_until, folded, message.starts, message.folded_from, reset)
 
 
-def to_count(share: Share, start: int, incarnation: int, name: str = "") -> Count:
+def to_count(contribution: Contribution, start: int, incarnation: int, name: str = "") -> Count:
     """Encode this device's contribution to a counter. `start` and `incarnation` identify its current run."""
-    others = (sums for other, sums in share.starts.items() if other != start)
-    earlier = add_up((share.folded, *others))
+    others = (sums for other, sums in contribution.starts.items() if other != start)
+    earlier = add_up((contribution.folded, *others))
     replicas = {str(incarnation - 1): earlier} if any(earlier) else {}
-    replicas[str(incarnation)] = share.starts.get(start, (0, 0))
-    return Count(replicas=replicas, typed_name=unless_id(name), **_history_of(share))
+    replicas[str(incarnation)] = contribution.starts.get(start, (0, 0))
+    return Count(replicas=replicas, typed_name=unless_id(name), **_history_of(contribution))
 
 
-def to_superseded_count(share: Share) -> SupersededCount:
+def to_superseded_count(contribution: Contribution) -> SupersededCount:
     """Encode another device's overwritten contribution to a counter. Equal contributions give equal messages."""
-    return SupersededCount(replicas={"0": share.sums}, **_history_of(share))
+    return SupersededCount(replicas={"0": contribution.sums}, **_history_of(contribution))
 
 
-def _history_of(share: Share) -> dict[str, Any]:
+def _history_of(contribution: Contribution) -> dict[str, Any]:
     reset = None
-    if (share_reset := share.reset) is not None:
-        seen = tuple(mark[:] for mark in share_reset.seen)
+    if (contribution_reset := contribution.reset) is not None:
+        seen = tuple(mark[:] for mark in contribution_reset.seen)
         reset = CountReset(
-            share_reset.clock, max(share_reset.total, 0), seen, max(-share_reset.total, 0)
+            contribution_reset.clock,
+            max(contribution_reset.total, 0),
+            seen,
+            max(-contribution_reset.total, 0),
         )
     return {
-        "starts": dict(sorted(share.starts.items())),
-        "folded_until": share.folded_until,
-        "folded_from": share.folded_from,
+        "starts": dict(sorted(contribution.starts.items())),
+        "folded_until": contribution.folded_until,
+        "folded_from": contribution.folded_from,
         "reset": reset,
     }
 

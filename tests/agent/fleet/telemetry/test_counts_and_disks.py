@@ -12,7 +12,7 @@ from tests.agent.fleet.disks import copy_disk, quiet, replace_disk
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
-SHARE = "flock/v1/home/count/door/visitors"
+CONTRIBUTION = "flock/v1/home/count/door/visitors"
 
 
 @pytest.fixture
@@ -36,9 +36,9 @@ def totals(fleet, *names):
 
 
 def published(node):
-    """Return the share as programs and earlier releases read it."""
+    """Return the contribution as programs and earlier releases read it."""
     return sum(
-        up - down for up, down in json.loads(node.retained_value(SHARE))["replicas"].values()
+        up - down for up, down in json.loads(node.retained_value(CONTRIBUTION))["replicas"].values()
     )
 
 
@@ -69,7 +69,7 @@ async def test_other_disk_that_restarts_before_its_first_link_loses_nothing(
     assert not office.node.retained_matching("flock/v1/home/outdone-count/#")
 
 
-async def test_first_neighbour_need_not_know_the_share_nor_the_device_return(fleet):
+async def test_first_neighbour_need_not_know_the_contribution_nor_the_device_return(fleet):
     await fleet.add_device({"device": "office"})
     await fleet.add_device({"device": "spare"})
     fleet.cut("spare")
@@ -87,11 +87,13 @@ async def test_first_neighbour_need_not_know_the_share_nor_the_device_return(fle
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-async def test_share_returns_from_a_neighbour_that_joins_no_shares(fleet, tmp_path, is_restored):
+async def test_contribution_returns_from_a_neighbour_that_joins_no_contributions(
+    fleet, tmp_path, is_restored
+):
     await fleet.add("broker")
     await copy_disk(fleet, "door", tmp_path / "image")
     await fleet.device("door").publish(
-        SHARE, {"replicas": {"1": [500, 0]}}
+        CONTRIBUTION, {"replicas": {"1": [500, 0]}}
     )  # as release 0.7.0 does
     await fleet.agreed()
     await replace_disk(fleet, "door", tmp_path / "image" if is_restored else None)
@@ -102,7 +104,7 @@ async def test_share_returns_from_a_neighbour_that_joins_no_shares(fleet, tmp_pa
     assert published(fleet["broker"]) == 501
 
 
-async def test_share_stays_small_and_an_old_image_doubles_nothing(fleet, tmp_path):
+async def test_contribution_stays_small_and_an_old_image_doubles_nothing(fleet, tmp_path):
     office = await fleet.add_device({"device": "office"})
     await count(fleet, 1)
     await copy_disk(fleet, "door", tmp_path / "image")
@@ -114,14 +116,14 @@ async def test_share_stays_small_and_an_old_image_doubles_nothing(fleet, tmp_pat
     await fleet.heal()
     await quiet()
     assert totals(fleet, "door", "office") == {STARTS_LISTED + 4}
-    assert len(json.loads(office.node.retained_value(SHARE))["starts"]) == STARTS_LISTED
+    assert len(json.loads(office.node.retained_value(CONTRIBUTION))["starts"]) == STARTS_LISTED
 
 
 @pytest.mark.parametrize(("payload", "total"), [(b"", 1), (b'{"replicas": {"1": [7, 0]}}', 8)])
-async def test_program_may_delete_or_replace_a_share(fleet, payload, total):
+async def test_program_may_delete_or_replace_a_contribution(fleet, payload, total):
     await fleet.add_device({"device": "office"})
     await count(fleet, 500)
-    await fleet.device("door").publish(SHARE, payload, retain=True)
+    await fleet.device("door").publish(CONTRIBUTION, payload, retain=True)
     await count(fleet, 1)
     await quiet()
     assert totals(fleet, "door", "office") == {total}

@@ -45,7 +45,7 @@ async def go_back_and_forth(fleet, old, new):
             total += amount
         await fleet.wait(COUNTED_S)
         assert totals(door, office) == {total}
-        fleet.split(away)  # it keeps the share from before the way back
+        fleet.split(away)  # it keeps the contribution from before the way back
     fleet.heal(away)
     await fleet.wait(2 * COUNTED_S)
     assert totals(door, office, away) == {total}
@@ -69,7 +69,7 @@ def test_counts_survive_going_back_and_forward(tmp_path):
             loop.end_processes()
 
 
-def test_share_of_a_lost_disk_survives_a_kill_of_its_only_holder_just_after_they_link():
+def test_contribution_of_a_lost_disk_survives_a_kill_of_its_only_holder_just_after_they_link():
     async def story(fleet):
         door, office = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "ab")
         await office.start()

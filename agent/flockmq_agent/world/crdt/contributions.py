@@ -1,9 +1,9 @@
-"""One device's share of a counter, as a CRDT that survives the loss or restoration of the device's disk.
+"""One device's contribution to a counter, as a CRDT that survives the loss or restoration of the device's disk.
 
-Each start of the device counts under an id of its own, so two shares join without loss even if neither was written in
-knowledge of the other. To keep a share small, the earliest starts are compacted ("folded") into one sum. Ids are hybrid
-clock values, and that sum stands for all ids up to `folded_until`. So if a start becomes known only after a later one
-has been folded, it is assumed to be part of the sum, and its counts are lost.
+Each start of the device counts under an id of its own, so two contributions join without loss even if neither was
+written in knowledge of the other. To keep a contribution small, the earliest starts are compacted ("folded") into one
+sum. Ids are hybrid clock values, and that sum stands for all ids up to `folded_until`. So if a start becomes known only
+after a later one has been folded, it is assumed to be part of the sum, and its counts are lost.
 """
 
 from collections.abc import Iterable, Mapping
@@ -25,8 +25,8 @@ def add_up(pairs: Iterable[Sums]) -> Sums:
     return ups, downs
 
 
-class Share(msgspec.Struct, frozen=True):
-    """What one device has added to a counter in all its runs ("starts"). A share is immutable."""
+class Contribution(msgspec.Struct, frozen=True):
+    """What one device has added to a counter in all its runs ("starts"). A contribution is immutable."""
 
     folded_until: int = 0
     folded: Sums = (0, 0)
@@ -51,29 +51,32 @@ class Share(msgspec.Struct, frozen=True):
 
     def marks(self, device: str, singly: int) -> list[Mark]:
         """Return the sums of each of the device's last `singly` runs, and of all earlier runs; omit zero sums."""
-        share = self.fold(singly)
-        marks = [Mark(device, share.folded_from, share.folded_until, *share.folded)]
-        marks += [Mark(device, start, start, *sums) for start, sums in share.starts.items()]
+        contribution = self.fold(singly)
+        marks = [
+            Mark(device, contribution.folded_from, contribution.folded_until, *contribution.folded)
+        ]
+        marks += [Mark(device, start, start, *sums) for start, sums in contribution.starts.items()]
         return [mark for mark in marks if mark.ups or mark.downs]
 
-    def join(self, other: "Share") -> "Share":
-        """Merge two versions of a share: keep the newer compacted sum, and the greater sums of each later run."""
+    def join(self, other: "Contribution") -> "Contribution":
+        """Merge two versions: keep the newer compacted sum, and the greater sums of each later run."""
         until, folded, first = max(
-            (share.folded_until, share.folded, share.folded_from) for share in (self, other)
+            (contribution.folded_until, contribution.folded, contribution.folded_from)
+            for contribution in (self, other)
         )
         starts: dict[int, Sums] = {}
         for start, sums in (*self.starts.items(), *other.starts.items()):
             if start > until:
                 starts[start] = max(sums, starts.get(start, sums))
         reset = self.reset.join(other.reset) if self.reset else other.reset
-        return Share(until, folded, starts, first, reset)
+        return Contribution(until, folded, starts, first, reset)
 
-    def fold(self, keep: int) -> "Share":
-        """Return the share with all but the device's last `keep` runs (at least 1) compacted into one sum."""
+    def fold(self, keep: int) -> "Contribution":
+        """Return the contribution with all but the device's last `keep` runs (at least 1) compacted into one sum."""
         if len(self.starts) <= keep:
             return self
         ordered = sorted(self.starts.items())
         earlier = dict(ordered[:-keep])
         first = self.folded_from if any(self.folded) else min(earlier)
         folded = add_up((self.folded, *earlier.values()))
-        return Share(max(earlier), folded, dict(ordered[-keep:]), first, self.reset)
+        return Contribution(max(earlier), folded, dict(ordered[-keep:]), first, self.reset)
