@@ -41,7 +41,7 @@ TEXT_CHARACTERS_MAX: Final = 256
 """Maximum length of a plain text. Longer texts are files or logs. An estimate."""
 NOTATIONS_MAX: Final = 4_096
 """Maximum fields whose notation is cached: 16 per reading; LRU eviction. An estimate."""
-PLACE_CHARACTERS_MAX: Final = 512
+PATH_CHARACTERS_MAX: Final = 512
 """Maximum length of a topic plus field whose notation is cached, so that the cache takes at most 4 MB. An estimate."""
 SHOWN_MAX: Final = 6
 """Maximum field names listed in an error message."""
@@ -77,37 +77,35 @@ class FieldNotations:
         """By topic: the notation of a field with a decimal comma, if there is one; least recently used first."""
         self._ambiguity = ""
 
-    def value_of(self, topic: str, decimal: str, place: str, text: str) -> Any:
+    def value_of(self, topic: str, decimal: str, path: str, text: str) -> Any:
         """Parse the text of a field; None if it stands for a missing value.
 
         Args:
             topic: The payload's topic.
             decimal: The configured decimal mark; `none` if texts are never numbers, and empty if it is not configured.
-            place: The field's dotted path.
+            path: The field's dotted path.
             text: The text.
         """
         if decimal == "none":
             return text
-        if is_id_field(place):
+        if is_id_field(path):
             return None if value_of(text) is None else text
-        stored_notation = self._notations.get((topic, place))
+        stored_notation = self._notations.get((topic, path))
         notation = stored_notation or Notation(decimal)
         has_evidence = notation.note(text) or stored_notation is not None
-        if has_evidence and len(topic) + len(place) <= PLACE_CHARACTERS_MAX:
-            _touch(self._notations, (topic, place), notation)
+        if has_evidence and len(topic) + len(path) <= PATH_CHARACTERS_MAX:
+            _touch(self._notations, (topic, path), notation)
             if notation.decimal == ",":
                 _touch(self._topics, topic, notation)
         if ambiguity := notation.ambiguity(text):
             notation = self._topics.get(topic, notation)
             if notation.ambiguity(text):
-                self._ambiguity = (
-                    f'{place} is {text}, which {ambiguity}; write decimal = "," or "."'
-                )
+                self._ambiguity = f'{path} is {text}, which {ambiguity}; write decimal = "," or "."'
                 return text
         value = value_of(text, notation)
         if notation.has_numbers and isinstance(value, str) and not is_placeholder(text):
             self._ambiguity = (
-                f"{place} was a number before, but {_shown(text)} is not, and stays text; if the field contains ids, "
+                f"{path} was a number before, but {_shown(text)} is not, and stays text; if the field contains ids, "
                 'write decimal = "none"'
             )
         return value
@@ -126,9 +124,9 @@ def _touch(notations: dict[Any, Notation], key: Any, notation: Notation) -> None
         del notations[next(iter(notations))]
 
 
-def _read_alone(place: str, text: str) -> Any:
+def _read_alone(path: str, text: str) -> Any:
     """Parse a text without evidence from the other values of its field."""
-    del place
+    del path
     return value_of(text)
 
 
@@ -237,22 +235,22 @@ def _parsed_json(text: str, *, nan_as_null: bool) -> Any:
 def _selected(content: dict[str, Any], fields: Mapping[str, str]) -> dict[str, Any]:
     """Return the values at the paths in `fields`. Raises ForeignPayloadError if none exists."""
     values = {}
-    for name, place in fields.items():
-        value = value_at(content, place, _NOTHING)
+    for name, path in fields.items():
+        value = value_at(content, path, _NOTHING)
         if value is not _NOTHING:
             values[name] = value
     if not values:
-        places = " or ".join(list(fields.values())[:SHOWN_MAX])
+        paths = " or ".join(list(fields.values())[:SHOWN_MAX])
         raise ForeignPayloadError(
-            f"it has no {places}; correct `fields`, since the message has {fields_in(content)}"
+            f"it has no {paths}; correct `fields`, since the message has {fields_in(content)}"
         )
     return values
 
 
-def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any]) -> Any:
+def _clean(value: Any, levels: int, path: str, read: Callable[[str, str], Any]) -> Any:
     """Recursively parse texts and drop missing values; None if `value` is missing. Raises ForeignPayloadError."""
     if isinstance(value, str):
-        return read(place, value)
+        return read(path, value)
     if isinstance(value, float):
         return value if math.isfinite(value) else None
     if not isinstance(value, dict | list):
@@ -262,8 +260,8 @@ def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any])
             f"it is nested deeper than {READING_LEVELS_MAX} levels; choose values with `fields`"
         )
     if isinstance(value, list):
-        return [_clean(child, levels - 1, place, read) for child in value]
-    start = f"{place}." if place else ""
+        return [_clean(child, levels - 1, path, read) for child in value]
+    start = f"{path}." if path else ""
     cleaned = {
         name: _clean(child, levels - 1, f"{start}{name}", read) for name, child in value.items()
     }

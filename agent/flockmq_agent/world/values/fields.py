@@ -10,26 +10,26 @@ import msgspec
 from flockmq_agent.contract.messages import Inference
 
 
-def value_at(value: Any, place: str, missing: Any = None) -> Any:
+def value_at(value: Any, path: str, missing: Any = None) -> Any:
     """Return the value at a dotted path. Field names may themselves contain dots, such as `PM2.5`.
 
     Args:
         value: An object, an array, or a struct.
-        place: The dotted path, such as `zones.till` or `forecast.0`.
+        path: The dotted path, such as `zones.till` or `forecast.0`.
         missing: The value to return if the path does not exist.
     """
-    if not place:
+    if not path:
         return value
     if isinstance(value, Mapping):
-        end = len(place)
+        end = len(path)
         while end > 0:
-            if place[:end] in value:
-                inner = value_at(value[place[:end]], place[end + 1 :], missing)
+            if path[:end] in value:
+                inner = value_at(value[path[:end]], path[end + 1 :], missing)
                 if inner is not missing:
                     return inner
-            end = place.rfind(".", 0, end)
+            end = path.rfind(".", 0, end)
         return missing
-    name, _, rest = place.partition(".")
+    name, _, rest = path.partition(".")
     if name == "classes" and rest and isinstance(value, Inference) and value.classes:
         # Without a value, an alert on a class would never end. Logits may be below 0.
         return value.classes.get(rest, min(0.0, *value.classes.values()))

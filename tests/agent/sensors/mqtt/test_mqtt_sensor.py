@@ -324,7 +324,7 @@ def test_decimal_mark_can_be_set():
 
 def test_long_names_are_not_remembered():
     sensor = make("a", {"readings": [{"topic": "a", "name": "x"}]})
-    place = payloads.PLACE_CHARACTERS_MAX * "x"
+    place = payloads.PATH_CHARACTERS_MAX * "x"
     for text in ("0,5", "1,250"):
         sensor.on_client_message(0, "a", json.dumps({place: text}).encode())
     assert given(sensor) == [{place: 0.5}, {place: "1,250"}]
