@@ -149,9 +149,8 @@ class FleetClient:
         """See `Node.publish`. No device copies another node's reading to its derived id, so this one does."""
         await self.node.publish(topic, payload, qos=qos, retain=retain)
         if typed := typed_reading(topic):
-            with suppress(
-                PublishForbidden
-            ):  # the message itself is plain MQTT, which needs no right
+            # The message itself is plain MQTT, which needs no right.
+            with suppress(PublishForbidden):
                 await self.node.publish(
                     typed.topic, with_name(payload_bytes(payload), typed.name), qos=qos
                 )

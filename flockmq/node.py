@@ -303,8 +303,7 @@ class Node(_Base, Startable):
             TooLong: The message is too long for its topic.
             Refused: Another limit is reached; try again later.
             PublishForbidden: No device would trust the message: it is a manifest that no operator has signed, or
-            another
-                device's status.
+                another device's status.
             StoreFailed: The disk could not be written.
             ValueError: The topic name or the QoS is invalid, or the payload contains NaN or infinity.
             TypeError: The payload is None, or cannot be written as JSON.

@@ -1,4 +1,4 @@
-"""Cameras and scanning programs: they measure the truth, feed a device, and tell the checkers what they have detected."""
+"""Cameras and scanning programs: they measure the truth, feed a device, and tell the checkers their detections."""
 
 from __future__ import annotations
 

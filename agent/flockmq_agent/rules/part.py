@@ -371,9 +371,8 @@ class RulesPart(Part):
         try:
             payload = encode(alert)  # encode first: commands must not be sent without their alert
             for topic, text, retained, mark, _ in act.commands:
-                with suppress(
-                    PublishForbidden
-                ):  # a command owns the topic, and the node reports that
+                # A command owns the topic, and the node reports that.
+                with suppress(PublishForbidden):
                     self._local_device.node.publish_nowait(
                         topic, text, qos=1, retained=retained, properties=mark.encoded()
                     )

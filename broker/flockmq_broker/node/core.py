@@ -389,8 +389,7 @@ class NodeCore:
         Raises:
             Refused: A limit is reached; try again later.
             PublishForbidden: No device would accept it: a manifest that no operator has signed, another device's
-            status, or
-                a message on the topic of an exclusive command.
+                status, or a message on the topic of an exclusive command.
             ValueError: The topic name, the QoS, or the deadline of unicast is invalid, or the payload contains NaN. Or
                 the message is an operation, and the device refuses it.
             TypeError: The payload cannot be written as JSON.

@@ -107,8 +107,9 @@ class Ingress(Protocol):
             Refused: The node is full. The broker drops and counts a QoS 0 publish. At QoS 1 and 2 it stops reading from
                 the client for a while and retries.
             PublishForbidden: No device would accept the message. `InvalidOperation` stands for an operation, and has
-            been reported. OperationPending: The message, at QoS 1 or 2, is an operation that goes on in later turns. No
-            will raises this.
+                been reported.
+            OperationPending: The message, at QoS 1 or 2, is an operation that goes on in later turns. No will
+                raises this.
         """
 
     def report_rejection(self, topic: str, payload: bytes, rejection: InvalidOperation) -> None:

@@ -37,7 +37,7 @@ class Mesh:
         self.muting = SimpleNamespace(is_unread=lambda *_: False)
         self.clock = 0
 
-    def has_room_for_clients(self, *, kept):
+    def has_room_for_clients(self, *, reliable):
         return True
 
     def publish(self, *_, **__):

@@ -16,7 +16,7 @@ DATAGRAM_BYTES_MAX: Final = 8_192
 """The maximum size of a datagram: seven packets, which all arrive about half of the time at 10 % loss. Longer bundles
 are sent only over the links."""
 UNFRAGMENTED_BYTES_MAX: Final = 1_232
-"""The longest datagram that fits the smallest MTU of IPv6. Longer ones are sent in fragments, because many firewalls
+"""The longest datagram that fits the smallest MTU of IPv6. Longer ones are sent as PART records, because many firewalls
 drop IP fragments."""
 OVERHEAD_BYTES: Final = 28
 """The bytes that the nonce and the authentication tag add to each datagram."""

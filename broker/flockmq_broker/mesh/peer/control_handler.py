@@ -259,9 +259,8 @@ class ControlHandler:
                 self.send_hello(peer, now_ns)
             elif now_ns - sent_ns < DOUBTFUL_TRANSIT_MS * MS + peer.queueing_ns:
                 return  # the known queue explains the delay, and a ping would lengthen it
-            elif (
-                not peer.constant_rate_bytes
-            ):  # such a link is always slow, and has no room to spare
+            # A constant-rate link is always slow, and has no room to spare.
+            elif not peer.constant_rate_bytes:
                 peer.send_ping(now_ns)
 
     def on_clock_corrected(self, behind_ms: int, now_ns: int) -> None:

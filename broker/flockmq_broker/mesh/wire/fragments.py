@@ -4,7 +4,7 @@ Each fragment carries the record's number, its index and the number of fragments
 order, since a broker between two devices can do that to frames. If a fragment is missing, the record is dropped when
 the next one starts, and repair fetches it again.
 
-A neighbour sends the fragments of one record after the other, so the fragments of at most one record are buffered.
+A neighbour sends the fragments of one record after the other, so at most one record is buffered.
 """
 
 from __future__ import annotations
