@@ -199,6 +199,10 @@ class NodeCore:
         self._broker.recheck_certificates()
         self.links.recheck_certificates()
 
+    def judge_again(self) -> None:
+        """Call `recheck_certificates`, which had this name up to release 0.11.0."""
+        self.recheck_certificates()
+
     # For programs in this process.
 
     def subscribe(
