@@ -67,8 +67,8 @@ PLANTS: Final = {
 class _NoCipher:
     """Adds a tag of the real length, and hides nothing."""
 
-    def encrypt(self, nonce: bytes, plain: bytes) -> bytes:
-        return plain + bytes(16)
+    def encrypt(self, nonce: bytes, plaintext: bytes) -> bytes:
+        return plaintext + bytes(16)
 
     def decrypt(self, nonce: bytes, data: bytes) -> bytes:
         return data[:-16]

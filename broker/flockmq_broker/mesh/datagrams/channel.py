@@ -33,7 +33,7 @@ Address: TypeAlias = Any
 class Cipher(Protocol):
     """Authenticated encryption, with one key for each direction."""
 
-    def encrypt(self, nonce: bytes, plain: bytes) -> bytes:
+    def encrypt(self, nonce: bytes, plaintext: bytes) -> bytes:
         """Return the ciphertext and its tag."""
 
     def decrypt(self, nonce: bytes, data: bytes) -> bytes | None:
@@ -57,11 +57,11 @@ class Channel:
         self.has_missed = False
         """Whether a gap in the sequence numbers has revealed a lost datagram. The channel's user resets this flag."""
 
-    def seal(self, plain: bytes) -> Datagram:
+    def seal(self, plaintext: bytes) -> Datagram:
         """Encrypt a plaintext into a datagram with the next sequence number."""
         self._sent += 1
         nonce = _NONCE.pack(self.number, self._sent)
-        return Datagram(self, nonce + self._cipher.encrypt(nonce, plain))
+        return Datagram(self, nonce + self._cipher.encrypt(nonce, plaintext))
 
     def skip(self) -> None:
         """Skip a sequence number, so that the other end notices a loss."""
@@ -78,12 +78,12 @@ class Channel:
         _, number = _NONCE.unpack_from(data)
         if number <= self._received:
             raise InvalidFrameError("datagram repeated or overtaken")
-        plain = self._cipher.decrypt(data[: _NONCE.size], data[_NONCE.size :])
-        if plain is None:
+        plaintext = self._cipher.decrypt(data[: _NONCE.size], data[_NONCE.size :])
+        if plaintext is None:
             raise InvalidFrameError("datagram not authentic")
         self.has_missed = self.has_missed or 0 < self._received < number - 1
         self._received, self.address = number, address
-        return plain
+        return plaintext
 
 
 # Defined after Channel: compiled by mypyc, a field of a later class crashes the import.
@@ -123,12 +123,12 @@ def encode_interest(interest: Interest) -> bytes:
     )
 
 
-def decode_interest(plain: bytes) -> Interest:
+def decode_interest(plaintext: bytes) -> Interest:
     """Decode an interest, or raise `InvalidFrameError`."""
-    count, rest = divmod(len(plain) - _INTEREST.size, 8)
-    if rest or not 0 <= count <= TOPICS_MAX or plain[0] >> 7:
+    count, rest = divmod(len(plaintext) - _INTEREST.size, 8)
+    if rest or not 0 <= count <= TOPICS_MAX or plaintext[0] >> 7:
         raise InvalidFrameError("datagram request with an invalid size or stamp")
-    sent_ns, resets = _INTEREST.unpack_from(plain)
-    hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _INTEREST.size))
+    sent_ns, resets = _INTEREST.unpack_from(plaintext)
+    hashes: list[int] = list(struct.unpack_from(f">{count}Q", plaintext, _INTEREST.size))
     topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_FRAGMENTS]
     return Interest(sent_ns, resets, topics, len(topics) < count)
