@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import flockmq_broker.node.node as node_module
 from bench.attackers.script_runner import CpuLimit
+from bench.common.mesh_names import delivery_policy
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import FORGED, SITE, updates
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.mesh.wire.bundle import Message, encode_body, lane_of
+from flockmq_broker.mesh.wire.bundle import Message, encode_body
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.tags import with_tag
-from flockmq_broker.topics.contract import delivery_policy
 from flockmq_broker.topics.topic_names import model_topic
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 __all__ = ["DishonestDevice"]
 
 AHEAD_MS: Final = 10 * 365 * 24 * 3_600_000
-FORGED_LANE: Final = lane_of(4, reliable=True)
+FORGED_LANE: Final = 9  # reliable, with the priority bulk
 BATCH: Final = 16
 """Messages or records sent before the event loop runs again."""
 BUNDLES_MAX: Final = 64
