@@ -61,7 +61,9 @@ async def test_clients_publishing_in_one_turn_leave_room_for_the_device(tmp_path
 async def test_client_is_not_read_from_until_there_is_room(tmp_path, monkeypatch):
     async with chain(tmp_path, "a") as (node,):
         received, full = Listener(node), [True]
-        monkeypatch.setattr(Mesh, "has_room_for_clients", lambda _, kept: not (full[0] and kept))
+        monkeypatch.setattr(
+            Mesh, "has_room_for_clients", lambda _, reliable: not (full[0] and reliable)
+        )
         async with session(node, clean=True, present=0) as raw:
             for number in range(1, 4):
                 raw.send(packets.encode_publish("t", b"%d" % number, 1, packet_id=number))
