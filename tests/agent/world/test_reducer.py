@@ -1,3 +1,6 @@
+import gc
+import weakref
+
 import pytest
 from msgspec.structs import replace
 
@@ -626,3 +629,12 @@ def test_topics_outside_the_contract_share_one_route_for_each_class():
         for topic in f"flock/v1/{SITE}/table/cells/{key}", f"local/flockmq/table/cells/{key}/put":
             assert subject.apply(delivered("a", clock(key), topic, b"{}"), 0) is Outcome.IGNORED
     assert len(set(map(id, subject._routes.values()))) == 2
+
+
+def test_unused_world_is_freed():
+    world = World(SITE, "j-1")
+    world.apply(obstacle(version=1), 1)
+    reference = weakref.ref(world)
+    del world
+    gc.collect()
+    assert reference() is None
