@@ -31,9 +31,9 @@ from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import LastHeartbeat
-from flockmq_agent.operations.part import CHECK_S, OperationsPart
+from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.operations.refusals import HarmlessRefusal
-from flockmq_agent.operations.writer import StateWriter
+from flockmq_agent.operations.writer import CHECK_S, StateWriter
 from flockmq_agent.world.kinds.agents import KIND
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -43,6 +43,7 @@ from flockmq_agent.operations.input_warnings import InputWarnings
 from flockmq_agent.operations.partition_notes import PartitionNotes
 from flockmq_agent.operations.refusals import HarmlessRefusal, RecentRefusals
 from flockmq_agent.operations.waiting import WaitingOperations
+from flockmq_agent.operations.writer import CHECK_S, HasWriters
 from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.api.errors import Refused, StoreFailed
 from flockmq_broker.api.node import seconds_to_tick
@@ -57,21 +58,15 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.operations.acceptance import Acceptance
-    from flockmq_agent.operations.writer import StateWriter
+    from flockmq_agent.operations.writer import Completion, StateWriter
     from flockmq_broker.api.node import Request
     from flockmq_broker.api.runtime import Payload
 
-CHECK_S: Final = 1.0
-"""The interval of `StateWriter.check`."""
 RETRY_S: Final = 0.05
 """The pause before a program's operation is tried again, while the mesh is full."""
 
-Completion: TypeAlias = asyncio.Future[None] | None
-"""What applying an operation returns. Most operations are complete at once, and return None. One that takes further
-turns, such as clearing a large table, returns a future, which is cancelled if the device stops first."""
 
-
-class OperationsPart(Part):
+class OperationsPart(Part, HasWriters):
     """Passes each operation to the writer of its kind, at once or when the device has caught up.
 
     Operations come from MQTT clients, from the methods of `Device`, and from programs that use `flockmq.connect`. All

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+import asyncio
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.operations.acceptance import SeenWrites
-from flockmq_agent.operations.part import OperationsPart
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.operations.part import Completion
     from flockmq_agent.world.kinds.base import SharedKind
+
+
+CHECK_S: Final = 1.0
+"""The interval of `StateWriter.check`."""
+
+Completion: TypeAlias = asyncio.Future[None] | None
+"""What applying an operation returns. Most operations are complete at once, and return None. One that takes further
+turns, such as clearing a large table, returns a future, which is cancelled if the device stops first."""
 
 
 class StateWriter(Part):
@@ -29,7 +36,7 @@ class StateWriter(Part):
         site, device = self._local_device.site, self._local_device.device
         self._prefix = f"flock/v1/{site}/{kind.classes[0]}/{device}/" if kind.classes else ""
         """With an id, the topic of one of this device's replicas."""
-        context.parts.require(OperationsPart).writers[kind.name] = self
+        context.parts.require(HasWriters).writers[kind.name] = self
 
     def apply(self, operation: Operation) -> Completion:
         """Call the method of an operation's verb."""
@@ -45,3 +52,9 @@ class StateWriter(Part):
 
     def check(self) -> None:
         """Do what is due without an operation. This is called once a second."""
+
+
+class HasWriters(Protocol):
+    """The part that passes operations to the writers (`part.py`)."""
+
+    writers: dict[str, StateWriter]

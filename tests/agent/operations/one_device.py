@@ -70,18 +70,19 @@ class OneDevice:
             now_ms=lambda: self.wall_ms,
             publish_effect=self._publish,
         )
-        self.parts = {}
+        self.parts, by_type = {}, {}
         caught_up = SimpleNamespace(is_worth_waiting=lambda: False, has_fleet=lambda: False)
         context = SimpleNamespace(
             local_device=local_device, world=self.world, node=self.node,
             config=SimpleNamespace(floor=None, model=None, rule=(), hourly=()),
             tls=object() if is_secured else None,
-            parts=SimpleNamespace(emit=self._emit, require=lambda kind: self.parts.get(kind, caught_up)),
+            parts=SimpleNamespace(emit=self._emit, require=lambda kind: by_type.get(kind, caught_up)),
             calls=SimpleNamespace(serve=lambda _, serve: setattr(self, "on_call", serve)),
         )  # fmt: skip
         for spec in PARTS:
             if spec.import_path.startswith("operations"):
-                self.parts[spec.load()] = spec.load()(context)
+                part = self.parts[spec.load()] = spec.load()(context)
+                by_type |= dict.fromkeys(type(part).__mro__, part)
         self.part = self.parts[OperationsPart]
 
     async def __aenter__(self):
