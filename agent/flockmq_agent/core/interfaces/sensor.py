@@ -74,9 +74,9 @@ class Sighting(NamedTuple):
     score: float | None = None
     """The detector's confidence, 0 to 1."""
     box: tuple[float, float, float, float] | None = None
-    """Left, top, right and bottom in a camera's image, as shares from 0 to 1."""
+    """Left, top, right and bottom in a camera's image, as fractions from 0 to 1."""
     box_velocity: tuple[float, float] | None = None
-    """How fast the box moves to the right and downwards, in shares of the image per second."""
+    """How fast the box moves to the right and downwards, in fractions of the image per second."""
     tracked: bool = False
     """Set by the device, for a detection that it has put on the map."""
     other_m: tuple[float, float] | None = None

@@ -347,9 +347,9 @@ def _check_neighbourhood(config: Config) -> Iterator[Finding]:
 
 def _try_multicast(address: str) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        here = socket.inet_aton(address)
-        probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, here)
+        interface = socket.inet_aton(address)
+        probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, interface)
         probe.setsockopt(
-            socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(MDNS_GROUP) + here
+            socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(MDNS_GROUP) + interface
         )
         probe.sendto(b"", (MDNS_GROUP, 9))

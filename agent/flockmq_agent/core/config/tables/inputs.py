@@ -79,8 +79,8 @@ class PictureInput(ConfigTable, frozen=True, kw_only=True):
     """The keys that all inputs with pictures have."""
 
     crop: Crop | None = None
-    """The part of the picture that the model gets: `[left, top, right, bottom]`, as shares of the picture from its top
-    left corner. One number cuts a square from the centre, whose side is that share of the shorter side. Most
+    """The part of the picture that the model gets: `[left, top, right, bottom]`, as fractions of its size from its top
+    left corner. One number cuts a square from the centre, whose side is that fraction of the shorter side. Most
     classifiers of photos were trained with 0.875. Default: the whole picture."""
 
 

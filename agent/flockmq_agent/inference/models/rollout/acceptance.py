@@ -340,10 +340,10 @@ class ManifestValidator:
         variant = next((candidate for candidate in variants if candidate is not None), None)
         if variant is None:
             there = ", ".join(candidate.kind for candidate in manifest.variants)
-            here = ", ".join(self._kinds)
+            local_kinds = ", ".join(self._kinds)
             raise ManifestRefusedError(
                 "no variant",
-                f"the version has files for {there}, but this device runs {here}",
+                f"the version has files for {there}, but this device runs {local_kinds}",
                 published,
             )
         return AcceptedManifest(manifest, published.payload, published.sha256, variant)
