@@ -30,10 +30,8 @@ class MovedMembers:
 
     border = _moved("site_filter")
     wishes = _moved("interests")
-    rise_above = _moved("advance_incarnation")
     recall = _moved("read_back")
     is_passed_on = _moved("is_replicated")
-    judge_again = _moved("recheck_certificates")
     datagram_sender = _moved("datagrams.sender")
     datagram_receiver = _moved("datagrams.receiver")
     send_datagrams_with = _moved("datagrams.send_with")

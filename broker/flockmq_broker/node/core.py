@@ -492,6 +492,10 @@ class NodeCore:
         self._mesh.raise_incarnation_above(incarnation)
         self.request_flush()
 
+    def rise_above(self, incarnation: int) -> None:
+        """Call `advance_incarnation`, which had this name up to release 0.11.0."""
+        self.advance_incarnation(incarnation)
+
     @property
     def joining(self) -> bool:
         """Whether this device started without stored state and has not yet synced with a peer."""
