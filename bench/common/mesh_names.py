@@ -4,7 +4,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or find_spec("flockmq_broker.mesh.wire.fanout"):
-    from bench.common.mesh_names import has_limited_fanout
+    from flockmq_broker.mesh.wire.fanout import has_limited_fanout
     from flockmq_broker.topics.contract import delivery_policy
 else:
     from flockmq_broker.mesh.wire.narrow import is_narrow as has_limited_fanout
