@@ -128,7 +128,7 @@ class ValueFeed:
         message = entry(kind, key, item)
         for rule in self.rules_for(kind, message.device, message.name):
             value, clock = rule.value_in(message), getattr(item, "clock", 0)
-            received_ns = now_ns if message.heard_ns is None else message.heard_ns
+            received_ns = now_ns if message.received_ns is None else message.received_ns
             if value is None and (last := last_measured(item, rule.path.field)):
                 value, received_ns, clock = last  # it may have come since the last evaluation
             if value is not None:

@@ -70,7 +70,7 @@ def test_evicted_contribution_is_whole_when_it_returns(monkeypatch):
     monkeypatch.setattr(store, "RETAINED_REGISTERS_MAX", 1)
     world = world_of(counted(1, (7, 0)), status())
     assert (world.snapshot().counts, world.counts.contribution(KEY)) == ({}, Contribution())
-    assert not world.counts._contributions, "no trace of it takes memory"
+    assert not world.counts._versions, "no trace of it takes memory"
 
 
 def test_counters_of_a_device_leave_out_deleted_ones_and_those_of_others():

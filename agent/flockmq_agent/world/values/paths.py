@@ -97,7 +97,7 @@ class PathEntry(NamedTuple):
     device: str
     name: str
     message: Any
-    heard_ns: int | None
+    received_ns: int | None
     """When the message arrived; None if it is retained."""
     published_ns: int | None = None
     """The monotonic time from which the message's age counts; None if the message is retained."""
@@ -428,10 +428,10 @@ def entry(kind: str, key: Any, stored: Any) -> PathEntry:
     if kind == "count":
         return PathEntry(FLEET, key, stored, None)
     device, name = key if kind in _NAMED else (key, kind)
-    heard_ns: int | None = getattr(stored, "heard_ns", None)
-    if heard_ns is None:
+    received_ns: int | None = getattr(stored, "heard_ns", None)
+    if received_ns is None:
         return PathEntry(device, name, stored, None)
-    return PathEntry(device, name, stored.message, heard_ns, stored.published_ns)
+    return PathEntry(device, name, stored.message, received_ns, stored.published_ns)
 
 
 def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:

@@ -1,4 +1,4 @@
-"""Shares join in any order, and folding keeps their sums."""
+"""Contributions join in any order, and folding keeps their sums."""
 
 from hypothesis import given
 from hypothesis import strategies as st
