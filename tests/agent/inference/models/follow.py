@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from functools import cache
 
 import msgspec
 
@@ -108,12 +109,19 @@ def faulty(faults):
     return OTHER + faults.encode().rjust(16, b"-")
 
 
-def package(models, version, data, base=DENSE, **changes):
-    """Write a version with the file `data` and the description of `base`."""
+@cache
+def _draft_of(version, data):
+    """Pack a model once for all tests, since packing runs it hundreds of times."""
     described = VersionDescription(
         "occupancy", version, "a test", RolloutPolicy(), 0.0, 1.0, 1, None
     )
-    draft, _ = pack(described, [("a file", base)])
+    draft, _ = pack(described, [("a file", data)])
+    return draft
+
+
+def package(models, version, data, base=DENSE, **changes):
+    """Write a version with the file `data` and the description of `base`."""
+    draft = _draft_of(version, base)
     variants = (Variant(kind=Kind.TFLITE, content=digests_of(data)),)
     draft = msgspec.structs.replace(draft, version=version, variants=variants, **changes)
     write_package(models / f"occupancy-{version}", draft, {Kind.TFLITE: data})
