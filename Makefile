@@ -12,8 +12,6 @@ FUZZ_SECONDS ?= 300
 CPUS := $(shell getconf _NPROCESSORS_ONLN)
 # More than two workers for each CPU, since tests often wait for processes and sockets.
 PARALLEL := -n $(shell expr 2 \* $(CPUS) + 1) --dist worksteal
-# Quick tests wait less, and each worker needs 14 s of CPU time to load all tests (measured).
-test-quick: PARALLEL := -n $(shell expr 2 \* $(CPUS)) --dist worksteal
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
@@ -137,10 +135,10 @@ test: develop
 	wait $$!; checked=$$?; cat $$log; rm $$log; \
 	[ $$tests = 0 ] || echo "make test: tests have failed, see above"; [ $$tests$$checked = 00 ]
 
-# The first time, one process compiles the tests and what they import, or each worker would.
+# The first command only loads conftest.py. In a new clone that compiles what all shards import, or each of them would.
 test-quick: develop
-	@[ -e $(VENV)/.collected ] || { $(BIN)/pytest --quiet --collect-only >/dev/null; touch $(VENV)/.collected; }
-	$(BIN)/pytest $(PARALLEL) --hypothesis-profile quick -m "not slow and not long and $(HERE)"
+	@$(BIN)/pytest --quiet --markers >/dev/null
+	$(BIN)/python -m tests.support.shards --quiet --hypothesis-profile quick -m "not slow and not long and $(HERE)"
 
 # Hypothesis's tests are among them, since `make test` draws only a fifth of their examples.
 test-slow: develop

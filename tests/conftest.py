@@ -18,6 +18,7 @@ from flockmq_broker.security.users import passwords
 from tests.support.event_loops import loop_factories
 from tests.support.fork_servers import Preloader
 from tests.support.program import run_cli
+from tests.support.shards import Shard
 
 settings.register_profile(
     "flockmq",
@@ -48,6 +49,20 @@ TEST_NUMBERS = itertools.count(1)
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 4 << 30
 """Tests leave less than that at the same time. In most containers there are only 64 MiB."""
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--shard", type=Shard.parse, help="run only this part of the test files, such as 2/4"
+    )
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Leave out the test files of other shards, without importing them."""
+    shard = config.getoption("shard")
+    if shard and collection_path.suffix == ".py" and not shard.includes(collection_path):
+        return True
+    return None  # pytest's own rules decide
 
 
 def pytest_configure():
