@@ -8,15 +8,14 @@ from flockmq_broker.mesh.retained.merger import RetainedMerger
 from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.wire.bundle import Message
     from sim.scene import Scene
 
 RULE = "a superseded message completes its place in the stream and is not delivered"
 
 
 def _always(original: Any) -> Any:
-    def bug(self: RetainedMerger, origin: str, message: Message, **options: Any) -> bool:
-        original(self, origin, message, **options)
+    def bug(self: RetainedMerger, *arguments: Any, **options: Any) -> bool:
+        original(self, *arguments, **options)
         return True
 
     return bug

@@ -25,6 +25,8 @@ def test_scenario_fails_with_its_bug(name):
     with planted(SCENARIOS[name].BUG):
         try:
             SCENARIOS[name].run(scene)
-        except Exception as error:  # noqa: BLE001 - an exception is a failure too
+        except RuntimeError as error:  # any other exception would be a mistake in the planted bug
+            if "endlessly" not in str(error):
+                raise
             scene.failures.append(str(error))
     assert scene.failures
