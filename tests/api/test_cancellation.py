@@ -52,6 +52,7 @@ async def changes_outlast_a_pause(node, device):
     await reporting
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("cause", [ctrl_c, failed_task_group])
 @pytest.mark.parametrize(
     "check", [call_times_out, link_times_out, condition_times_out, changes_outlast_a_pause]

@@ -147,6 +147,7 @@ def test_completion_offers_the_public_names_before_they_are_imported():
     assert dir(flockmq) == sorted(flockmq.__all__)
 
 
+@pytest.mark.slow
 def test_command_line_runs_under_its_earlier_module_name(monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["flockmq", "--version"])
     with pytest.raises(SystemExit) as ended:

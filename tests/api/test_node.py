@@ -180,6 +180,7 @@ async def test_invalid_publish_is_rejected(arguments, error):
         assert await payloads(stream, 1) == [b"fine"]
 
 
+@pytest.mark.slow
 def test_only_a_state_folder_survives_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "temporary"))
     (tmp_path / "temporary").mkdir()
@@ -346,6 +347,7 @@ async def test_late_answer_is_a_timeout():
             await calls.call("kitchen", "sleep", timeout=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_stream_from_before_the_first_link_gets_the_retained_values_of_the_fleet():
     async with LocalFleet("a", "b") as fleet:

@@ -20,6 +20,7 @@ class AllPrinted(Exception):
     """Ends an example that would go on."""
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("code", "expected"), EXAMPLES)
 def test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -24,6 +24,7 @@ async def payloads(stream):
             return found
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_fleet_has_agreed_within_a_tenth_of_a_second_of_waiting():
     async with LocalFleet(*"abcde") as fleet:

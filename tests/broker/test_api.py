@@ -38,6 +38,7 @@ def test_each_offered_name_is_used():
     assert names - used == set()
 
 
+@pytest.mark.slow
 def test_one_name_loads_only_its_own_module():
     program = (
         "import sys; from flockmq_broker.api.security import Right;"

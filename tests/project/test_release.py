@@ -44,6 +44,7 @@ def repository(tmp_path):
     return folder
 
 
+@pytest.mark.slow
 def test_release_is_built_dated_and_tagged_and_the_next_version_begins(repository, tmp_path):
     built = tmp_path / "built.py"
     assert release(repository, ["cp", "flockmq/version.py", built], TODAY) == RELEASE
@@ -63,6 +64,7 @@ def test_release_is_built_dated_and_tagged_and_the_next_version_begins(repositor
     assert release(repository, ["true"], TODAY) not in {RELEASE, VERSION}
 
 
+@pytest.mark.slow
 def test_failed_build_changes_nothing(repository):
     with pytest.raises(ReleaseError, match="nothing was released"):
         release(repository, ["false"], TODAY)
@@ -71,6 +73,7 @@ def test_failed_build_changes_nothing(repository):
     assert not git(repository, "tag")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("version", "refusal"),
     [
@@ -104,6 +107,7 @@ def page_with(upgrading):
     return f"{title_for(LAST)}\n{upgrading}\n\n{title_for('0.2.0')}\n- An older change.\n"
 
 
+@pytest.mark.slow
 def test_upgrade_page_has_no_change_without_a_warning():
     assert not list(faults_of((ROOT / "docs/upgrading.md").read_text(), LAST))
 

@@ -118,6 +118,7 @@ def test_names_and_parameters_of_the_release_still_work(release):
 # Command lines.
 
 
+@pytest.mark.slow_cases
 @each_release
 def test_commands_and_options_of_the_release_still_work(release):
     whole = typer.main.get_command(program())
@@ -287,6 +288,7 @@ def manual_of(release, folder):
         yield name, path
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("release", "files"),
     [
@@ -364,6 +366,7 @@ def test_state_of_a_killed_device_is_restored(folders):
     assert [message.payload for message in session.messages] == waiting
 
 
+@pytest.mark.slow
 def test_authority_and_identities_of_the_release_still_work(folders):
     with Authority.at(folders / "ca", MADE_MS) as authority:
         assert authority.fleet == "town"

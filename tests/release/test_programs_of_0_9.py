@@ -54,7 +54,7 @@ async def warnings_after_readings(device):
     return [each for each in device.report()["problems"] if "not_readings" in each.get("do", "")]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("tables", "reader"),
@@ -102,6 +102,7 @@ async def test_no_warning_where_the_meaning_has_not_changed(tmp_path, release, w
         assert not await warnings_after_readings(device)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(("name", "levels"), [("+", ["note"]), ("cpu_temp", [])])
 async def test_note_says_that_a_wildcard_subscriber_gets_a_copy(tmp_path, name, levels):
@@ -118,7 +119,7 @@ async def named_differences(device):
     return [each["what"] for each in problems if "up to release 0.9.0" in each.get("why", "")]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("path", "topic", "payload"),
@@ -154,7 +155,7 @@ async def test_status_names_a_literal_placeholder_that_a_model_misses(tmp_path):
         await until(lambda: what in [each["what"] for each in device.report()["problems"]], what)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("release", ["0.9.0", "0.10.0"])
 async def test_note_names_the_empty_message_for_an_expired_plain_value(tmp_path, release):
@@ -179,6 +180,7 @@ def test_name_that_cannot_be_excluded_is_refused(name):
         flockmq.load_config({"device": "a", "broker": {"not_readings": [name]}})
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_what_cannot_be_a_reading_stays_a_plain_message():
     topic = "flock/v1/home/sensor/a/cpu_temp"

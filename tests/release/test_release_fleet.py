@@ -54,6 +54,7 @@ def test_program_for_the_release_prints_the_same(tmp_path):
     assert (done.stdout, done.stderr) == (PRINTS, "")
 
 
+@pytest.mark.slow
 def test_device_of_the_release_joins_the_mesh_and_its_state_is_restored(release, tmp_path):
     command = ["broker", "--name", "old", "--port", "0", "--state", tmp_path / "state"]
     program = [sys.executable, "-P", "-m", "agent.cli", *map(str, command)]

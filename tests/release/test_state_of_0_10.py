@@ -62,6 +62,7 @@ async def test_records_and_agents_keep_their_lifetimes(folders):
         assert boat.records("Ziele") == {}
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_operations_go_on_and_a_shared_obstacle_is_one_object(folders):
     async with flockmq.Device(folders / "b1.toml") as b1, flockmq.Device(folders / "b2.toml") as b2:

@@ -45,6 +45,7 @@ def collect(device, topic):
     return got
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_lost_person_holds_the_robot_and_then_it_resumes_its_own_pause(folders):
     async with flockmq.Device(folders / "r1.toml") as robot:
@@ -58,6 +59,7 @@ async def test_lost_person_holds_the_robot_and_then_it_resumes_its_own_pause(fol
         assert min(counters) > 6
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_stops_are_listed_with_their_scenes(folders):
     async with flockmq.Device(folders / "r1.toml") as robot:
@@ -83,6 +85,7 @@ async def test_claim_of_an_absent_robot_still_protects_its_topic(folders):
         assert (await anext(desk.messages("robots/r1/speed"))).json() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_saved_zones_replace_those_of_the_file(folders):
     async with flockmq.Device(folders / "shop.toml") as shop:

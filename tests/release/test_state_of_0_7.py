@@ -31,6 +31,7 @@ async def test_device_has_its_hall_and_count_without_a_link(folders, name):
         await until(lambda: device.world.snapshot().counts == {"entry": 500}, "the count")
 
 
+@pytest.mark.slow
 async def test_robot_gets_the_orders_and_the_deletion_that_it_missed(folders):
     async with flockmq.Device(folders / "r1.toml") as robot:
         assert robot.node.retained_value("job") == b"open"

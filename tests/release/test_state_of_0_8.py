@@ -29,6 +29,7 @@ async def test_device_has_its_reading_and_the_count_of_both_starts(folders):
         await until(lambda: desk.readings.get(("desk", "tank")) == {"level": 7}, "the reading")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_spare_learns_of_the_deletion_from_a_compacted_tombstone(folders):
     async with flockmq.Device(folders / "spare.toml") as spare:

@@ -45,6 +45,7 @@ async def merged(device, name):
     return (await anext(device.messages(f"local/flockmq/{name}"))).json()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("name", ["r1", "r2"])
 async def test_counters_and_sets_are_those_of_both_devices(folders, name):
@@ -55,6 +56,7 @@ async def test_counters_and_sets_are_those_of_both_devices(folders, name):
         assert await merged(rover, "set/tasks") == ["charge", "dig"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_operations_go_on_and_a_repeated_addition_counts_once(folders):
     async with flockmq.Device(folders / "r1.toml") as rover:
@@ -69,6 +71,7 @@ async def test_operations_go_on_and_a_repeated_addition_counts_once(folders):
         assert await merged(rover, "set/tasks") == ["dig"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_agents_keep_their_states_and_time_outs(folders):
     async with flockmq.Device(folders / "r1.toml") as rover:
@@ -78,6 +81,7 @@ async def test_agents_keep_their_states_and_time_outs(folders):
         assert await merged(rover, "agents") == {"r1/arm": "lost", "r1/driver": "lost"}
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_reported_obstacle_is_there_until_its_agent_removes_it(folders):
     async with flockmq.Device(folders / "r1.toml") as rover:
@@ -89,6 +93,7 @@ async def test_reported_obstacle_is_there_until_its_agent_removes_it(folders):
         assert await merged(rover, "obstacles") == []
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_new_board_gets_what_an_absent_device_has_signed(folders):
     """It needs the certificate of `r2` for that, which `r1` has stored."""
@@ -109,6 +114,7 @@ def test_write_time_of_a_raised_stamp_is_restored(folders):
     assert written == 117947754513956865
 
 
+@pytest.mark.slow
 def test_answers_and_lessons_are_there_for_the_next_refit(folders):
     answers = AnswerFolder(folders / "state" / "door" / "answers").answers
     version = version_id(read_package(folders / "small-1").draft)

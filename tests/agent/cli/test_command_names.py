@@ -29,6 +29,7 @@ def whole():
     return typer.main.get_command(program())
 
 
+@pytest.mark.slow
 def test_folders_match_the_shown_commands(whole):
     folders = (ROOT / "agent/flockmq_agent/cli/commands").glob("*/__init__.py")
     optional = {each.name for feature in FEATURES for each in feature.commands if not each.parent}

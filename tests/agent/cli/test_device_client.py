@@ -75,6 +75,7 @@ async def test_broker_that_sends_something_else_is_reported():
         await ask(b"\0\0", question)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_sending_and_closing_wait_while_the_broker_does_not_read():
     reads, ended = asyncio.Event(), asyncio.Event()

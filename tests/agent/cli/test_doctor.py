@@ -35,6 +35,7 @@ def make(device, options):
 """
 
 
+@pytest.mark.slow
 def test_failed_sensor_of_a_running_device_is_shown(tmp_path, monkeypatch):
     (tmp_path / "failing_sensor.py").write_text(SENSOR)
     monkeypatch.syspath_prepend(str(tmp_path))
@@ -180,6 +181,7 @@ def test_doctor_checks_the_factories_of_sensor_and_features(tmp_path):
     assert re.search(r"missing  features: factory my_lamp:mak: .* no callable mak", broken.out)
 
 
+@pytest.mark.slow
 def test_doctor_loads_the_model_of_a_camera(tmp_path):
     pytest.importorskip("cv2")
     (tmp_path / "clip.mp4").touch()
@@ -196,6 +198,7 @@ def test_doctor_loads_the_model_of_a_camera(tmp_path):
         assert re.search(result, run_cli("doctor", "--config", device_toml(tmp_path, text)).out)
 
 
+@pytest.mark.slow
 def test_doctor_checks_discovery(tmp_path):
     shown = output_of("doctor", "--config", device_toml(tmp_path))
     assert "topology static: 0 configured, 0 seeds, mDNS off" in shown

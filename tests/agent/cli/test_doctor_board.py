@@ -59,6 +59,7 @@ def test_model_of_a_camera_is_timed_on_the_edge_tpu_and_on_the_processor(trial, 
     assert "and on one CPU core " in told
 
 
+@pytest.mark.slow
 def test_trial_without_a_compiled_model_says_so(trial):
     code, told = trial()
     assert (code, "warn: no compiled model was run" in told) == (0, True)

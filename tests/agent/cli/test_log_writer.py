@@ -3,9 +3,12 @@
 import logging
 import os
 
+import pytest
+
 from flockmq_agent.cli.commands.run.log_writer import WAITING_BYTES_MAX, BackgroundLogHandler
 
 
+@pytest.mark.slow
 def test_lines_wait_for_a_blocked_pipe_and_the_dropped_ones_are_counted():
     ends, count = os.pipe(), 3 * WAITING_BYTES_MAX // 10_000
     with os.fdopen(ends[0]) as reader, os.fdopen(ends[1], "w") as writer:

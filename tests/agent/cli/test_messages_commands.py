@@ -73,6 +73,7 @@ def test_topic_and_message_are_given_once(arguments, reason):
     assert_one_line(run_cli("pub", *arguments), reason)
 
 
+@pytest.mark.slow
 def test_sub_ends_after_its_time(target):
     output_of("pub", "-p", target.port, "a/once", "x", "-r")
     waits = ("sub", "a/once", "-p", target.port, "--seconds")

@@ -33,7 +33,7 @@ print("result")
 """
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("after_s", "longest_s", "is_shown"), [(0, DEADLINE_S, True), (DEADLINE_S, 0.1, False)]
 )

@@ -27,6 +27,7 @@ def shown(monkeypatch):
     return lines
 
 
+@pytest.mark.slow
 async def test_publishing_a_model_shows_the_upload_and_the_rollout(tmp_path, shown):
     good(tmp_path / "models")
     async with one(tmp_path) as (_, at):

@@ -120,6 +120,7 @@ def test_refused_messages_are_reported_and_left_out(target, tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_pose_is_replayed_where_no_robot_would_act_on_it(target, tmp_path, monkeypatch):
     monkeypatch.setattr(live_robots, "LISTEN_S", 0.05)
     pose = {"topic": "cart/pose", "payload": '{"x_m": 1, "y_m": 2, "heading_deg": 0}'}
@@ -127,6 +128,7 @@ def test_pose_is_replayed_where_no_robot_would_act_on_it(target, tmp_path, monke
     assert output_of("replay", path, "-p", target.port) == "published 1 message\n"
 
 
+@pytest.mark.slow
 async def test_robot_gets_live_data_only_below_a_prefix(tmp_path):
     def line(topic, payload="1", **more):
         return (

@@ -103,6 +103,7 @@ def test_numpy_starts_no_threads():
     assert done.stdout.splitlines()[1:] == ["1"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("typed", "completed"),
     [

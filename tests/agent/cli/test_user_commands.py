@@ -120,6 +120,7 @@ def test_errors_are_one_line_and_change_nothing(
     assert not (tmp_path / "users").exists()
 
 
+@pytest.mark.slow
 def test_password_must_be_utf_8(call, tmp_path):
     result = flockmq("user", "add", "anna", input="p\udce4ssword123\n", errors="surrogateescape")
     assert_one_line(result, "the password is not UTF-8 text")

@@ -127,6 +127,7 @@ async def test_device_refutes_that_it_is_lost(tmp_path):
         assert b.world.snapshot().status["a"].state == "up"
 
 
+@pytest.mark.slow
 async def test_status_of_a_model_that_is_no_longer_configured_is_deleted(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 1e9)
     async with pair(tmp_path) as (a, b):
@@ -141,6 +142,7 @@ async def test_status_of_a_model_that_is_no_longer_configured_is_deleted(tmp_pat
             await until(lambda: b.world.snapshot().model_status.keys() == left, "one less")
 
 
+@pytest.mark.slow
 async def test_device_rises_above_a_claimed_later_incarnation(tmp_path):
     async with pair(tmp_path) as (a, b):
         known = b.world.snapshot().status["a"]
@@ -157,6 +159,7 @@ async def test_device_rises_above_a_claimed_later_incarnation(tmp_path):
         assert not b.node.statistics().gaps
 
 
+@pytest.mark.slow
 async def test_device_without_its_disk_is_up_again_everywhere(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.HEARTBEAT_S", 0.1)
     numbers = iter([1_000, 5, 6])  # incarnations of devices that start without stored state

@@ -94,7 +94,7 @@ def assert_one_world(fleet):
     assert others == [first] * len(others)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("is_replaced", [False, True])
@@ -116,6 +116,7 @@ def test_old_and_new_boards_agree_on_the_obstacles_of_a_revoked_device(tags, is_
     run_fleet(story, 1, [release(PRESENT)], tags=tags)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_status_that_nobody_could_refute_does_not_silence_a_successor():
     async def story(fleet):
@@ -270,6 +271,7 @@ def test_farewell_of_a_revoked_board_does_not_hide_that_its_successor_is_lost():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_device_that_knows_of_its_own_revocation_does_not_repeat_its_reports():
     async def story(fleet):

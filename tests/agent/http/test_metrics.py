@@ -99,6 +99,7 @@ def value(families, name, **labels):
     return found
 
 
+@pytest.mark.slow
 def test_metrics_tell_what_happens(families):
     assert value(families, "flockmq_device_info", device="a", site="home") == 1
     assert value(families, "flockmq_healthy") == 1

@@ -246,6 +246,7 @@ async def test_websocket_lasts_until_the_device_stops(tmp_path):
     await run(story, tmp_path, lambda routes: routes.add("GET", "/echo", echo))
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_hundred_requests_at_once_are_answered(tmp_path):
     async def story(server):
@@ -409,6 +410,7 @@ async def test_other_addresses_need_a_certificate_or_a_password(
     await run(story, tmp_path, host="0.0.0.0", tls=tls, users=users(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_usual_clients_accept_the_certificate(tmp_path):
     """They check its dates and the host name, as Prometheus does."""

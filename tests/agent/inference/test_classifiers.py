@@ -127,6 +127,7 @@ def test_pack_names_the_cause(workbench, model, options, labels, cause):
     assert cause in printed
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("model", "options", "warns"),
     [

@@ -29,6 +29,7 @@ async def totals(pi, *values, results=None):
     return [np.ravel([*each["outputs"].values()])[0] for each in found]
 
 
+@pytest.mark.slow
 async def test_state_lasts_through_a_burst_and_a_measurement_but_not_through_a_gap(workbench):
     async with workbench.device(TABLE) as pi:
         await pi.publish(workbench.version(kinds.accumulator()))

@@ -19,6 +19,7 @@ from tests.agent.operations.swarm import merged, problems, send, swarm
 pytestmark = pytest.mark.virtual_time
 
 
+@pytest.mark.slow
 async def test_five_rocks_a_restart_and_one_more_are_six():
     async with swarm("a", "b") as fleet:
         assert await merged(fleet, "a", "count/rocks") == 0
@@ -62,6 +63,7 @@ async def test_addition_right_after_the_start_builds_on_the_stored_contribution(
         assert await merged(fleet, "a", "count/rocks") == 7
 
 
+@pytest.mark.slow
 async def test_repetition_with_an_id_counts_once_also_after_a_kill():
     async with swarm("a") as fleet:
         for _ in range(2):

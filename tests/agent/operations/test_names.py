@@ -46,6 +46,7 @@ async def test_names_of_all_kinds_reach_a_new_board_as_typed():
         assert {each["id"] for each in await merged(fleet, "b", "obstacles")} == set(NAMES)
 
 
+@pytest.mark.slow
 async def test_decomposed_text_is_the_same_name_and_element():
     async with swarm("a", "b") as fleet:
         await send(fleet, "a", "count/Tür/add", "1")

@@ -23,6 +23,7 @@ async def everywhere(fleet, names="ab"):
     return first
 
 
+@pytest.mark.slow
 async def test_element_that_one_device_adds_another_removes():
     async with swarm("a", "b") as fleet:
         assert await everywhere(fleet) == []

@@ -25,6 +25,7 @@ async def fill(device, number):
     await asyncio.gather(*(device.put_record("cells", str(key), key) for key in range(number)))
 
 
+@pytest.mark.slow
 async def test_record_is_put_replaced_and_removed_at_any_device():
     async with swarm("a", "b") as fleet:
         await send(fleet, "a", "table/cells/3,4/put", '{"depth_m": 4.50}')
@@ -36,6 +37,7 @@ async def test_record_is_put_replaced_and_removed_at_any_device():
         assert await records(fleet, "a", "b") == [{"3,4": [1, 2]}] * 2
 
 
+@pytest.mark.slow
 async def test_newest_write_wins_after_a_partition_and_a_clear_spares_what_it_has_not_seen():
     async with swarm("a", "b") as fleet:
         a, b = fleet.device("a"), fleet.device("b")
@@ -62,6 +64,7 @@ async def test_newest_write_wins_after_a_partition_and_a_clear_spares_what_it_ha
         assert b.records("other") == {"k": 0}
 
 
+@pytest.mark.slow
 async def test_record_expires_everywhere_and_subscribers_are_told():
     async with swarm("a", "b") as fleet:
         await fleet.device("a").put_record("cells", "short", ttl_s=2)

@@ -131,6 +131,7 @@ async def test_rule_that_triggers_itself_is_slowed_down(tmp_path):
         assert asyncio.get_running_loop().time() - begun_s >= 2
 
 
+@pytest.mark.slow
 async def test_alerts_of_removed_rules_and_devices_are_deleted(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.FORMER_RULES_S", 0)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 0)
@@ -206,6 +207,7 @@ async def test_webhook_is_called_until_it_answers(tmp_path, monkeypatch):
     assert (calls[0][1]["field"], calls[0][1]["limit"]) == ("ppm", "above 10000")
 
 
+@pytest.mark.slow
 async def test_webhook_that_does_not_answer_delays_no_message_and_is_told_the_newest(
     tmp_path, monkeypatch
 ):
@@ -236,6 +238,7 @@ async def test_webhook_that_does_not_answer_delays_no_message_and_is_told_the_ne
     assert calls[-1]["state"] == "off"
 
 
+@pytest.mark.slow
 async def test_value_is_known_after_a_restart(tmp_path):
     def door(for_s):
         return gas(when="sensor/+/+/state", above=None, until=None, equals="open", for_s=for_s)
@@ -304,6 +307,7 @@ async def test_setting_changes_the_limits_of_a_rule(tmp_path):
     await story()
 
 
+@pytest.mark.slow
 async def test_rule_with_an_invalid_setting_has_the_limits_of_device_toml(tmp_path):
     """Other devices with the rule may start later, and never know the setting before."""
 

@@ -41,6 +41,7 @@ def test_silence_is_noticed_although_the_device_restarts_more_often():
     assert fleet.payloads() == ["ON"]
 
 
+@pytest.mark.slow
 def test_sensor_that_reports_seldom_is_not_silent_because_of_a_restart():
     """Its value came while the device was off."""
     fleet = RuleFleet("a", rules=[gas(**SILENT)])
@@ -79,6 +80,7 @@ def test_door_that_was_opened_after_the_last_alert():
     assert fleet.payloads() == ["ON", "OFF", "ON"]
 
 
+@pytest.mark.slow
 def test_alert_without_a_value_is_named():
     fleet = RuleFleet("a")
     fleet.measure(20_000, device="a")

@@ -54,6 +54,7 @@ def exactly(at_s):
     return pytest.approx(at_s + EXACT_S / 2, abs=EXACT_S / 2 + 1e-6)
 
 
+@pytest.mark.slow
 async def test_rule_acts_at_once_and_at_the_end_of_its_pause(hall):
     await hall.start(GAS | {"pause_s": 3.3})
     began_s = hall.publish({"ppm": 11})
@@ -72,6 +73,7 @@ async def test_shortest_interruption_starts_for_s_again(hall):
     assert await hall.time_of(1, "ON") == exactly(began_s + 0.33)
 
 
+@pytest.mark.slow
 async def test_silence_begins_and_ends_on_time(hall):
     await hall.start({"when": "sensor/+/+/ppm", "silent_s": 1.23})
     last_s = hall.publish({"ppm": 1})
@@ -99,6 +101,7 @@ async def test_flood_causes_few_evaluations_and_its_last_value_counts(hall, monk
     assert await hall.time_of(2, "OFF") == exactly(ended_s)
 
 
+@pytest.mark.slow
 async def test_alert_about_a_zone_outlasts_its_observer(hall):
     floor = {"frame": "hall", "zones": {"press": [[3, 1], [5, 1], [5, 3], [3, 3]]}}
     await hall.start({"when": "floor/hall/zones.press.person", "above": 0}, floor=floor)
@@ -115,6 +118,7 @@ async def test_alert_about_a_zone_outlasts_its_observer(hall):
     assert await hall.time_of(2, "OFF") == exactly(left_s)
 
 
+@pytest.mark.slow
 async def test_zone_is_unwatched_as_soon_as_its_observer_expires(hall):
     floor = {"frame": "hall", "zones": {"press": [[3, 1], [5, 1], [5, 3], [3, 3]]}}
     rule = {"when": "floor/hall/zones.press.watched", "equals": False, "pause_s": 1}

@@ -88,6 +88,7 @@ async def test_alerts_about_several_values_come_in_their_order(status, failures)
     assert tried[failures:] == ["gas-9", "gas-10", "gas-11"]
 
 
+@pytest.mark.slow
 async def test_work_for_a_backlog_grows_with_its_length():
     async def answer(_request):
         return web.Response()

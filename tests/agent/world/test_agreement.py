@@ -34,12 +34,14 @@ def told(world, digest, heard_ns):
     return msgspec.structs.replace(world, resources={"b": Heard(resources, heard_ns, 0)})
 
 
+@pytest.mark.slow
 async def test_linked_devices_agree():
     async with LocalFleet() as fleet:
         world = await linked_pair(fleet)
         assert AgreementCheck().update(world, time.monotonic_ns()) == {"b": "agrees"}
 
 
+@pytest.mark.slow
 async def test_device_differs_only_after_three_digests_without_a_match():
     async with LocalFleet() as fleet:
         world, now_ns, check = await linked_pair(fleet), time.monotonic_ns(), AgreementCheck()
@@ -49,6 +51,7 @@ async def test_device_differs_only_after_three_digests_without_a_match():
         assert check.update(world, now_ns) == {"b": "agrees"}
 
 
+@pytest.mark.slow
 async def test_digest_from_before_a_change_counts_only_while_it_may_be_in_flight():
     async with LocalFleet() as fleet:
         world, now_ns = await linked_pair(fleet), time.monotonic_ns()
@@ -60,6 +63,7 @@ async def test_digest_from_before_a_change_counts_only_while_it_may_be_in_flight
             assert check.update(changed, now_ns) == {"b": expected}
 
 
+@pytest.mark.slow
 async def test_device_of_an_earlier_release_is_not_compared():
     async with LocalFleet() as fleet:
         world = told(await linked_pair(fleet), "", 1)

@@ -71,6 +71,7 @@ def _public(subject):
     return [dict(getattr(snapshot, part)) for part in parts]
 
 
+@pytest.mark.slow
 @given(st.lists(inputs(), max_size=25), st.randoms(use_true_random=False), CLOCKS)
 def test_any_order_and_repetition_gives_the_same_world(messages, random, at):
     repeated = random.sample(messages, min(len(messages), 5))

@@ -145,6 +145,7 @@ def histories(seed, further):
         yield history
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.parametrize("further", ["add", "wipe", "restate"])
 def test_newest_set_wins_and_additions_that_no_set_had_seen_count_on_top(seed, further):
@@ -153,6 +154,7 @@ def test_newest_set_wins_and_additions_that_no_set_had_seen_count_on_top(seed, f
             assert device.total == expected_total(device.seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_earlier_releases_reach_the_same_total(seed):
     for history in histories(seed, "restate"):

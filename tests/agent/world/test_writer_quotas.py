@@ -127,6 +127,7 @@ def test_usual_device_meets_no_limit():
     assert not subject.statistics().left_out
 
 
+@pytest.mark.slow
 def test_many_one_off_readings_do_not_evict_a_recurring_reading_through_the_quota():
     subject = World(SITE, "j-1")
     for at, now_ns in ((1, 1), (2, 1_000_000)):

@@ -44,6 +44,7 @@ def test_young_cycles_are_collected_and_the_start_is_frozen():
     subprocess.run([sys.executable, "-c", YOUNG_CYCLES], check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has malloc_trim")
 def test_memory_freed_during_the_start_returns_to_the_kernel():
     subprocess.run([sys.executable, "-c", FREED], check=True)

@@ -46,6 +46,7 @@ def test_parts_that_contradict_each_other_are_refused():
             joiner.add("a", "1", part, 0.0)
 
 
+@pytest.mark.slow
 def test_incomplete_bodies_are_dropped_after_a_while_and_beyond_the_limit():
     joiner = BodyAssembler()
     *most, last = divide(bytes(200_000))
@@ -70,6 +71,7 @@ def test_endless_bodies_of_one_device_cost_no_other_device_its_body():
     assert joiner.add("a", "1", last, 0.0) == bytes(200_000)
 
 
+@pytest.mark.slow
 def test_empty_and_refused_parts_take_a_limited_amount_of_memory():
     joiner = BodyAssembler()
     for call in range(15_000):

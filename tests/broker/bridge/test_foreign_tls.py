@@ -109,6 +109,7 @@ async def test_brokers_certificate_is_checked_for_authority_name_and_dates(plant
         assert "ca_file" in await answer(ports["good"], foreign_context(other, None, None))
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_intermediate_authority_is_trusted_without_its_root(plant):
     authority, ports = plant

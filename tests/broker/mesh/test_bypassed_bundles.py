@@ -12,6 +12,7 @@ STREAM = ("a", 5)
 OLD = numbered(6)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("stored", "evicted"), [(2, 2), (2, 4), (3, 2)])
 def test_only_evicted_bundles_are_reported_and_the_rest_keep_their_order(stored, evicted):
     network = Network("abc", [("a", "b"), ("b", "c")])

@@ -36,6 +36,7 @@ def test_header_round_trips(header):
     assert decode_header(encode_header(header)) == header
 
 
+@pytest.mark.slow
 @given(headers(), st.data())
 def test_truncated_or_extended_header_is_rejected(header, data):
     encoded = encode_header(header)

@@ -140,6 +140,7 @@ def in_one_bucket(days, mark=0):
     return [(day * DAY | mark, day * TOMBSTONE_BUCKETS, 0) for day in days]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("deleted", "kept"), [(1, 1), (416, 416), (500, 416)])
 def test_expiry_tombstones_use_only_the_room_that_deletions_leave_in_any_order(deleted, kept):
     # A deletion in the same millisecond as a transient value has half of the mark.

@@ -83,6 +83,7 @@ def test_new_message_of_a_forgotten_name_is_fetched_after_an_absence():
     assert new_payloads(network, "b") == [program.encode()] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_names_that_sent_only_at_qos_0_are_evicted_too(monkeypatch):
     for module in (departures, state):

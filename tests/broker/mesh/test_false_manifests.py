@@ -81,6 +81,7 @@ def test_unsigned_value_does_not_replace_signed_one(fleet, key):
     assert retained_manifest(fleet, "r") == newer
 
 
+@pytest.mark.slow
 def test_relay_passes_signed_manifest_to_device_that_was_disconnected(fleet, key):
     fleet.network.partition([("b", "r")])
     fleet.network.run(5_000)

@@ -34,6 +34,7 @@ def held(network, name):
     return network.devices[name].running.statistics().log_bytes
 
 
+@pytest.mark.slow
 def test_relays_trim_a_stream_to_its_quota_once_all_neighbours_have_it(chain):
     payloads = flood(chain)
     assert chain.payloads("c") == payloads
@@ -42,6 +43,7 @@ def test_relays_trim_a_stream_to_its_quota_once_all_neighbours_have_it(chain):
     assert held(chain, "a") > 500_000
 
 
+@pytest.mark.slow
 def test_stream_is_not_trimmed_while_a_device_is_absent(chain):
     chain.devices["b"].running.set_all_devices_alive(are_alive=False)
     flood(chain)
@@ -56,6 +58,7 @@ def test_partitioned_neighbour_misses_nothing_even_if_it_is_not_reported_absent(
     assert chain.payloads("c") == payloads
 
 
+@pytest.mark.slow
 def test_eviction_from_a_full_log_skips_bundles_that_were_already_trimmed(chain, monkeypatch):
     monkeypatch.setattr(log, "LOG_BUNDLES_MAX", 30)
     assert flood(chain) == chain.payloads("c")

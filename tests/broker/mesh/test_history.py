@@ -65,6 +65,7 @@ def history_when_caught_up(network, within_ms):
     return None
 
 
+@pytest.mark.slow
 def test_catching_up_waits_for_history_that_queues_on_a_slow_link():
     network = restart_after_urgent_events(50, PathConditions(2, 0, bytes_per_s=8_000))
     assert history_when_caught_up(network, 50_000) == 100

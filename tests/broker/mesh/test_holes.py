@@ -148,6 +148,7 @@ def test_device_does_not_claim_to_hold_the_bundles_that_it_has_moved_past():
     assert mesh._state.log.low_water_marks[STREAM] == (1, 5)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_late_large_message_survives_a_restart_between_its_pieces(monkeypatch):
     payload = Random(1).randbytes(300_000)

@@ -117,6 +117,7 @@ def test_mutes_of_a_neighbour_are_bounded_and_expire():
     assert not mutes.keys
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("tracked", "duplicates"), [(b"true", 0), (b"false", 2), (b"[]", 2)])
 def test_only_events_of_untracked_obstacles_are_flooded(tracked, duplicates):
     network = muted("abcd", graphs.ring)

@@ -215,7 +215,7 @@ def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_post
     assert [network.retained(name)[topic] for name in "rb"] == [winner, winner]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("own", "new", "shared"),
     [

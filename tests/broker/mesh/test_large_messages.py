@@ -173,6 +173,7 @@ def test_device_that_was_away_gets_the_retained_values_from_its_neighbour(disk_l
     assert network.retained("c") == values, "they are on its disk"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("after", [OTHER, LESS, b"small", b""])
 def test_newer_value_replaces_a_large_one_everywhere(after):
     network = row()
@@ -190,6 +191,7 @@ def test_newer_value_replaces_a_large_one_everywhere(after):
         assert network.retained(name).get("t", b"") == after
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_message_whose_pieces_have_left_the_log_is_requested_if_it_is_retained(monkeypatch):
     network = row()

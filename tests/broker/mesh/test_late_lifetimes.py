@@ -53,7 +53,7 @@ def assert_expires_in_40_s(fleet):
     assert not fleet.violations()
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [1, 0])
 def test_signed_value_keeps_its_remaining_lifetime(fleet, qos):
     send_heartbeats(fleet.network)
@@ -112,6 +112,7 @@ def test_stamp_overrules_a_false_or_missing_lifetime(fleet, wait_ms, stated_ms, 
     assert (("door", b"open") in fleet.received()) is is_delivered
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("error_ms", [0, 3_000, -3_000])
 def test_every_missed_write_arrives_although_clocks_differ_a_little(fleet, error_ms):
     network, payloads = fleet.network, [b"open", b"ajar", b"shut"]

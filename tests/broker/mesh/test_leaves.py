@@ -82,7 +82,7 @@ def test_flooded_event_takes_the_spares():
     assert [len(network.payloads(name)) for name in "brs"] == [3, 3, 3]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("slow", [["ab"], ["ar", "br"], ["as", "bs"]])
 def test_link_between_leaves_wakes_while_the_way_over_the_uplinks_is_slow(slow):
     network = hall(TWO_LEAVES)
@@ -170,6 +170,7 @@ def publish_across_a_hang(network, origin, victim):
     return payloads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase_ms", [0, 100, 200])
 def test_distant_path_does_not_overtake_messages_stuck_in_a_hung_uplink(phase_ms):
     network = hall([*TRIANGLE, ("b", "pc"), ("r", "pc")])
@@ -254,6 +255,7 @@ def test_leaf_whose_parent_dies_gets_a_muted_topic_from_its_uplink_at_once():
     assert len(network.payloads("r")) == 120
 
 
+@pytest.mark.slow
 def test_device_that_hears_of_a_shorter_path_keeps_its_parent_until_that_path_delivers():
     network = hall(graphs.line("abcdref"))
     network.devices["a"].running.sample("report", 2_000)
@@ -280,6 +282,7 @@ def test_one_delayed_answer_does_not_decide_the_roles():
     assert uses(network) == {"a": "uplink", "b": "spare"}
 
 
+@pytest.mark.slow
 def test_mute_that_crosses_a_report_causes_no_graft():
     """The mute of c reaches its parent a before a report does, and its lazy neighbour b after that report."""
     network = hall(graphs.line("abca"))
@@ -343,7 +346,7 @@ BOOKKEEPING = {
 }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("topic", BOOKKEEPING)
 def test_bookkeeping_shares_frames_unless_it_has_a_reader(topic):
     network, read = hall(), set()
@@ -359,6 +362,7 @@ def test_bookkeeping_shares_frames_unless_it_has_a_reader(topic):
     assert delays_ms(network, topic, **BOOKKEEPING[topic])[1] <= 15
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "options", [{}, {"qos": 1, "retained": True}, {"priority": 1, "qos": 1}, {"lifetime_ms": 499}]
 )

@@ -317,6 +317,7 @@ def test_log_brings_no_deleted_value_back_whose_tombstone_is_gone(monkeypatch, s
     assert counters(network, "c")["retained_too_old"], "the value has come from the log"
 
 
+@pytest.mark.slow
 def test_value_that_a_neighbour_keeps_refusing_is_reported_until_it_arrives(tmp_path):
     secured = TaggedFleet(tmp_path)
     network = secured.network
@@ -345,6 +346,7 @@ def test_forged_compacted_tombstone_does_not_delete_a_recent_status(tmp_path):
     assert secured.violations() == ["compacted tombstone outside its limits"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("old", [5, 1])
 @pytest.mark.interpreted
 def test_evicted_values_are_not_sent_endlessly(monkeypatch, old):
@@ -386,6 +388,7 @@ def test_deletions_during_a_partition_hold_at_every_qos():
     assert_values_everywhere(network, {f"x/{number}": b"1" for number in range(1, 20, 2)})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_newest_value_wins_after_random_crashes_and_absences(seed):
     random = Random(seed)

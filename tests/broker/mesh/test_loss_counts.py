@@ -119,6 +119,7 @@ def test_notices_about_clients_do_not_count():
     assert missing(network) == {"a": (4, True)}
 
 
+@pytest.mark.slow
 def test_notice_whose_stamp_looks_like_that_of_a_will_is_delivered():
     network = Network("ab", [("a", "b")])
     network.run(120_000)

@@ -252,6 +252,7 @@ def test_proof_does_not_allow_a_forbidden_retained_value(fleet, state, allowed):
     assert not fleet.violations()
 
 
+@pytest.mark.slow
 def test_forbidden_values_from_before_identities_do_not_keep_maps_different(tmp_path):
     fleet = TaggedFleet(tmp_path)
     network = fleet.network

@@ -40,6 +40,7 @@ def test_pieces_requested_by_a_newcomer_are_spread_over_turns(sent):
     assert max(sent) < TURN_BYTES_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", ["a", "r"])
 def test_requested_large_values_are_spread_over_turns(sent, monkeypatch, asked):
     monkeypatch.setattr(log, "LOG_BYTES_MAX", 200_000)

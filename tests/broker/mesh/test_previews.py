@@ -95,6 +95,7 @@ def test_linked_fleet_sends_no_previews(monkeypatch):
     assert len(network.payloads("c")) == 50
 
 
+@pytest.mark.slow_cases
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("short_tail")
 @pytest.mark.parametrize("step_ms", [0, 48 * HOUR_MS, -48 * HOUR_MS])
@@ -113,6 +114,7 @@ def test_resting_obstacle_is_stored_until_it_expires_whatever_the_clock_does(ste
     assert not network.devices["a"].running.newest_events.on_disk
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("short_tail")
 def test_resting_obstacle_returns_to_a_new_disk_when_no_log_has_it():
@@ -128,6 +130,7 @@ def test_resting_obstacle_returns_to_a_new_disk_when_no_log_has_it():
     assert newest(network, "c")["hole"] == b"deep"
 
 
+@pytest.mark.slow
 def test_devices_get_an_obstacle_whose_origin_starts_minutes_after_them():
     network = chain()
     report(network, "hole", b"deep", HOUR_MS)
@@ -159,6 +162,7 @@ def test_stored_bundle_is_written_once_and_deleted_with_its_last_newest_event():
     assert store() == [None]
 
 
+@pytest.mark.slow
 def test_full_table_evicts_removals_before_an_older_obstacle():
     network = Network("a", [])
     report(network, "hole", b"deep")

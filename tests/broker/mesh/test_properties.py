@@ -58,6 +58,7 @@ def test_properties_of_retained_values_reach_live_and_late_devices(seed):
     assert value(network, "c") == (b"on", PLAIN)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_expired_value_is_deleted_everywhere_without_traffic_about_it(seed):
     network = Network("abc", [("a", "b"), ("b", "c")], seed, clocks={"c": (-40, True)})
@@ -109,6 +110,7 @@ def signed(tmp_path):
     return TaggedFleet(tmp_path, TagStrength.SIGNED)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("strength", list(TagStrength))
 def test_value_that_a_device_has_missed_is_delivered_with_its_age_or_not_at_all(tmp_path, strength):
     fleet = TaggedFleet(tmp_path, strength)
@@ -132,6 +134,7 @@ def test_value_that_a_device_has_missed_is_delivered_with_its_age_or_not_at_all(
     assert fleet.mesh("b").retained.hash == fleet.mesh("r").retained.hash
 
 
+@pytest.mark.slow
 def test_signed_value_that_expires_reaches_a_device_that_has_missed_it(signed):
     network = signed.network
     network.kill("b", disk_lost=True)
@@ -153,6 +156,7 @@ def test_signed_value_that_expires_reaches_a_device_that_has_missed_it(signed):
     assert value(network, "b") == value(network, "r") == (b"", b"")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strength", list(TagStrength))
 def test_value_keeps_properties_and_lifetime_when_its_clock_is_corrected(tmp_path, strength):
     fleet = TaggedFleet(tmp_path, strength)

@@ -1,5 +1,6 @@
 """The range tree behaves like a plain dictionary."""
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -39,6 +40,7 @@ def ranges_around(plain):
         yield from ((digits, key >> 64 - 4 * digits) for digits in range(DIGITS + 1))
 
 
+@pytest.mark.slow
 @given(steps)
 def test_sums_and_lists_match_a_plain_dictionary(rows):
     tree, plain = build(rows)

@@ -118,6 +118,7 @@ def test_running_writer_fetches_its_overwritten_value_from_a_log():
     assert network.retained("a") == {"set/a": b"new"}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_announced", [True, False])
 def test_writer_that_was_off_fetches_its_overwritten_value_at_one_start_only(
     is_announced, monkeypatch

@@ -74,6 +74,7 @@ def test_bytes_are_proportional_to_the_difference(different):
     assert network.frame_bytes <= 3_000 + 500 * different
 
 
+@pytest.mark.slow
 def test_equal_maps_start_no_reconciliation():
     network = separated(2_000)
     network.frame_bytes = 0
@@ -94,6 +95,7 @@ def test_values_that_no_log_holds_cross_six_devices_within_a_second():
     assert "site/values/7" not in network.retained("a")
 
 
+@pytest.mark.slow
 def test_differences_that_logs_can_supply_start_no_reconciliation():
     network = Network("ab", [("a", "b")])
     network.run(4_000)
@@ -137,6 +139,7 @@ def test_maps_agree_if_both_start_while_values_change_and_the_link_fails(cut_aft
     assert "site/values/103" not in network.retained("a")
 
 
+@pytest.mark.slow
 def test_newcomer_receives_the_whole_map_at_once():
     network = Network("ab", [("a", "b")])
     network.partition([("a", "b")])
@@ -168,6 +171,7 @@ def test_two_full_maps_become_equal_and_then_idle(monkeypatch):
     assert network.frame_bytes - before < 10_000
 
 
+@pytest.mark.slow
 def test_maps_that_cannot_agree_cause_little_traffic(monkeypatch):
     network = separated(100)
     store_entries(network, "a", {"odd": value(1)})

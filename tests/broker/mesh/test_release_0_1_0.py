@@ -1,5 +1,7 @@
 """Neighbours that run release 0.1.0, which delays bundles that are stamped ahead of its own clock."""
 
+import pytest
+
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
 from flockmq_broker.mesh.wire import frame
@@ -29,6 +31,7 @@ def next_bundle(graph, place, neighbour):
     return wall_ms_of(header.clock) - WALL_MS - graph.now_ns // MS, bool(body)
 
 
+@pytest.mark.slow
 def test_replacing_a_value_from_ahead_does_not_delay_neighbour_with_0_1_0():
     names = {name: name for name in ("a", "b", "old")}
     graph = Graph(names, [("a", "b"), ("b", "old")], boots=BOOTS)
@@ -66,6 +69,7 @@ def test_neighbour_with_0_1_0_gets_bundles_after_clock_is_set_back():
     assert next_bundle(graph, "a", "old")[1]
 
 
+@pytest.mark.slow
 def test_neighbour_with_0_1_0_gets_no_direct_messages():
     """It would ignore them, and the caller would wait."""
     names = {name: name for name in ("a", "b", "old")}

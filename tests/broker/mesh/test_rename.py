@@ -66,6 +66,7 @@ def assert_all_is_well(network):
     assert not any(each.violations or each.gaps for each in network.devices.values())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("restarts", [0, 1])
 def test_what_the_former_name_has_acknowledged_arrives_once(network, restarts):
     network.partition([("office", "door")])
@@ -80,6 +81,7 @@ def test_what_the_former_name_has_acknowledged_arrives_once(network, restarts):
     assert_all_is_well(network)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("restarts", [0, 1])
 def test_renamed_clone_neither_loses_a_message_nor_disturbs_its_original(network, restarts):
     door = network.devices["door"]

@@ -181,6 +181,7 @@ def test_messages_that_a_lost_start_has_hidden_for_minutes_are_reported():
     assert network.devices["a"].mesh.statistics().counters["messages_stranded"] == 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("restarts", [0, 1, 2])
 def test_messages_that_a_lost_start_has_hidden_arrive_with_the_next_one(restarts):
     hide_behind_lost_starts(network := fleet())
@@ -213,6 +214,7 @@ def fleet_with_two_branches(higher):
     return network
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("higher", "neighbour"), [(1_001, "c"), (1_010, "c"), (1_010, "b")])
 def test_disk_that_continues_the_higher_of_two_lost_starts_does_not_hide_the_lower(
     higher, neighbour
@@ -245,6 +247,7 @@ def test_lower_branch_arrives_although_its_origin_never_returns():
     assert not network.devices["b"].mesh.statistics().missing
 
 
+@pytest.mark.slow
 def test_renumbered_messages_are_not_repeated_through_a_hole():
     network, lower = fleet(), [b"lower %d" % number for number in range(5)]
     start_on_empty_disk(network, 1_010, "b", b"higher")
@@ -258,6 +261,7 @@ def test_renumbered_messages_are_not_repeated_through_a_hole():
     assert not network.devices["b"].mesh.statistics().missing
 
 
+@pytest.mark.slow
 def test_abandoned_pieces_in_a_hole_do_not_repeat_their_message_for_ever():
     network, large = fleet(), Random(1).randbytes(600_000)
     start_on_empty_disk(network, 1_010, "b", b"higher")
@@ -411,6 +415,7 @@ def test_fork_of_an_origin_that_is_not_known_yet_is_reported():
     assert list(network.devices["d"].mesh.statistics().missing) == ["a"]
 
 
+@pytest.mark.slow
 def test_branch_of_a_revoked_predecessor_is_refused_only_once(tmp_path):
     tagged = TaggedFleet(tmp_path, TagStrength.SIGNED)
     network, signers = tagged.network, tagged.authenticators["a"].signers

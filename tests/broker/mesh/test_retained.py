@@ -35,6 +35,7 @@ def merged(rows):
     return held
 
 
+@pytest.mark.slow
 @given(writes, st.randoms(use_true_random=False))
 def test_greatest_version_wins_in_any_order(rows, random):
     shuffled = rows * 2
@@ -48,6 +49,7 @@ def test_greatest_version_wins_in_any_order(rows, random):
     assert (one.hash, one.live) == (other.hash, other.live)
 
 
+@pytest.mark.slow
 @given(writes, writes)
 def test_hashes_are_equal_exactly_when_maps_are_equal(mine, theirs):
     one, other = merged(mine), merged(theirs)
@@ -110,6 +112,7 @@ def test_topics_with_the_same_hash_do_not_break_the_map(monkeypatch):
     assert one.hash == other.hash
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.lists(st.tuples(st.integers(0, 11), st.integers(1, 30), st.booleans()), max_size=80))
 @pytest.mark.interpreted

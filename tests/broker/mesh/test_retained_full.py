@@ -142,6 +142,7 @@ def test_newest_tombstones_are_kept_in_a_full_map(small_limits):
     assert tombstones == ["home/gone-3", "home/gone-4"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("size", "expected"), [(250_000, 117), (200, 20_000)])
 def test_programs_of_one_device_may_retain_as_much_as_in_release_0_3(size, expected):
     """That is the whole fleet's 28 MiB or 20,000 topics."""

@@ -78,6 +78,7 @@ def test_restarted_relay_fetches_the_orders_between_skips_again():
     assert network.devices["c"].gaps == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_log")
 def test_skips_close_a_hole_through_a_relay_that_holds_nothing():
     network = row("abc")

@@ -32,6 +32,7 @@ def saturate(radio, seconds):
     return len(radio.arrivals["b", "log"]) - before
 
 
+@pytest.mark.slow_cases
 @paths
 @pytest.mark.parametrize("size", [2_000, 200_000])
 @pytest.mark.parametrize("is_missed", [False, True], ids=["pushed", "repaired"])
@@ -48,6 +49,7 @@ def test_reports_overtake_a_backlog_which_is_sent_once(links, size, is_missed):
     assert radio.bytes_to("b") < 900_000
 
 
+@pytest.mark.slow_cases
 @paths
 def test_reports_overtake_chunks_which_are_sent_once(links):
     radio = Radio(**links)
@@ -97,6 +99,7 @@ def test_reports_overtake_small_pictures_that_expire(links):
     assert_fresh(radio, "b", 10)
 
 
+@pytest.mark.slow
 def test_link_that_became_slow_while_it_was_idle_is_not_flooded():
     radio = Radio(ab=100)
     saturate(radio, 0.5)
@@ -113,6 +116,7 @@ def test_own_queue_never_becomes_the_least_round_trip():
     assert_fresh(radio, "b", 65)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("latency_ms", [1, 50])
 def test_fast_link_is_used_fully(latency_ms):
     radio = Radio(latency_ms, ab=20)
@@ -120,6 +124,7 @@ def test_fast_link_is_used_fully(latency_ms):
     assert saturate(radio, 2) >= 95
 
 
+@pytest.mark.slow
 def test_link_whose_path_became_longer_is_used_fully_again():
     radio = Radio(ab=20)
     radio.conditions["ab"].latency_min_ms = 40
@@ -144,6 +149,7 @@ def test_burst_on_a_fast_link_keeps_all_its_messages_and_their_order():
     assert radio.arrivals["b", "value"][-1] <= radio.arrivals["b", "end"][0]
 
 
+@pytest.mark.slow
 def test_flood_of_readings_starves_neither_reports_nor_reliable_messages():
     radio, topics = Radio(ab=2), iter(range(1_000))
 
@@ -228,6 +234,7 @@ def test_publisher_waits_early_where_a_lag_could_lose_messages(why):
     assert radio.mesh("a").is_congested
 
 
+@pytest.mark.slow
 def test_relay_gets_reports_while_its_weak_neighbour_leaves_it_no_credit_to_grant():
     radio = Radio(ac=100, cb=0.5)
     for _ in range(CONGESTED_BYTES * 7 // 5 // 50_000):
@@ -237,6 +244,7 @@ def test_relay_gets_reports_while_its_weak_neighbour_leaves_it_no_credit_to_gran
     assert_fresh(radio, "c", 5)
 
 
+@pytest.mark.slow
 @paths
 @pytest.mark.parametrize("size", [2_000, 50_000])
 def test_new_obstacle_does_not_wait_for_old_messages_of_other_lanes_after_a_split(links, size):

@@ -23,6 +23,7 @@ def certificates(fleet, *names):
     return {each.own_number: each.get(each.own_number).der for each in known}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("tags", [TagStrength.MAC, TagStrength.SIGNED])
 @pytest.mark.parametrize("holder", ["door", "gate"], ids=["killed", "renamed"])
 def test_new_board_gets_the_values_of_absent_devices(fleet, tags, holder):

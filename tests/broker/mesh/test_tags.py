@@ -59,6 +59,7 @@ def test_control_lane_is_always_signed_and_others_as_configured(tmp_path):
     assert kinds == {TagStrength.MAC: [1, 2], TagStrength.SIGNED: [2, 2]}
 
 
+@pytest.mark.slow_cases
 @BOTH
 @pytest.mark.parametrize("lane", [1, 5])
 def test_altered_bundle_is_rejected(tmp_path, strength, lane):
@@ -254,6 +255,7 @@ def test_only_device_identity_can_sign_bundles(tmp_path, role):
 # Replay.
 
 
+@pytest.mark.slow_cases
 @BOTH
 def test_repeated_bundle_is_a_duplicate_even_after_a_restart(tmp_path, strength):
     fleet = TaggedFleet(tmp_path, strength)
@@ -300,6 +302,7 @@ def test_delayed_bundle_expires_by_its_origins_stamps(tmp_path, strength):
     assert fleet.network.payloads("b") == [b"beat", b"new"]
 
 
+@pytest.mark.slow_cases
 @BOTH
 def test_replayed_heartbeat_does_not_revive_a_dead_device_after_a_restart(tmp_path, strength):
     fleet = TaggedFleet(tmp_path, strength)
@@ -338,6 +341,7 @@ def test_replayed_best_effort_bundle_of_old_incarnation_is_dropped_with_a_wrong_
     assert b"early" not in network.payloads("b")
 
 
+@pytest.mark.slow
 def test_replayed_bundle_is_history_to_a_device_without_stored_state(fleet):
     network = fleet.network
     network.publish("a", "t", b"yesterday", qos=1)
@@ -381,6 +385,7 @@ def publish_alone_with_old_time(fleet, *, behind_ms):
     network.run(5_000)
 
 
+@pytest.mark.slow
 def test_new_board_delivers_message_of_a_device_whose_clock_was_set_before_it_was_heard(fleet):
     network = fleet.network
     network.kill("a")
@@ -391,6 +396,7 @@ def test_new_board_delivers_message_of_a_device_whose_clock_was_set_before_it_wa
     assert network.payloads("b", rebuild=False) == [b"beat", b"order"]
 
 
+@pytest.mark.slow
 def test_new_board_delivers_message_of_a_known_device_that_has_restarted_with_an_old_time(fleet):
     network = fleet.network
     network.run(100_000)

@@ -83,6 +83,7 @@ def test_urgent_bundles_use_every_link_once_and_change_no_tree():
     assert counted(network, "prunes") == prunes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("fault", ["dead", "slow"])
 def test_urgent_messages_lose_no_time_if_a_link_of_the_tree_fails(seed, fault):
@@ -168,6 +169,7 @@ def test_missed_messages_cross_a_healed_partition_once_per_device():
     assert network.frame_bytes - before <= 1.3 * missing
 
 
+@pytest.mark.slow
 def test_shorter_path_replaces_a_long_one():
     chain = names(8)
     network = Network(chain, [(chain[i], chain[i + 1]) for i in range(7)], seed=1)
@@ -262,6 +264,7 @@ def test_heartbeats_that_wait_for_shared_frames_cause_no_grafts():
     assert grafts_after(4) == settled
 
 
+@pytest.mark.slow
 def test_repair_for_poses_does_not_allow_for_shared_frames():
     devices = names(8)
     network = Network(devices, [(devices[at - 1], name) for at, name in enumerate(devices)], 0)

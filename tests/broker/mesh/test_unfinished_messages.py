@@ -120,6 +120,7 @@ def test_device_that_stops_makes_no_pauses():
     assert turns > 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_origin_that_is_killed_again_and_again_loses_nothing_acknowledged(seed):
     network, random = row(), Random(seed)

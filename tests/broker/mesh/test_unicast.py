@@ -130,6 +130,7 @@ def test_bulk_unicast_is_sent_after_urgent_bundles():
 # Relays that crash, and routes that fail.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_call_across_four_hops_survives_the_crash_of_a_relay(seed):
     names = "abcdefgh"
@@ -330,6 +331,7 @@ def test_neighbour_that_does_not_read_is_bypassed():
 # Exactly once.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_every_message_arrives_once_or_is_reported_in_random_runs(seed):
     random = Random(seed)

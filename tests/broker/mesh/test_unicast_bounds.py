@@ -276,6 +276,7 @@ class UnreliableRelay:
         return altered
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.interpreted
 def test_unreliable_relay_causes_neither_duplicates_nor_silent_losses(seed):

@@ -84,7 +84,7 @@ def take_new(network, name="b"):
     return set(payloads)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("synchronised", [True, False])
 @pytest.mark.parametrize("tags", TAGS)
 def test_messages_arrive_at_once_whatever_the_clock_shows(fleet, tags, synchronised):
@@ -99,6 +99,7 @@ def test_messages_arrive_at_once_whatever_the_clock_shows(fleet, tags, synchroni
     assert not network.devices["b"].violations
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("skew_ms", WRONG)
 @pytest.mark.parametrize("tags", TAGS[:2])
 def test_new_device_with_wrong_clock_exchanges_messages(fleet, tags, skew_ms):
@@ -161,6 +162,7 @@ def learn_time_from_server(network):
     network.heal()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("learn", [learn_time_from_neighbour, learn_time_from_server])
 @pytest.mark.parametrize("restarts", [0, 1])
 @pytest.mark.parametrize("tags", TAGS)
@@ -203,6 +205,7 @@ def test_value_published_before_synchronisation_is_ordered_by_its_corrected_time
     assert take_new(network) == {b"shut", b"event", LARGE}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("restarts", [0, 1])
 @pytest.mark.parametrize("tags", TAGS)
 def test_event_published_before_synchronisation_has_not_expired(fleet, tags, restarts):
@@ -311,6 +314,7 @@ def test_relayed_event_outlives_steps_and_restarts_of_its_origin(fleet, steps):
     assert take_new(network) == {b"event"}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("name", "skew_ms"), [("a", -HOUR_MS), ("b", HOUR_MS), ("b", -HOUR_MS)])
 def test_reconciled_value_keeps_its_remaining_lifetime(fleet, name, skew_ms):
     network = network_of(fleet, None)

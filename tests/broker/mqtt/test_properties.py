@@ -38,6 +38,7 @@ def drawn_block(random):
     return b"".join(parts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_result_does_not_depend_on_earlier_messages(seed):
     random = Random(seed)

@@ -99,6 +99,7 @@ def about(left_s):
     return pytest.approx(dict.fromkeys(PLACES, left_s), abs=3)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("noticed", [True, False], ids=["while running", "just before the stop"])
 @pytest.mark.parametrize("step_s", [90, HOUR_S, 50 * 365 * DAY_S])
@@ -197,6 +198,7 @@ async def test_suspension_while_no_process_runs_counts_as_time(tmp_path, step_s)
             assert await machine.lifetimes_s() == about(LIFETIME_S - passed_s)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("passed_s", [200, 2 * LIFETIME_S])
 @pytest.mark.parametrize("step_s", [40, 365 * DAY_S])

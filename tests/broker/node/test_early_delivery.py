@@ -28,6 +28,7 @@ async def pair(tmp_path):
         yield SimpleNamespace(a=a, b=b, steps=steps)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("topic", "options", "clean", "order"),
     [

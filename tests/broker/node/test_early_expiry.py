@@ -89,6 +89,7 @@ def name_of(place):
     return "$share/jobs/t" if place == "work queue" else "c"
 
 
+@pytest.mark.slow_cases
 @WAITING
 @pytest.mark.parametrize("while_stopped", [False, True], ids=["while running", "while stopped"])
 @pytest.mark.parametrize("ahead_s", [HOUR_S, 10 * YEAR_S])
@@ -103,6 +104,7 @@ async def test_waiting_messages_arrive_once_the_clock_is_set(
         assert device.lost() == {}
 
 
+@pytest.mark.slow
 @WAITING
 async def test_messages_expire_on_time_once_the_clock_is_set(tmp_path, place):
     async with device_in(tmp_path) as device:
@@ -116,6 +118,7 @@ async def test_messages_expire_on_time_once_the_clock_is_set(tmp_path, place):
         assert device.lost() == {}
 
 
+@pytest.mark.slow_cases
 @WAITING
 @pytest.mark.parametrize("while_stopped", [False, True], ids=["while running", "while stopped"])
 async def test_dropped_messages_are_reported_once_the_clock_is_set(tmp_path, place, while_stopped):
@@ -156,6 +159,7 @@ async def test_clock_step_after_all_messages_have_expired_reports_no_loss(tmp_pa
         assert not device.site["a"].statistics().last_problem
 
 
+@pytest.mark.slow_cases
 @WAITING
 async def test_clock_that_is_first_set_back_too_far_shortens_no_lifetime(tmp_path, place):
     async with device_in(tmp_path) as device:
@@ -167,6 +171,7 @@ async def test_clock_that_is_first_set_back_too_far_shortens_no_lifetime(tmp_pat
         assert await device.fetch() == LIVE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["queue", "delivery log"])
 async def test_messages_that_are_dropped_while_the_session_moves_are_reported(tmp_path, place):
     async with device_in(tmp_path) as device:
@@ -193,6 +198,7 @@ async def test_messages_expired_by_the_corrected_clock_are_not_a_loss(tmp_path, 
         assert device.lost() == {}
 
 
+@pytest.mark.slow_cases
 @WAITING
 async def test_nothing_expires_early_if_the_clock_was_also_ahead_before_the_reboot(tmp_path, place):
     async with device_in(tmp_path) as device:
@@ -204,6 +210,7 @@ async def test_nothing_expires_early_if_the_clock_was_also_ahead_before_the_rebo
         assert device.lost() == {}
 
 
+@pytest.mark.slow
 async def test_messages_of_a_bridge_are_reported(tmp_path):
     async def start(name, **options):
         node = BrokerNode(name, Store(tmp_path / name), durability=Durability.PROCESS, **options)
@@ -246,6 +253,7 @@ async def test_many_retained_values_do_not_distort_a_clients_loss_count(tmp_path
         assert device.lost() == {"c": len(LIVE)}
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_loss_count_beyond_the_limit_excludes_regular_expiries(tmp_path, monkeypatch):
     monkeypatch.setattr(early_expiry, "COUNTS_MAX", 30)

@@ -85,6 +85,7 @@ async def test_idle_node_needs_no_tick(row):
     assert not row.b._turn.tick.due_ns
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("topic", KINDS)
 async def test_busy_relay_forwards_at_once_and_commits_at_the_tick(busy, topic):
     arrived = []
@@ -172,6 +173,7 @@ async def test_report_overtakes_deferred_events_but_no_value_of_its_origin(busy)
     assert busy.steps == [UNREAD, REPORT, "woken", "woken"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("devices", [3, FLOODED_DEVICES_MAX + 1])
 @pytest.mark.parametrize("is_read", [False, True])
 async def test_report_never_waits_for_the_commit_of_its_scans_events(busy, devices, is_read):
@@ -209,6 +211,7 @@ async def test_lost_datagram_ends_the_mute_before_the_tick(row):
     assert not mutes.keys
 
 
+@pytest.mark.slow
 async def test_tick_comes_early_when_too_much_is_deferred(busy):
     for number in range(DEFERRED_MAX - 1):
         busy.a.publish_nowait(f"{UNREAD}-{number}", b"1")
@@ -218,6 +221,7 @@ async def test_tick_comes_early_when_too_much_is_deferred(busy):
     assert len([each for each in busy.steps if each.startswith(UNREAD)]) == DEFERRED_MAX
 
 
+@pytest.mark.slow
 async def test_busy_node_acknowledges_only_after_the_commit(busy):
     await busy.b.publish(OBSTACLE.replace("/a/", "/b/"), TRACKED)
     assert busy.steps[0] == "commit"
@@ -229,6 +233,7 @@ async def test_deferred_event_is_delivered_when_the_node_stops(busy):
     assert busy.steps == ["commit", OBSTACLE]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("devices", "is_prompt"), [(3, True), (FLOODED_DEVICES_MAX + 1, False)])
 async def test_small_fleet_gets_tracked_events_around_a_silent_link_at_once(
     row, devices, is_prompt
@@ -248,6 +253,7 @@ async def test_small_fleet_gets_tracked_events_around_a_silent_link_at_once(
     assert (max(waits_ns) < TICK_NS / 10) is is_prompt, waits_ns
 
 
+@pytest.mark.slow
 async def test_report_does_not_cause_a_qos_2_message_to_be_sent_before_its_commit(row):
     send_frames = row.b.links.send_frames
     row.b.links.send_frames = lambda now_ns: row.steps.append("send") or send_frames(now_ns)
@@ -257,6 +263,7 @@ async def test_report_does_not_cause_a_qos_2_message_to_be_sent_before_its_commi
     assert row.steps[:2] == ["commit", "send"]
 
 
+@pytest.mark.slow
 async def test_alternating_sensors_cannot_postpone_an_awaited_commit(row):
     async def scan(sensor):
         for _ in range(10):

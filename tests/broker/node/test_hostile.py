@@ -68,6 +68,7 @@ ATTACKS = {
 }  # fmt: skip
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("reason", ATTACKS)
 async def test_misbehaving_neighbour_is_dropped_and_status_says_why(tmp_path, capsys, reason):
     async with chain(tmp_path, "b") as (node,):

@@ -126,6 +126,7 @@ async def test_jobs_reach_a_member_on_the_other_side_of_a_split(shop, is_absent)
     await assert_done_once(shop, red)
 
 
+@pytest.mark.slow
 async def test_jobs_that_were_kept_in_a_split_are_not_repeated_after_it(shop):
     await shop.boot("ab")
     blue, red = await shop.worker("a", "blue"), await shop.worker("b", "red")
@@ -155,6 +156,7 @@ async def test_member_that_joins_during_a_split_does_not_repeat_what_was_done_be
     await assert_done_once(shop, red, late)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("devices", ["a", "abc"])
 async def test_jobs_that_no_member_may_read_vanish_like_messages_without_subscribers(shop, devices):
     await shop.boot(devices)
@@ -229,6 +231,7 @@ async def test_backlog_of_a_member_that_loses_its_rights_goes_to_another(shop, r
     assert sorted(other.got + (red.got if rights or qos == 2 else [])) == sorted(jobs)
 
 
+@pytest.mark.slow
 async def test_busy_member_does_not_hold_up_jobs_for_a_member_of_another_device(shop):
     await shop.boot("ab")
     blue = await shop.worker("a", "blue")

@@ -32,6 +32,7 @@ def after_kill(folder, tmp_path):
         store.close()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("durability", list(Durability))
 @pytest.mark.parametrize("retained", [False, True])
 async def test_programs_and_clients_wait_until_all_pieces_are_stored(
@@ -55,6 +56,7 @@ async def test_programs_and_clients_wait_until_all_pieces_are_stored(
     await node.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_node_that_stops_stores_all_of_it(tmp_path):
     node = await start("a", tmp_path)

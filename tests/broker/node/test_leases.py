@@ -81,6 +81,7 @@ async def test_device_two_hops_away_falls_back_on_time_when_the_publisher_dies(i
         assert await first(fleet["c"]) == b"stop"
 
 
+@pytest.mark.slow_cases
 @on_virtual_time
 @pytest.mark.parametrize("cut_s", [1.5, 8])
 async def test_only_the_cut_off_side_falls_back_and_no_expired_command_arrives_after_healing(cut_s):

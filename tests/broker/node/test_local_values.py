@@ -76,6 +76,7 @@ async def test_will_replaces_the_stored_value_of_a_client_that_does_not_return()
         assert values_at(fleet["a"]) == {"local/lidar": b"offline"}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("step_ms", [0, 86_400_000, -86_400_000])
 async def test_value_expires_on_time_and_leaves_the_disk(monkeypatch, step_ms):
     async with LocalFleet("a") as fleet:

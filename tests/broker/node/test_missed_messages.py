@@ -70,6 +70,7 @@ async def test_report_names_who_was_subscribed_when_the_gap_opened(site):
     assert site["a"].statistics().missing == {}
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.interpreted
 async def test_loss_is_reported_with_its_number_and_subscribers(site, monkeypatch, caplog):

@@ -84,6 +84,7 @@ async def test_two_devices_that_dial_each_other_keep_one_link(tmp_path):
     await a.stop()
 
 
+@pytest.mark.slow
 async def test_devices_that_all_dial_each_other_keep_one_link_per_pair(tmp_path):
     nodes = [await start(name, tmp_path) for name in "abcd"]
     for one, other in permutations(nodes, 2):

@@ -71,6 +71,7 @@ def last_refusal(node):
     return node._node.clients.counters.last_forbidden
 
 
+@pytest.mark.slow_cases
 @on_virtual_time
 @pytest.mark.parametrize(
     ("options", "writer"),
@@ -100,6 +101,7 @@ async def test_nobody_else_writes_an_exclusive_topic(options, writer):
         assert not fleet["b"].retained_value(TOPIC)
 
 
+@pytest.mark.slow
 @on_virtual_time
 async def test_refused_rule_is_reported_and_does_the_rest_of_its_work():
     publish = [{"topic": topic, "on": "9"} for topic in (TOPIC, "lamp")]
@@ -149,6 +151,7 @@ async def test_session_gets_nothing_that_has_waited_since_before_the_reservation
                 assert got == [b"stop"]
 
 
+@pytest.mark.slow
 @on_virtual_time
 @pytest.mark.parametrize("left_ms", [500, 60_000])
 async def test_topic_of_a_dead_owner_stays_safe_on_devices_that_restart_or_join(left_ms):
@@ -258,6 +261,7 @@ async def test_reservation_that_is_deleted_just_after_its_owner_died_frees_the_t
         assert not fleet["b"]._node.retained_matching(TOPIC)
 
 
+@pytest.mark.slow
 @on_virtual_time
 @of_both_kinds
 async def test_replacement_takes_over(is_exclusive):
@@ -272,6 +276,7 @@ async def test_replacement_takes_over(is_exclusive):
         assert not fleet["r2"]._node.leased_topics.other_writers(TOPIC)
 
 
+@pytest.mark.slow
 @on_virtual_time
 @pytest.mark.parametrize(
     ("is_exclusive", "remedy"), [(True, "restart"), (True, "remove"), (False, "remove")]

@@ -45,6 +45,7 @@ def users(request, tmp_path):
     return UsersAt(Users(path), Anonymous.DEVICE) if request.param else None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "qos", [0, *(pytest.param(each, marks=pytest.mark.long) for each in (1, 2))]
 )

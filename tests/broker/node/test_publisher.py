@@ -125,6 +125,7 @@ def test_messages_of_two_devices_may_have_the_same_clock():
     assert [payload for _, payload in sessions.routed] == [b"own", b"%d" % clock]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("qos", [0, 1, 2])
 async def test_messages_arrive_once_and_in_order_among_retained_ones(tmp_path, qos):
     node = await start("a", tmp_path)

@@ -192,6 +192,7 @@ async def test_disk_that_fails_for_a_while_loses_no_message_of_a_session(tmp_pat
     await node.stop()
 
 
+@pytest.mark.slow
 async def test_full_disk_ends_no_connection_and_repeats_no_message_of_qos_2(tmp_path, monkeypatch):
     async with chain(tmp_path, "ab") as (a, b):
         there, pub = Listener(b), Faithful("pub")

@@ -76,6 +76,7 @@ async def publish(node, numbers):
         await node.publish("jobs", b"%d" % number, qos=1)
 
 
+@pytest.mark.slow
 async def test_work_is_shared_across_devices_and_survives_a_worker(tmp_path):
     async with chain(tmp_path, "abc") as (a, b, c):
         one, other = await Worker.at(a, "one"), await Worker.at(c, "other")
@@ -172,6 +173,7 @@ async def test_messages_for_an_absent_persistent_member_survive_a_restart(tmp_pa
     await story()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_busy_device_that_stops_reports_what_its_workers_have_just_finished(tmp_path):
     async with chain(tmp_path, "b") as (b,):

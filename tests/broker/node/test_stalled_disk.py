@@ -76,6 +76,7 @@ async def test_command_and_fallback_pass_while_qos_2_waits(row, publisher, clean
         assert row.at_b.payloads("data") == [b"1", b"2"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("button", ["a", "b"])
 @pytest.mark.parametrize("clean", [True, False])
 async def test_stop_button_at_qos_1_passes_and_holds_up_no_command(row, button, clean):
@@ -95,6 +96,7 @@ async def test_stop_button_at_qos_1_passes_and_holds_up_no_command(row, button, 
         await drive.quiet()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("publisher", ["a", "b"])
 @pytest.mark.parametrize("is_first", [True, False])
 @pytest.mark.parametrize(
@@ -235,6 +237,7 @@ async def test_lasting_stall_is_a_problem(row, monkeypatch):
     await until(lambda: not row.b.statistics().store_problem, "its end")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.interpreted
 @pytest.mark.parametrize("owner", ["a", "b"])
 @pytest.mark.parametrize(("is_exclusive", "last"), [(False, b"crawl"), (True, b"stop")])

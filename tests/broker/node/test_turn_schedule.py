@@ -82,6 +82,7 @@ def test_pauses_end_when_messages_become_few() -> None:
     assert not turns.pacing.pauses
 
 
+@pytest.mark.slow
 def test_publisher_that_waits_for_answers_is_hardly_delayed() -> None:
     turns, paused = Turns(), 0
     for _ in range(100_000):  # four messages at a time, the next ones after the answers
@@ -91,6 +92,7 @@ def test_publisher_that_waits_for_answers_is_hardly_delayed() -> None:
     assert 0 < paused < 100_000 // 300
 
 
+@pytest.mark.slow
 def test_publisher_that_waits_for_answers_in_bursts_is_hardly_delayed() -> None:
     turns, paused = Turns(), 0
     for _ in range(2_000):

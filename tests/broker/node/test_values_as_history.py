@@ -25,6 +25,7 @@ async def received(client):
     return [(body[2 : 2 + body[1]].decode(), body[-1:]) for body in found]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("topic_filter", "expected"),
     [("config/#", [("config/speed", b"2")]), ("$share/workers/config/#", [])],

@@ -88,6 +88,7 @@ async def test_late_answer_of_a_device_that_has_died_since_does_not_cancel_a_wil
     assert wills_at(fleet, "a") == [b"lost 1"]
 
 
+@pytest.mark.slow
 async def test_half_open_earlier_connection_does_not_cancel_the_will_of_a_later_one(fleet):
     program = Program(fleet, "p", retained=False)
     program.connect("b")
@@ -101,7 +102,7 @@ async def test_half_open_earlier_connection_does_not_cancel_the_will_of_a_later_
     assert wills_at(fleet) == [b"lost 2"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("neighbours", ["ab", "ac"])
 async def test_client_that_moves_and_soon_says_goodbye_has_no_will(tmp_path, neighbours, is_killed):
@@ -121,6 +122,7 @@ async def test_client_that_moves_and_soon_says_goodbye_has_no_will(tmp_path, nei
     assert wills_at(fleet) == []
 
 
+@pytest.mark.slow_cases
 async def test_namesake_that_came_and_went_does_not_cancel_the_will_of_a_client(fleet):
     program, namesake = Program(fleet, "p", retained=False), Program(fleet, "p", retained=False)
     program.connect("a")
@@ -133,6 +135,7 @@ async def test_namesake_that_came_and_went_does_not_cancel_the_will_of_a_client(
     assert wills_at(fleet) == [b"lost 1"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("age_s", "is_late", "counts"), [(60, True, False), (0, True, True), (3600, False, True)]
 )
@@ -186,6 +189,7 @@ async def test_device_that_returns_publishes_no_will_of_a_client_that_said_goodb
     assert wills_at(fleet, "b") == []
 
 
+@pytest.mark.slow_cases
 async def test_will_keeps_its_id_over_a_restart(fleet):
     Program(fleet, "p").connect("a")
     await asyncio.sleep(1)

@@ -36,6 +36,7 @@ async def test_infer_measures_everything():
     assert 0 < bad["onnx"] < bad["files"]
 
 
+@pytest.mark.slow
 def test_bad_files_cover_every_kind_and_are_reproducible():
     good, count = convolutions(1)[:60_000], len(KINDS) * len(RUNTIMES)
     drawn = [bad_file(number, good) for number in range(count)]

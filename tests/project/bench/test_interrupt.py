@@ -50,6 +50,7 @@ def test_process_whose_start_is_interrupted_is_awaited():
     uvloop.run(interrupt())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["while measuring", "while ending"])
 async def test_interrupted_benchmark_kills_a_process_that_does_not_end(monkeypatch, moment):
     monkeypatch.setattr("bench.common.processes.STOP_S", 0.01)

@@ -38,6 +38,7 @@ async def test_each_row_compares_both_brokers(suite):
     assert all(ratio > 0 for ratio in found["ratios"].values())
 
 
+@pytest.mark.slow
 def test_best_syncing_peer_is_named_only_if_all_were_measured():
     measured = {"flockmq": {"per_s": 12.0}, "mosquitto_saving": {"per_s": 2.0}}
     without, whole = BenchResult("mosquitto"), BenchResult("mosquitto")

@@ -52,6 +52,7 @@ def test_rover_writes_to_one_neighbour_after_the_other():
     assert [each.at_s > 0 for each in in_sequence(sent)] == [False, True, False]
 
 
+@pytest.mark.slow
 def test_limit_grows_with_the_square_of_the_swarm():
     assert limit(10)["packets_s"] / limit(5)["packets_s"] == pytest.approx(90 / 20, rel=0.1)
 

@@ -13,6 +13,7 @@ def record(path, label):
     path.write_text("\n".join(["frame,label,top,left,bottom,right", *rows]))
 
 
+@pytest.mark.slow
 async def test_a_walker_is_followed_and_counted_at_each_rate(tmp_path):
     record(tmp_path / "walk_truth.csv", 7)
     record(tmp_path / "walk_sure.csv", 0.9)

@@ -14,7 +14,7 @@ from flockmq_agent.fleet.interest.footprints import Box
 MS = 10**6
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("row", ["robot", "robot-4", "camera-9999", "forklift-25", "disk-5"])
 async def test_unknown_row_is_refused_before_anything_is_measured(row):
     with pytest.raises(BenchFailed, match=f"no row {row};"):

@@ -130,6 +130,7 @@ async def test_frigate_that_does_not_look_covers_nothing(topic, payload):
     assert not sensor.observation().floor.unplaced, "other observers can still watch its ground"
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_radar_counts_a_standing_person_until_they_leave_or_it_is_offline():
     place = 5, 2

@@ -72,6 +72,7 @@ def repeats_percent(counts):
     return {name.removeprefix(REPEATS): 100 * counts[name] / counts["received"] for name in repeats}
 
 
+@pytest.mark.slow
 def test_a_few_seeds_have_no_violations():
     done = report("--sweep", 0, "--seeds", 3, "--seconds", 12, "--faults", WITHOUT_HISTORY)
     assert done["failed"] == []

@@ -167,6 +167,7 @@ def test_installer_says_if_the_previous_version_does_not_start_either(machine, t
     assert "systemctl restart flockmq" in machine.calls()
 
 
+@pytest.mark.slow
 def test_files_of_others_stay(machine, tmp_path):
     done(machine.shell(f"mkdir /opt/flockmq /opt/flockmq.previous; echo theirs >{UNIT}"))
     before = machine.files()
@@ -188,6 +189,7 @@ def test_command_of_another_installation_stays(machine, tmp_path):
     assert machine.files() == before
 
 
+@pytest.mark.slow
 def test_unsuitable_machine_is_explained_before_anything_changes(machine, tmp_path):
     wheel = make_wheel(tmp_path, "1")
     before = machine.files()
@@ -202,7 +204,7 @@ def test_unsuitable_machine_is_explained_before_anything_changes(machine, tmp_pa
     assert machine.files() == before
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [

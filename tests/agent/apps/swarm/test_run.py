@@ -57,6 +57,7 @@ def test_version_takes_its_own_cases_or_else_the_common_ones(folder):
     assert case_files("1") == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("file", "text", "reason"),
     [

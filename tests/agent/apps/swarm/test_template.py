@@ -21,6 +21,7 @@ def test_new_folder_is_the_template_with_the_path_of_the_clone(tmp_path):
     assert files_of(tmp_path / "a b/c") == template
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("count", [1, 2, 3, 12])
 def test_site_and_number_of_devices_are_chosen(tmp_path, count):
     output_of("swarm", "new", tmp_path, "--site", "orchard", "--devices", count)

@@ -419,6 +419,7 @@ VALUES = [
 ]
 
 
+@pytest.mark.slow
 def test_values_of_any_type_are_accepted_or_explained(tmp_path):
     draw = Random(1)
     for _ in range(200):

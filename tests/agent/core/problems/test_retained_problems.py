@@ -52,6 +52,7 @@ def test_topic_is_named_while_its_stamp_is_in_the_future():
     assert problems_of(network, "a", RetainedProblems()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_status_of_a_device_names_a_stamp_from_the_future(monkeypatch):
     async with LocalFleet() as fleet:

@@ -116,6 +116,7 @@ async def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
         assert json.loads(report.payload)["speed"]["counter"] == 1
 
 
+@pytest.mark.slow
 async def test_world_shows_a_version_with_a_lower_counter_than_that_of_a_thief(fleet):
     async with running(fleet, "a") as a:
         await a.node.publish(MODEL, signed(fleet, "bert", MODEL, COUNTER_MAX))
@@ -126,6 +127,7 @@ async def test_world_shows_a_version_with_a_lower_counter_than_that_of_a_thief(f
         await until(lambda: a.world.snapshot().models, "the version of anna")
 
 
+@pytest.mark.slow
 async def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet, monkeypatch):
     async def slow_disk(*_):
         await asyncio.Event().wait()
@@ -243,6 +245,7 @@ async def test_revoked_device_is_gone_for_a_late_joiner_until_its_name_is_issued
             await until(lambda: not retired(new), "the name in use")
 
 
+@pytest.mark.slow
 def test_program_that_joins_the_fleet_prefers_unconfirmed_work_to_an_earlier_hall(fleet):
     topic, world = SPEED.replace("speed", "flockmq-hall-map"), World("town", "program")
     halls = Halls(world)

@@ -17,6 +17,7 @@ def rover(tmp_path, monkeypatch):
     return {"device": "a", "swarm": str(tmp_path)}
 
 
+@pytest.mark.slow
 async def test_only_heartbeats_at_this_device_since_its_start_are_recorded(rover, tmp_path):
     async def recorded():
         await asyncio.sleep(2)

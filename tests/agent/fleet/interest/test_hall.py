@@ -86,6 +86,7 @@ def in_hall():
     return play
 
 
+@pytest.mark.slow
 def test_distant_topics_come_as_samples_that_keep_the_world_whole(in_hall):
     async def script(hall):
         heard = Counter()

@@ -100,7 +100,7 @@ async def test_device_with_padded_links_has_no_channel(site, padded):
     assert not camera.node.datagrams.sender.receivers
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.event_loop("asyncio", "uvloop")
 async def test_only_valid_devices_get_keys_and_only_from_the_device_that_they_mean(site):
     identities, camera = site.identities, await site.start("camera")

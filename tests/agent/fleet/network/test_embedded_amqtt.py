@@ -155,6 +155,7 @@ async def test_public_listener_with_tls_and_a_login_serves_the_fleet(
         assert (await anext(anna.messages)).payload == device.node.retained_value("door") == b"open"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("is_public", "written", "crosses"),
@@ -177,6 +178,7 @@ async def test_local_topics_cross_only_on_loopback_or_by_name(
         assert len(inside.got) == len(outside.got) == 1 + crosses
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.usefixtures("quick_hashes")
 @pytest.mark.parametrize(

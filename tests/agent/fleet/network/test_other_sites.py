@@ -17,7 +17,7 @@ def site_problems(device):
     return [(each["device"], each["what"], each["why"]) for each in found if "site" in each["kind"]]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("has_gateway", [False, True])
 @pytest.mark.parametrize("topic", ["sensor/r1/pose", "sensor/r1/cpu_temp", "table/cells/a"])
 async def test_status_names_both_sites_of_a_clients_message(topic, has_gateway):

@@ -70,7 +70,7 @@ def cellar_with():
     return tell
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("reboots", [False, True])
 @pytest.mark.parametrize("step_s", [38, -3_600])
 async def test_step_before_a_restart(cellar_with, step_s, reboots):
@@ -81,11 +81,13 @@ async def test_step_before_a_restart(cellar_with, step_s, reboots):
     assert await cellar_with(story) == 0
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("step_s", [38, NINE_YEARS_S, -3_600])
 async def test_step_while_only_the_process_is_down(cellar_with, step_s):
     assert await cellar_with(lambda cellar: cellar.restart(step_s, reboots=False)) == 0
 
 
+@pytest.mark.slow
 async def test_step_forward_after_a_reboot(cellar_with):
     async def story(cellar):
         await cellar.restart(0, reboots=True)
@@ -96,6 +98,7 @@ async def test_step_forward_after_a_reboot(cellar_with):
     assert await cellar_with(story) == 0
 
 
+@pytest.mark.slow
 async def test_step_back_by_mistake_is_undone_when_the_clock_is_set_right(cellar_with):
     async def story(cellar):
         await cellar.restart(0, reboots=True)
@@ -105,7 +108,7 @@ async def test_step_back_by_mistake_is_undone_when_the_clock_is_set_right(cellar
     assert await cellar_with(story) == 0
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["step", "restart", "reboot"])
 async def test_boot_with_a_clock_that_is_years_ahead(cellar_with, then):
     async def story(cellar):
@@ -120,6 +123,7 @@ async def test_boot_with_a_clock_that_is_years_ahead(cellar_with, then):
     assert await cellar_with(story) == 0
 
 
+@pytest.mark.slow
 async def test_reading_from_a_boot_years_ahead_is_too_old_by_at_most_the_power_cut(cellar_with):
     async def story(cellar):
         await cellar.restart(NINE_YEARS_S, reboots=True)
@@ -129,7 +133,7 @@ async def test_reading_from_a_boot_years_ahead_is_too_old_by_at_most_the_power_c
     assert 0 <= await cellar_with(story) <= OFF_S + 2
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("reboots", [False, True])
 @pytest.mark.parametrize("lag_s", [OFF_S, 3 * 86_400])
 async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, lag_s, reboots):
@@ -147,6 +151,7 @@ async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, la
     assert await cellar_with(story) == 0
 
 
+@pytest.mark.slow
 async def test_step_that_is_undone_during_a_power_cut_does_not_add_the_cut_before(cellar_with):
     async def story(cellar):
         weeks_s = 12 * 86_400
@@ -158,6 +163,7 @@ async def test_step_that_is_undone_during_a_power_cut_does_not_add_the_cut_befor
     assert await cellar_with(story) == 0
 
 
+@pytest.mark.slow
 async def test_old_time_is_noticed_after_two_reboots_in_quick_succession(cellar_with):
     async def story(cellar):
         await cellar._fleet.kill("cellar")

@@ -43,6 +43,7 @@ class Side:
         return self.called.answer(SimpleNamespace(payload=payload))
 
 
+@pytest.mark.slow
 async def test_new_device_fetches_many_readings_without_listing_them_again_and_again():
     origins = [f"d{number}" for number in range(30)]
     new = Side("new", origins, called=Side("old", origins, 100))

@@ -61,7 +61,7 @@ def notes(device):
     return [note["what"] for note in device.report()["problems"] if note["kind"] == "measurement"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "failure", "reader"), CASES)
 async def test_alert_lasts_until_the_last_value_is_too_old(name, failure, reader):
     async with LocalFleet() as fleet:
@@ -93,7 +93,7 @@ async def start_robot(fleet, name, reader):
     return speeds
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "payload"),
     [
@@ -110,7 +110,7 @@ async def test_robot_drives_with_beams_out_of_range_or_infinity_as_a_word(name, 
         assert (speeds[-1], notes(fleet.device("pump"))) == (1.5, [])
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "failure", "reader"),
     [
@@ -131,8 +131,8 @@ async def test_robot_stops_while_its_required_sensor_fails(name, failure, reader
             assert speeds[-1] == speed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("payload", [b'{"temp": null}', b'{"temp": null, "rms": NaN}'])
-@pytest.mark.slow_cases
 async def test_null_withdraws_a_value_at_once(payload):
     async with LocalFleet() as fleet:
         await start(fleet, "pump", rule=[COOLING])
@@ -141,7 +141,7 @@ async def test_null_withdraws_a_value_at_once(payload):
         assert cooling(fleet) == b"OFF"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "payload", "fields", "is_named"),
     [

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.virtual_time
 TOPIC = "flock/v1/home/sensor/a/Tür_1"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("retain", [False, True])
 @pytest.mark.parametrize("payload", [b'{"open": true}', b"{}"])
 async def test_new_subscriber_gets_the_newest_reading_once(payload, retain):
@@ -74,6 +74,7 @@ def door(*_):
     return Door()
 
 
+@pytest.mark.slow
 async def test_python_sensor_may_type_the_names_of_readings_and_counters():
     async with swarm("a", sensor={"factory": f"{__name__}:door"}) as fleet:
         other = await fleet.add_device({"device": "b"})
@@ -83,6 +84,7 @@ async def test_python_sensor_may_type_the_names_of_readings_and_counters():
         assert await merged(fleet, "b", "count/Kühe") == 2
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("when", "name"),
     [("sensor/+/Tür_1/n", "Tür_1"), ("count/Kühe", "Kühe"), ("set/Vet_1/size", "Vet_1")],

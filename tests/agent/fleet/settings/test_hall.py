@@ -88,6 +88,7 @@ def test_each_frame_has_a_setting_of_its_own():
         check_name(name)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_one_change_moves_a_shelf_for_all_even_for_a_device_that_was_off():
     async with LocalFleet() as fleet:
@@ -207,7 +208,7 @@ async def test_zone_that_touches_shelves_is_watched_unless_they_hide_it():
         assert [name for name in zones if floor.zone(name).is_watched()] == ["aisle", "front"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("ends_with_a_flaw", [False, True])
 async def test_device_that_catches_up_uses_only_its_newest_calibration_and_with_the_newest_hall(

@@ -32,6 +32,7 @@ async def test_people_displace_pallets_from_a_full_map(tmp_path, monkeypatch):
     assert frame["more"]["objects"] == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_map_has_the_objects_of_the_floor_after_every_change(tmp_path, seed):
     chance, objects = random.Random(seed), map_objects.MapObjects("hall")

@@ -49,6 +49,7 @@ async def forbidden(device, user):
     return found
 
 
+@pytest.mark.slow
 async def test_operators_key_serves_only_users_with_that_role(tmp_path, config):
     fleet = FleetIdentities(tmp_path, now_ms=wall_ms())
     config["http"]["operator"] = str(fleet.join("desk", Role.OPERATOR))

@@ -70,6 +70,7 @@ async def test_plain_model_keeps_the_names_of_its_signature(tpu):
         np.testing.assert_array_equal(result.outputs["twice_a"], 2 * ROW)
 
 
+@pytest.mark.slow
 async def test_tensors_in_another_order_are_matched_by_their_names_in_the_graph(tpu):
     async with FailoverClient(edge_tpu=tpu.preference()) as client:
         on_cpu = await use_on_tpu(client, 2)

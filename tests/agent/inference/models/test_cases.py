@@ -217,6 +217,7 @@ async def test_cases_outlast_versions_without_any_and_reach_a_new_device(tmp_pat
     assert status.reason.startswith('case: "a person" gives')
 
 
+@pytest.mark.slow
 async def test_replaced_cases_end_also_on_a_device_that_missed_the_replacement(tmp_path, models):
     publisher = Publisher()
     first = publisher.sign(good(models, cases=(case_for(DENSE),)))

@@ -74,6 +74,7 @@ def test_version_is_packed_and_verified(here, call):
     )
 
 
+@pytest.mark.slow
 def test_version_may_replace_another_in_its_folder(here, call):
     """As in release 0.1.0. A rollback loses the files, so a line says that."""
     warning = "models held version 1 of x, which is now overwritten, so a rollback cannot"

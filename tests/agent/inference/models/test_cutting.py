@@ -77,6 +77,7 @@ def test_signature_of_a_stage_runs():
     assert run(layer1=np.zeros((1, 58, 4, 48), np.int8))["layer4"].shape == (1, 2, 4, 48)
 
 
+@pytest.mark.slow
 def test_version_in_stages_has_samples_and_needs():
     draft, _ = pack(DESCRIBED, [("f.tflite", FORECASTER)])
     plans = [
@@ -97,6 +98,7 @@ def test_version_in_stages_has_samples_and_needs():
     assert {each.id for each in made.draft.stages} == set(made.contents)
 
 
+@pytest.mark.slow
 def test_file_compiled_from_a_stage_is_added_to_it():
     file = TfliteFile(FORECASTER, "f.tflite")
     first, second = file.find(["layer1", "layer4"])
@@ -111,6 +113,7 @@ def test_file_compiled_from_a_stage_is_added_to_it():
         cut(draft, DESCRIBED, files, ["layer2"], compiled=stages)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "plans", "reason"),
     [

@@ -201,6 +201,7 @@ def test_cutting_an_onnx_file_needs_the_package(monkeypatch):
         OnnxFile(b"", "m.onnx")
 
 
+@pytest.mark.slow
 def test_tflite_and_onnx_files_are_cut_at_the_same_tensors():
     """The two files have other names, and the channels of pictures in another place."""
     build = importlib.import_module("tests.agent.inference.engine.make_tiny_models")

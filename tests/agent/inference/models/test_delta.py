@@ -99,6 +99,7 @@ def test_sorted_layer_is_smaller_than_the_entropy_of_its_differences():
     assert apply_delta(delta, model()) == target
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(
     rows=st.integers(1, 40),

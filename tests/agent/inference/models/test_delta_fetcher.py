@@ -42,6 +42,7 @@ async def fetch_by(fleet, *offers, at="b"):
     return fetcher.report()
 
 
+@pytest.mark.slow
 async def test_only_the_delta_is_fetched_if_the_base_is_present(tmp_path):
     async with members(tmp_path, ["ab", "bc"]) as fleet:
         for data in (TARGET, DELTA):
@@ -58,6 +59,7 @@ async def test_only_the_delta_is_fetched_if_the_base_is_present(tmp_path):
             assert uploaded(fleet[name], DELTA) == len(DELTA) < 0.1 * len(TARGET)
 
 
+@pytest.mark.slow
 async def test_full_file_is_fetched_without_the_base(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet:
         for data in (TARGET, DELTA):

@@ -21,6 +21,7 @@ def package(directory, version, **files):
     return read_package(directory / version)
 
 
+@pytest.mark.slow
 def test_each_variant_gets_a_delta_or_a_reason(tmp_path):
     bases = [
         package(tmp_path, "1", tflite=changed(500), onnx=b"o" * 100),
@@ -70,6 +71,7 @@ def test_base_of_another_model_is_refused(tmp_path):
         make_deltas(Draft(**fields | {"name": "other"}), kinds, [base])
 
 
+@pytest.mark.slow
 def test_unchanged_file_for_the_edge_tpu_is_refused_beside_a_changed_one(tmp_path):
     bases = [package(tmp_path, "1", tflite=changed(500), edgetpu=b"old")]
     with pytest.raises(ModelUnusable, match=r"still that of version 1.*edgetpu_compiler"):
@@ -78,6 +80,7 @@ def test_unchanged_file_for_the_edge_tpu_is_refused_beside_a_changed_one(tmp_pat
     assert make_deltas(*draft("2", tflite=changed(500), edgetpu=b"old"), bases)
 
 
+@pytest.mark.slow
 def test_deltas_are_stored_beside_the_variants(tmp_path):
     base = package(tmp_path, "1", tflite=changed(500))
     made, kinds = draft("2", tflite=NEW)

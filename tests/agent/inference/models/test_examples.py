@@ -42,6 +42,7 @@ def pack(call, file="dense.tflite", *more):
     return json.loads(done.out)["labels"]
 
 
+@pytest.mark.slow
 def test_labels_are_learnt_from_files_of_any_kind(here, call):
     drill, saw = here / "examples" / "drill", here / "examples" / "saw"
     (drill / ".hidden").write_text("")
@@ -76,6 +77,7 @@ def test_confusions_are_shown(here, call):
     assert "label saw: 4 examples; a test needs at least 5\n" in out
 
 
+@pytest.mark.slow
 def test_model_with_several_inputs_takes_archives(here, call, onnx):
     inputs = [value(name, ("n", 2)) for name in "ab"]
     data = model([node("Add", "ab", "y")], [], inputs, [value("y", ("n", 2))])
@@ -89,6 +91,7 @@ def test_model_with_several_inputs_takes_archives(here, call, onnx):
     assert_one_line(told, r"y.npy: the model has several inputs; save them as .npz with a, b")
 
 
+@pytest.mark.slow
 def test_output_with_the_features_is_named_if_there_are_several(here, call, onnx):
     outputs = [value("y", ("n", 4)), value("z", ("n", 4))]
     nodes = [node("Sqrt", "x", "y"), node("Neg", "x", "z")]
@@ -102,6 +105,7 @@ def test_output_with_the_features_is_named_if_there_are_several(here, call, onnx
     assert pack(call, "two.onnx", "--features", "z")["saw"]["recognised"] == 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("high", ["1", "255"])
 def test_pictures_are_examples(here, call, onnx, high):
     cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")

@@ -77,6 +77,7 @@ def test_ten_devices_complete_with_at_most_three_copies_from_the_first(edges, op
     assert all(d.fetched == CONTENT.count for d in list(flock.devices.values())[1:])
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("bandwidth", [100 * MB, 2 * MB, 200_000], ids=["wire", "wifi", "radio"])
 def test_chain_of_devices_works_as_a_pipeline(bandwidth):
     hop = run(fleet([("d0", "d1")], NAMES[:2], bandwidth=bandwidth))["d1"]
@@ -97,7 +98,7 @@ def test_largest_model_is_fetched_in_20_s():
     assert run(fleet([("d0", "d1")], NAMES[:2], data=data, bandwidth=100 * MB))["d1"] <= 21
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("edges", [RING, FULL], ids=["ring", "full"])
 @pytest.mark.parametrize("killed", ["d1", "d5"])
 def test_device_restarted_half_way_fetches_no_chunk_twice(edges, killed):
@@ -128,6 +129,7 @@ def test_publisher_may_stop_once_the_others_have_all_chunks_together():
     run(flock)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("kind", [Liar, Silent, Decliner])
 @pytest.mark.parametrize("names", [NAMES[:3], NAMES], ids=["three", "ten"])
 def test_dishonest_neighbour_is_avoided_and_causes_little_delay(kind, names):

@@ -105,6 +105,7 @@ async def test_long_trial_is_reported(tmp_path, models, monkeypatch):
         assert it.statuses[0].reason == "it is being loaded and tested"
 
 
+@pytest.mark.slow
 async def test_waiting_for_canaries_is_no_warning(tmp_path, models, caplog):
     caplog.set_level("INFO", "flockmq.agent.inference.models")
 
@@ -132,6 +133,7 @@ async def test_refused_manifest_does_not_replace_one_in_progress(tmp_path, model
         await it.wait_for_status("2", "active", "2")
 
 
+@pytest.mark.slow
 async def test_version_that_failed_on_a_canary_is_held_until_a_newer_one(tmp_path, models):
 
     async with waiting(tmp_path, models) as it:
@@ -161,6 +163,7 @@ async def test_winner_of_a_counter_conflict_runs_and_is_restored_on_the_topic(tm
         await it.wait_for_status("2", "active", "2")
 
 
+@pytest.mark.slow
 async def test_winner_of_a_counter_conflict_does_not_replace_a_newer_manifest(
     tmp_path, models, monkeypatch
 ):
@@ -192,6 +195,7 @@ async def test_winner_of_a_counter_conflict_does_not_replace_a_newer_manifest(
         assert it.put_back == []
 
 
+@pytest.mark.slow
 async def test_version_that_failed_on_a_canary_loses_a_counter_conflict(tmp_path, models):
     second = good(models, "2", OTHER, rollout=CAREFUL)
 

@@ -64,6 +64,7 @@ async def refused(it, wanted, reason, state=None):
     assert it.lost() == (0, 0)
 
 
+@pytest.mark.slow
 async def test_operators_mistakes_are_refused_with_the_reason(tmp_path, models):
     first, other = good(models), good(models, "2", OTHER)
     for_tpu = msgspec.structs.replace(
@@ -91,6 +92,7 @@ async def test_newest_manifest_is_restored_when_an_older_one_takes_its_topic(tmp
         assert it.put_back == [newest]
 
 
+@pytest.mark.slow
 async def test_unsigned_manifests_are_refused_with_the_reason(tmp_path, models):
     desk = Desk(tmp_path / "fleet")
     first, other = good(models), good(models, "2", OTHER)
@@ -156,6 +158,7 @@ async def test_failed_fetch_is_reported_with_the_reason_and_retried(tmp_path, mo
         assert it.lost() == (0, 0)
 
 
+@pytest.mark.slow
 async def test_manifest_that_cannot_be_stored_is_retried(tmp_path, models, monkeypatch):
     monkeypatch.setattr(follower_module, "FETCH_RETRY_S", 0.05)
     first, second = good(models), good(models, "2", OTHER)
@@ -170,6 +173,7 @@ async def test_manifest_that_cannot_be_stored_is_retried(tmp_path, models, monke
         await it.wait_for_status("2", "active", "2")
 
 
+@pytest.mark.slow
 async def test_manifest_that_only_a_wrong_clock_made_expired_is_checked_again(
     tmp_path, models, monkeypatch
 ):
@@ -236,6 +240,7 @@ async def beginning_late(tmp_path, models, monkeypatch):
         yield it, back.set
 
 
+@pytest.mark.slow
 async def test_last_good_version_runs_once_its_files_arrive(tmp_path, models, monkeypatch):
     async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
         come_back()
@@ -243,6 +248,7 @@ async def test_last_good_version_runs_once_its_files_arrive(tmp_path, models, mo
         await until(lambda: it.decided, "a decision")
 
 
+@pytest.mark.slow
 async def test_last_good_version_runs_while_a_newer_one_waits_for_canaries(
     tmp_path, models, monkeypatch
 ):

@@ -107,6 +107,7 @@ async def test_version_that_fails_its_trial_is_not_used(
         assert it.client.statistics().models_rejected == 0
 
 
+@pytest.mark.slow
 async def test_late_version_is_tried_again_with_more_time(tmp_path, models, monkeypatch):
     monkeypatch.setattr(trial_runner, "WORKER_RETRY_S", 0.05)
     first, second = good(models), good(models, "2", OTHER)
@@ -167,6 +168,7 @@ async def test_version_is_retried_if_memory_runs_out_during_its_trial(
         assert "memory runs out" in status.reason
 
 
+@pytest.mark.slow
 async def test_running_version_stays_protected_on_a_slow_disk(tmp_path, models, monkeypatch):
     """The previous version became proven earlier, but this is stored later."""
     first, second = good(models), good(models, "2", OTHER)
@@ -219,6 +221,7 @@ async def test_version_runs_on_the_processor_until_its_file_for_the_edge_tpu_arr
         assert it.client._serving.compiled.data == b"nobody has this"
 
 
+@pytest.mark.slow
 async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_restart(
     tmp_path, models
 ):
@@ -237,6 +240,7 @@ async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_resta
         await it.wait_for_status("2", "active", "2")
 
 
+@pytest.mark.slow
 async def test_stage_that_does_not_fit_is_not_loaded_again_and_again(tmp_path, models):
     first, second = good(models), payload(good(models, "2", WIDE), 2)
     async with running_follower(tmp_path, models) as it:

@@ -81,6 +81,7 @@ async def test_version_that_fails_in_its_health_window_is_rolled_back(
         await it.wait_for_status("2", "watched", "2")
 
 
+@pytest.mark.slow
 async def test_loss_of_an_idle_worker_causes_a_rollback(tmp_path, models):
     first = good(models)
     second = good(models, "2", OTHER, rollout=WATCHED)
@@ -263,6 +264,7 @@ async def test_power_cut_while_a_version_waits_for_memory_does_not_count(
         await it.wait_for_status("1", "active", "1")
 
 
+@pytest.mark.slow
 async def test_rollback_skips_a_version_replaced_within_its_health_window(tmp_path, models, faults):
     first, second = good(models), good(models, "2", OTHER, rollout=WATCHED)
     third = package(models, "3", faulty("later"), OTHER, rollout=WATCHED)

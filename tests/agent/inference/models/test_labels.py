@@ -91,6 +91,7 @@ async def test_devices_fetch_labels_before_they_use_a_version(tmp_path):
         assert state(b)["version"] == "2"
 
 
+@pytest.mark.slow
 async def test_labels_are_not_left_to_a_device_of_an_earlier_release(tmp_path, monkeypatch):
     """It does not know the field, so no device could fetch them from it."""
     models = tmp_path / "models"

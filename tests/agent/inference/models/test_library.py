@@ -92,6 +92,7 @@ def packages(directory, *, old=True):
     return made, PackageFolder(str(directory / "models"))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("step", ["read", "make_available"])
 async def test_cancelled_copy_from_the_folder_completes_first(tmp_path, step):
     """Otherwise two threads would write the same file."""
@@ -119,6 +120,7 @@ async def test_cancelled_copy_from_the_folder_completes_first(tmp_path, step):
     assert store.holds(content.sha256)
 
 
+@pytest.mark.slow
 async def test_folder_is_not_scanned_in_the_event_loop(tmp_path):
     """A slow SD card would delay urgent messages."""
     made, _ = packages(tmp_path)
@@ -163,6 +165,7 @@ async def test_deltas_and_bases_in_package_folders_are_used_between_neighbours(t
             await each.calls.close()
 
 
+@pytest.mark.slow
 async def test_damaged_file_in_the_folder_is_fetched_from_a_neighbour(tmp_path):
     made, files = packages(tmp_path, old=False)
     content, delta = made.variant(Kind.TFLITE).content, made.deltas[0].content
@@ -180,6 +183,7 @@ async def test_damaged_file_in_the_folder_is_fetched_from_a_neighbour(tmp_path):
     assert store.holds(delta.sha256), "neighbours can fetch the other files"
 
 
+@pytest.mark.slow
 async def test_version_from_a_delta_is_hashed_once(tmp_path, monkeypatch):
     made, files = packages(tmp_path, old=False)
     content, delta = made.variant(Kind.TFLITE).content, made.deltas[0].content

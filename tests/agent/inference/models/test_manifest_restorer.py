@@ -94,6 +94,7 @@ def test_fleet_agrees_on_one_version_in_any_order_of_arrival(tmp_path, seed):
     assert {device.protect for device in devices} == {newest[1]}
 
 
+@pytest.mark.slow
 async def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(
     tmp_path, monkeypatch
 ):
@@ -146,6 +147,7 @@ def test_status_shows_the_current_version_and_the_own_one_that_it_replaced(
         assert ("it replaced version ours, which" in said) is gave_way
 
 
+@pytest.mark.slow
 async def test_devices_with_different_versions_agree_once_they_are_linked(tmp_path, monkeypatch):
     monkeypatch.setattr(restorer, "PAUSE_S", 0.001)
     models = tmp_path / "models"

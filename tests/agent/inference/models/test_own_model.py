@@ -93,6 +93,7 @@ async def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_
     assert "as the test says" in caplog.text
 
 
+@pytest.mark.slow
 async def test_first_version_that_the_features_do_not_fit_is_rejected(tmp_path):
     """Before the first observation it is accepted, as in the other tests, since features may need one."""
     draft = good(tmp_path / "models")

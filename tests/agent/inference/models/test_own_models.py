@@ -200,6 +200,7 @@ def test_texts_and_windows_come_from_readings(tmp_path):
     asyncio.run(vibration())
 
 
+@pytest.mark.slow
 async def test_features_with_fill_refuse_text(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.door())
 
@@ -231,6 +232,7 @@ async def test_version_with_an_input_that_nothing_configures_fails_even_as_the_f
         assert reason in status["reason"]
 
 
+@pytest.mark.slow
 async def test_model_that_uses_its_own_result_does_not_run_for_ever(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.outlier_detector())
     paths = ["sensor/a/flower/x", "inference/a/own/outputs.scores.0"]
@@ -262,6 +264,7 @@ class Batches:
         return 0
 
 
+@pytest.mark.slow
 async def test_features_of_a_program_give_batches_by_name(tmp_path, monkeypatch):
     module = SimpleNamespace(make=lambda device, options: Batches())
     monkeypatch.setitem(sys.modules, "batches", module)
@@ -294,6 +297,7 @@ def test_file_without_the_length_of_a_row_cannot_be_packed(tmp_path):
         packed(tmp_path, onnx_models.outlier_detector([None, None]))
 
 
+@pytest.mark.slow
 def test_size_of_pictures_can_be_given_if_the_file_leaves_it_open(tmp_path, call):
     (tmp_path / "photos.onnx").write_bytes(onnx_models.photo_classifier())
     (tmp_path / "flower.onnx").write_bytes(onnx_models.classifier())
@@ -319,6 +323,7 @@ def test_models_with_several_outputs_cannot_be_cut():
         open_file(onnx_models.classifier(), "own.onnx")
 
 
+@pytest.mark.slow
 async def test_others_are_told_why_they_cannot_ask(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.classifier())
     toml = tmp_path / "device.toml"
@@ -359,6 +364,7 @@ def test_outputs_are_published_completely_or_not_at_all():
     assert len(numbers) == 4096
 
 
+@pytest.mark.slow
 def test_pack_prints_which_categories_a_model_knows(tmp_path, call):
     described = "--name", "own", "--version", "1", "--task", "a test"
     for name, model, line in (

@@ -61,6 +61,7 @@ def test_package_may_have_only_an_onnx_file(onnx):
     assert "output is off by 0;" in check_sample(draft, Kind.ONNX, contents[Kind.ONNX], "a.onnx")
 
 
+@pytest.mark.slow
 def test_first_names_are_those_that_settings_use():
     """Files that Keras exports call an input `serving_default_x:0`, and `x` in their signature."""
     data = FORECASTER.replace(b"history", b"tensor:", 1)

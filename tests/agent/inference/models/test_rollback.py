@@ -81,6 +81,7 @@ def test_rollback_returns_to_the_last_version_that_ran(tmp_path, monkeypatch, st
     assert desk.roll_back() == "3"
 
 
+@pytest.mark.slow
 def test_rollback_skips_a_version_that_was_rejected_the_next_time(tmp_path, monkeypatch):
     desk = Desk(tmp_path, monkeypatch)
     for version, reported in (("1", "active"), ("2", "active"), ("2", "failed"), ("3", "active")):
@@ -101,6 +102,7 @@ def test_rollback_skips_a_failed_version_that_another_operator_has_replaced(tmp_
     assert desk.roll_back() == "1"
 
 
+@pytest.mark.slow
 def test_rollback_names_the_versions_that_devices_rejected(tmp_path, monkeypatch):
     desk = Desk(tmp_path, monkeypatch)
     desk.publish("1", "failed")
@@ -109,6 +111,7 @@ def test_rollback_names_the_versions_that_devices_rejected(tmp_path, monkeypatch
         desk.roll_back()
 
 
+@pytest.mark.slow
 def test_rollback_to_a_version_that_no_device_has_seen_is_possible(tmp_path, monkeypatch):
     """Devices may have been off, or without the files."""
     desk = Desk(tmp_path, monkeypatch)
@@ -117,7 +120,7 @@ def test_rollback_to_a_version_that_no_device_has_seen_is_possible(tmp_path, mon
     assert desk.roll_back() == "1"
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("state", "to", "policy"),
     [("active", "1", rollback.AT_ONCE), ("missing", "1", CAREFUL), ("active", "2", CAREFUL)],

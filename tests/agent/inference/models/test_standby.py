@@ -53,6 +53,7 @@ async def decides_with(it, version):
     )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("window_s", [0, 3600])
 async def test_rollback_loads_nothing(tmp_path, models, window_s):
     async with running_follower(tmp_path, models) as it:

@@ -256,6 +256,7 @@ async def test_dishonest_neighbour_does_not_prevent_a_fetch(tmp_path, kind):
             assert statistics.avoided == ("c",)
 
 
+@pytest.mark.slow
 async def test_malformed_query_is_answered_with_an_error(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet:
         fleet["a"].store.add(DATA)
@@ -346,6 +347,7 @@ async def test_full_disk_ends_the_fetch_and_keeps_the_written_chunks(tmp_path, m
         await fetch_all(fleet)
 
 
+@pytest.mark.slow
 async def test_file_that_is_too_large_is_not_requested(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet:
         fleet["a"].store.add(DATA)
@@ -367,6 +369,7 @@ async def test_damaged_chunks_are_not_sent(tmp_path):
         assert copies_of(fleet["a"]) == 0
 
 
+@pytest.mark.slow
 async def test_fetch_cancelled_while_opening_leaves_no_file_open(tmp_path, monkeypatch):
     async with members(tmp_path, ["ab"]) as fleet:
         transfers, store = fleet["b"].transfers, fleet["b"].store

@@ -130,6 +130,7 @@ async def test_version_of_equal_speed_is_accepted_on_a_busy_machine(virtual, thr
     assert await refused(300, threads, compute_ms, 1) <= 1
 
 
+@pytest.mark.slow
 async def test_single_measurement_would_refuse_good_versions(virtual, monkeypatch):
     monkeypatch.setattr(trial, "ROUNDS_MAX", 1)
     assert await refused(300, 24, 5, 1) > 5

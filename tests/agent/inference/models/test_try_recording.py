@@ -119,6 +119,7 @@ def test_floor_inputs_are_predicted_between_messages_until_reports_expire(desk):
     assert blind["problems"][0]
 
 
+@pytest.mark.slow
 def test_wrong_time_in_a_recording_costs_only_a_minute_of_runs(desk):
     desk.configure(NEAREST)
     later = [(10**10 + n, "other/topic", "") for n in (0, 1, -5)]
@@ -126,6 +127,7 @@ def test_wrong_time_in_a_recording_costs_only_a_minute_of_runs(desk):
     assert len(desk.runs()) < 610
 
 
+@pytest.mark.slow
 def test_two_versions_are_compared_as_text_and_as_json(desk):
     desk.configure(ROW)
     desk.record(reading(0, [1, 0, 0, 1]), reading(5_000, [0, 1, 0, 0]))
@@ -165,6 +167,7 @@ def test_only_the_largest_differences_are_kept(monkeypatch):
     assert (result.periods, len(result.differences)) == (4, 3)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("inputs", "site", "topic", "reason"),
     [

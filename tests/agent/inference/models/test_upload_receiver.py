@@ -88,6 +88,7 @@ async def give(at, found, counter=1):
         )
 
 
+@pytest.mark.slow
 async def test_new_package_is_uploaded_to_one_device_and_then_used(tmp_path):
     found = on_the_desk(tmp_path / "desk")
 
@@ -146,6 +147,7 @@ async def test_files_of_stages_reach_a_device_that_asks_for_them(tmp_path):
         assert await library.read(stages[1].variants[0].content) == b"tell"
 
 
+@pytest.mark.slow
 async def test_interrupted_upload_continues(tmp_path, monkeypatch):
     found = on_the_desk(tmp_path / "desk")
     content = found.draft.variant(Kind.EDGETPU).content
@@ -172,6 +174,7 @@ async def test_interrupted_upload_continues(tmp_path, monkeypatch):
         assert store_of(a).read(content.sha256) == BIG
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("why", ["unsigned", "expired", "lower counter", "another model's"])
 async def test_files_of_a_refused_manifest_are_not_stored(tmp_path, why):
     found = on_the_desk(tmp_path / "desk")
@@ -191,6 +194,7 @@ async def test_files_of_a_refused_manifest_are_not_stored(tmp_path, why):
         assert not any(store_of(a).holds(content.sha256) for content in manifest.contents)
 
 
+@pytest.mark.slow
 async def test_wrong_bytes_are_rejected_from_any_sender(tmp_path):
     found = on_the_desk(tmp_path / "desk", big=False)
     content = found.draft.variant(Kind.TFLITE).content
@@ -297,6 +301,7 @@ async def silence(_):
     await asyncio.Event().wait()
 
 
+@pytest.mark.slow
 async def test_manifests_on_invalid_topics_are_ignored(tmp_path, capsys):
     """Any client may have published there."""
     found = on_the_desk(tmp_path / "desk")
@@ -320,6 +325,7 @@ async def test_model_without_a_following_device_is_reported_in_one_line(tmp_path
             await give(at, found)
 
 
+@pytest.mark.slow
 async def test_device_that_does_not_answer_is_reported_in_one_line(tmp_path, monkeypatch):
     found = on_the_desk(tmp_path / "desk")
     monkeypatch.setattr(device_calls, "ANSWER_S", 0.3)
@@ -330,6 +336,7 @@ async def test_device_that_does_not_answer_is_reported_in_one_line(tmp_path, mon
             await upload(at, told, *signed(found, 1), found)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("answer", "told"),
     [
@@ -358,6 +365,7 @@ async def test_unexpected_reply_is_reported_in_one_line(tmp_path, monkeypatch, a
             await give(at, found)
 
 
+@pytest.mark.slow
 async def test_offer_without_uploaded_chunks_times_out(tmp_path, monkeypatch, caplog):
     sent, _ = signed(on_the_desk(tmp_path / "desk", big=False), 1)
     monkeypatch.setattr(handover_module, "OFFER_IDLE_S", 0.1)

@@ -159,7 +159,7 @@ async def test_equally_good_version_is_kept(tmp_path):
         assert it.error_of("2") == it.error_of("1")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "truth", [2.5, "much", [1.0, None, 2.0], [[1.0, 2.0, 3.0]], [1.7e308] * 3, None]
 )
@@ -180,6 +180,7 @@ async def test_odd_measured_values_do_not_end_inference(tmp_path, truth):
         assert it.error_of("1") < 10
 
 
+@pytest.mark.slow
 async def test_odd_inputs_do_not_end_inference_while_versions_are_compared(tmp_path):
     models = tmp_path / "models"
     first, second = good(models), good(models, "2", OTHER, rollout=WATCHED)

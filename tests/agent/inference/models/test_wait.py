@@ -36,6 +36,7 @@ async def story(tmp_path, devices, wait_s, *, off_by=0.0):
         return await wait_for_version(at, parse(TOPIC)["site"], "occupancy", devices, wait_s)
 
 
+@pytest.mark.slow
 async def test_wait_ends_when_enough_devices_run_the_version(tmp_path):
     assert await story(tmp_path, 1, 30) == 1
 

@@ -129,6 +129,7 @@ def test_model_rests_on_a_floor_only_if_that_is_set():
     assert options(floor=floor, rest_ms=200).rest_ns == 200_000_000
 
 
+@pytest.mark.slow
 async def test_model_rests_while_nothing_moves_and_nobody_is_forgotten():
     yard = Yard((1, 0, RED))
     sensor = CameraSensor(options(gone_ms=0, rest_ms=20_000), yard.source.open)
@@ -243,6 +244,7 @@ async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monke
     await watch(sensor, story)
 
 
+@pytest.mark.slow
 async def test_doctor_leaves_the_edge_tpu_to_the_running_device(tpu, monkeypatch):
     monkeypatch.setattr(
         shared_worker, "EdgeTpuPreference", partial(EdgeTpuPreference, library=tpu.library)
@@ -442,6 +444,7 @@ def test_unknown_kind_is_an_error_unless_others_are_known(labels, caplog):
     assert 'no class is called "tram"' in caplog.text
 
 
+@pytest.mark.slow
 async def test_camera_whose_frames_stop_ends_its_coverage():
     stops, ends = threading.Event(), threading.Event()
     source = Scripted(endless(lambda: held(ends) if stops.wait(0.004) else noisy(hall(1))))

@@ -38,6 +38,7 @@ def view_of(pairs=PAIRS, aspect=ASPECT, pixels=None, **options):
     return FloorView(options_of(floor=np.array(pairs).tolist(), **options), aspect, pixels)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("optics", "posture", "place"),
     [
@@ -59,12 +60,14 @@ def test_person_is_placed_where_they_are(optics, posture, place):
     assert found == pytest.approx(place, abs=0.3)
 
 
+@pytest.mark.slow
 def test_camera_below_head_height_knows_that_a_giant_may_be_near_with_hidden_legs():
     robot = Optics(1.2, 15)
     scan = view_of(robot.pairs(7)).scan([Detection("person", 1, robot.box(3, 0, "hidden"))], (), ())
     assert scan.detections[0].other[:2] == pytest.approx((3, 0), abs=0.5)
 
 
+@pytest.mark.slow
 def test_points_behind_a_fisheye_are_not_mirrored():
     lens = {"focal": (0.18, 0.32), "bend": (-0.33, -0.022, -0.003)}
     camera = Camera(options_of(lens=lens).lens, np.array([0, 0, 4.0]), axes_of(0, 0.5, 0))
@@ -79,6 +82,7 @@ def test_fisheye_may_be_flagged_as_python_writes_it(tmp_path):
     assert options_of(lens=str(tmp_path / "a")) == options_of(lens=str(tmp_path / "b"))
 
 
+@pytest.mark.slow
 def test_no_box_gives_an_error_or_a_place_that_cannot_be_published():
     sides = np.sort(
         np.random.default_rng(0).choice([0, 0.1, 0.3, 0.301, 0.5, 0.9, 1], (300, 2, 2)), axis=1
@@ -96,6 +100,7 @@ def test_no_box_gives_an_error_or_a_place_that_cannot_be_published():
             assert (math.hypot(each.x_m, each.y_m) < 30, xx > 0, xx * yy > xy * xy) == (True,) * 3
 
 
+@pytest.mark.slow
 def test_heights_of_people_reveal_a_squeezed_stream():
     view = view_of(Optics().pairs(6), 4 / 3)
     view.scan([Detection("person", 1, Optics().box(6, 1))] * 50, (), ())
@@ -103,6 +108,7 @@ def test_heights_of_people_reveal_a_squeezed_stream():
     assert found.other[:2] == pytest.approx((6, 1), abs=0.3)
 
 
+@pytest.mark.slow
 def test_coverage_ends_where_people_are_too_small_for_the_detector():
     sizes = (416, 234), (160, 90), (32, 18)
     large, small, tiny = (view_of(pixels=each) for each in sizes)
@@ -124,7 +130,7 @@ def test_typo_and_mirrored_floor_are_refused_in_a_setting():
         overridden(options_of(), {"floor": (PAIRS * (1, 1, 1, -1)).tolist()})
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pairs", "warning", "has_coverage"),
     [
@@ -139,6 +145,7 @@ def test_flawed_file_of_release_0_5_loads_and_keeps_its_detections(pairs, warnin
     assert (warning in view.warning, scan.is_whole, len(scan.detections)) == (True, has_coverage, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pairs", "warning"),
     [
@@ -165,6 +172,7 @@ def test_estimated_points_of_earlier_releases_keep_their_floor(pairs, warning):
         )
 
 
+@pytest.mark.slow
 def test_file_of_ros_makes_four_central_points_enough_for_a_wide_lens(tmp_path):
     (path := tmp_path / "lens.yaml").write_text(ROS)
     marks = [(3, 1, 0), (3, -1, 0), (6, -2, 0), (6, 2, 0)]
@@ -235,6 +243,7 @@ def test_scan_of_a_robots_camera_moves_with_pose_and_mount_and_needs_a_pose():
     assert [contains(placed.covers.outline, *each) for each in ((20, 17), (6, 0))] == [True, False]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_person_stays_in_place_when_their_legs_get_hidden_and_decisions_get_both_places():
     eye = Eye(lambda _: (6, 0), floor=tuple(map(tuple, PAIRS.tolist())))

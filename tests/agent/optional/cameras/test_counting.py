@@ -55,6 +55,7 @@ async def observe(options, name, is_last):
     raise AssertionError("it ended")
 
 
+@pytest.mark.slow
 async def test_film_of_two_crossings_is_counted(shop, tmp_path):
     way = [(0.7, y) for y in np.linspace(0.45, 0.95, 16)]
     film(tmp_path / "door.avi", [*way, *[None] * 4, *way[::-1], *[None] * 8], fps=40)
@@ -128,6 +129,7 @@ def detect(tmp_path, options, *arguments):
     return result.output
 
 
+@pytest.mark.slow
 def test_detect_shows_boxes_scores_labels_and_zones(shop, tmp_path):
     (tmp_path / "till.txt").write_text("")
     out = tmp_path / "seen.png"
@@ -166,7 +168,7 @@ def test_detect_reports_small_boxes_exactly(shop, tmp_path):
     assert found["box"] == pytest.approx(box, abs=2e-6)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "graph", "score"), [("yolo", brightest(), 1), ("rfdetr", brightest_rfdetr(), 0.93)]
 )
@@ -180,6 +182,7 @@ def test_photos_shrink_as_in_the_training_of_a_model(shop, tmp_path, name, graph
     assert found["score"] == pytest.approx(score, abs=0.01)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("wrong", "arguments", "reason"),
     [

@@ -36,6 +36,7 @@ def covers(view, x, y):
     return covers_point(Coverage(scan.covers, scan.blind), x, y)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("camera", [CAMERA, Pinhole(14, 1, -3.0), Pinhole(7, -8, 1.6, 6)])
 def test_person_is_placed_where_they_stand_and_the_camera_finds_its_own_pose(camera):
     view = view_of(camera.pairs([*MARKS, (7, 0)]))
@@ -59,11 +60,13 @@ def test_person_whose_feet_another_box_hides_is_placed_by_the_head():
     assert view_of().scan(both, [], ()).detections[0][1:3] == pytest.approx((7, 0), abs=0.3)
 
 
+@pytest.mark.slow
 def test_box_above_the_horizon_has_no_place():
     level = Pinhole(tilt=math.radians(20))
     assert view_of(level.pairs(MARKS)).place("bird", (0.02, 0.4, 0.06, 0.5)) == (None, None)
 
 
+@pytest.mark.slow
 def test_camera_that_looks_straight_down_needs_no_perspective():
     above = Pinhole(height_m=8, tilt=math.pi / 2)
     view = view_of(above.pairs([(-2, -2), (-2, 2), (2, 2), (2, -2)]))
@@ -74,6 +77,7 @@ def test_camera_that_looks_straight_down_needs_no_perspective():
     assert (covers(view, 1, -1), covers(view, 5, 0)) == (True, False)
 
 
+@pytest.mark.slow
 def test_camera_covers_its_image_up_to_somewhat_beyond_its_pairs_except_for_its_masks():
     places = (6, 1), (6, -1), (1, 0), (5, 8), (20, 0)
     assert [covers(view_of(), *each) for each in places] == [True, True, False, False, False]

@@ -107,7 +107,7 @@ class Gate(CameraSensor):
             await asyncio.sleep(1)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["dog", "zones.gate.dog"])
 @pytest.mark.virtual_time
 async def test_alert_ends_if_its_kind_has_left_while_the_device_was_off(field):

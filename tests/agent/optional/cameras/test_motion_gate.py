@@ -17,6 +17,7 @@ def passed(pictures, rest_ns=100 * S):
     return [at for at, frame in enumerate(frames) if gate.passes(frame, is_needed=False)]
 
 
+@pytest.mark.slow
 def test_noise_of_a_night_is_no_motion():
     chance = np.random.default_rng(1)
     assert passed(np.uint8(ROOM + chance.normal(0, 10, ROOM.shape)) for _ in range(10)) == [0]

@@ -134,6 +134,7 @@ def test_picamera2_for_another_numpy_is_explained(monkeypatch, tmp_path):
         make("lot-1", {"source": "picamera", "model": str(DETECTOR)})
 
 
+@pytest.mark.slow
 async def test_device_publishes_what_its_camera_module_sees(bench, tmp_path, monkeypatch):
     """Without OpenCV, and again after the camera was silent."""
     monkeypatch.setitem(sys.modules, "cv2", None)

@@ -37,6 +37,7 @@ def worker_of(sensor):
     return sensor._detector.runner._client.statistics()
 
 
+@pytest.mark.slow
 async def test_four_cameras_have_one_worker_which_ends_with_the_last():
     cameras = [camera(picture) for picture in PICTURES]
     seen = [[] for _ in cameras]
@@ -81,6 +82,7 @@ def test_cameras_with_other_settings_have_their_own_worker():
 
 
 # The ended loop leaves a worker's sockets open.
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_program_may_end_its_event_loop_before_its_cameras():
     first, second = camera(PICTURES[0]), camera(PICTURES[1])

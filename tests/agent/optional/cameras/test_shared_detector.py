@@ -106,6 +106,7 @@ def helper(published, invoke, running=None, answering=None):
     return SharedModels(published, runner, SimpleNamespace(of=describe))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format_", ["yolo", "dfine", "detr"])
 def test_shared_detector_needs_no_settings(tmp_path, format_):
     """The package has the format and the labels, and one output for all of them."""
@@ -219,6 +220,7 @@ async def test_own_model_answers_if_nobody_else_does():
         assert sensor.report().runs_on.startswith("ai_edge_litert")
 
 
+@pytest.mark.slow
 async def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, caplog):
     described = VersionDescription("objects", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
@@ -242,6 +244,7 @@ async def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, ca
     assert caplog.text.count("inference is unavailable for now") == 1
 
 
+@pytest.mark.slow
 async def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatch, caplog):
     described = VersionDescription("objects", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])

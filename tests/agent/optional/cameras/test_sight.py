@@ -72,6 +72,7 @@ ANYWHERE = {
 FIXED = {"turned": TURNED, "turned or covered": hall(2)}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("fault", ANYWHERE | FIXED)
 def test_fault_counts_from_its_first_frame_until_its_cause_has_gone(camera, fault):
     assert camera.sees((ANYWHERE | FIXED)[fault], 1) == fault
@@ -83,6 +84,7 @@ def test_fault_counts_from_its_first_frame_until_its_cause_has_gone(camera, faul
     assert camera.sees(HALL, 3) is None
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("fault", ANYWHERE)
 def test_camera_that_starts_blind_or_moves_needs_no_known_view(fault):
     fixed, robot = Camera({}), Camera(None)
@@ -90,6 +92,7 @@ def test_camera_that_starts_blind_or_moves_needs_no_known_view(fault):
     assert fixed.sees(HALL) is robot.sees(HALL) is robot.sees(hall(2)) is None
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("change", [np.exp(0.05j), np.exp(-0.05j), 0.95])
 def test_roll_and_zoom_are_turns(camera, change):
     rows, columns = np.indices((96, 128))
@@ -97,6 +100,7 @@ def test_roll_and_zoom_are_turns(camera, change):
     assert camera.sees(HALL[at.imag.astype(int) % 96, at.real.astype(int) % 128], 4) == "turned"
 
 
+@pytest.mark.slow
 def test_light_and_crowds_are_no_fault(camera):
     for picture in (HALL * 0.3, HALL * 1.3, left(0.5, HALL * 0.4), HALL * (1, 0.8, 0.5)):
         assert camera.sees(picture, 3) is None
@@ -112,6 +116,7 @@ def test_door_above_the_floor_takes_nothing_away(camera, door):
     assert camera.claims(PERSON).reading == {"person": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("load", [hall(2), (165, 125, 80), 40])
 @pytest.mark.parametrize("floor", [HALL[56:], 110])
 def test_load_takes_away_only_the_ground_behind_it_for_as_long_as_it_stands(
@@ -198,6 +203,7 @@ def test_mask_is_neither_darkness_nor_detail():
     assert camera.sees(HALL * 0 + 120) == "covered"
 
 
+@pytest.mark.slow
 async def test_turn_outlasts_restarts_and_ends_only_with_an_operators_word(tmp_path):
     file = ViewFile(tmp_path / "view")
     Camera(file.views).sees(HALL)
@@ -214,6 +220,7 @@ async def test_turn_outlasts_restarts_and_ends_only_with_an_operators_word(tmp_p
         assert camera.sees(TURNED, 12) == fault
 
 
+@pytest.mark.slow
 async def test_file_of_release_0_6_still_knows_its_view(tmp_path):
     views = {}
     Camera(views).sees(HALL)

@@ -164,6 +164,7 @@ def test_names_of_earlier_exports_are_read_and_other_documents_ignored(text, nam
     assert (labels and labels.names) == names
 
 
+@pytest.mark.slow
 def test_both_files_are_packed_with_format_and_names(tmp_path):
     files = {
         "yolo.tflite": yolo_file(int8=True),

@@ -49,6 +49,7 @@ def test_single_detections_never_count():
     assert seen == [[]] * 12
 
 
+@pytest.mark.slow
 def test_trembling_box_is_one_thing():
     random, camera = Random(1), tracker(frames_min=1)
     ids = set()
@@ -83,6 +84,7 @@ def test_wrong_kind_in_the_first_frame_is_corrected_by_the_third():
     assert kinds_reported(["dog", "person", "person"]) == ["dog", "dog", "person"]
 
 
+@pytest.mark.slow
 def test_kind_follows_the_detections_however_long_it_was_another():
     assert kinds_reported(["chair"] * 500 + ["person"] * 12)[-1] == "person"
 
@@ -113,7 +115,7 @@ def test_separate_boxes_are_two_things():
     assert see(camera, GONE_NS + 1, BIKE) == ["seen-2"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("frames_min", [1, 3])
 def test_number_of_tracks_is_limited(frames_min):
     random, camera = Random(2), tracker(frames_min)

@@ -76,6 +76,7 @@ def test_doctor_shows_the_recommendation_and_does_not_fail(tmp_path):
     assert {each.state for each in findings} == {"ok", "warn"}
 
 
+@pytest.mark.slow
 def test_file_of_a_release_gets_only_warnings_and_the_demo_none_once_it_has_its_hall(tmp_path):
     findings = check_safety_settings(load(DATA / "release-0.5.0" / "device.toml"))
     assert {each.state for each in findings} == {"warn"}

@@ -180,6 +180,7 @@ async def test_any_device_prints_why_the_robot_stopped_also_after_its_restart(tm
         assert "gate records no stops" in (await stops(robot, "gate")).err
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_robot_without_history_answers_from_memory():
     command = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1, 0], [3, 1]]}
@@ -214,6 +215,7 @@ def test_scene_does_not_blame_a_distant_observer_whose_objects_no_input_reads():
     assert [each.flaw for each in scene.observers] == [""]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_first_steps_of_a_gradual_rise_are_no_stop_but_the_end_of_the_device_is(monkeypatch):
     noted = []

@@ -96,6 +96,7 @@ def part(local_device, config):
     )
 
 
+@pytest.mark.slow
 async def test_entities_follow_the_device(tmp_path):
     shown = HomeAssistant()
 
@@ -255,6 +256,7 @@ def test_only_pictures_that_may_leave_the_device_have_an_entity(tmp_path, pictur
     assert topics == ["flock/v1/town/picture/lot-1/door"] * images
 
 
+@pytest.mark.slow
 async def test_values_in_readings_and_rules_become_entities(tmp_path):
     rule = RuleConfig(name="gas", when="sensor/+/+/ppm", above=1)
     reading = {
@@ -312,6 +314,7 @@ def test_all_that_a_value_has_been_decides_what_it_is(values, kinds):
     assert found == kinds.split()
 
 
+@pytest.mark.slow
 async def test_text_beside_numbers_and_switches_is_unknown(tmp_path):
     place = "flockmq_town_lot-1_reading_air_"
 
@@ -418,6 +421,7 @@ async def test_killed_device_is_unavailable(tmp_path, monkeypatch):
             assert shown.state("flockmq_town_lot-1_connection") == "OFF"
 
 
+@pytest.mark.slow
 async def test_next_start_deletes_what_earlier_settings_published(tmp_path):
     shown = HomeAssistant()
     other = "homeassistant/device/other/config"
@@ -467,6 +471,7 @@ async def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
     assert not retained
 
 
+@pytest.mark.slow
 async def test_removed_device_disappears_until_it_is_back(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("flockmq_agent.optional.home_assistant.part.REPEAT_S", 0)
 

@@ -58,6 +58,7 @@ def test_hour_is_published_when_it_is_over_also_without_sightings(tmp_path, quie
     assert here.sent[1:] == [("visitors", START + 1, 2), ("visitors", START + 2, 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sensor", ["door", "sensor"])
 def test_hour_in_which_the_sensor_was_silent_throughout_has_no_value(tmp_path, quiet, sensor):
     here = Here(tmp_path)
@@ -79,6 +80,7 @@ def test_silence_of_another_sensor_takes_no_value_away(tmp_path, quiet):
     assert here.sent == [("visitors", START, 0), ("all", START, 0)]
 
 
+@pytest.mark.slow
 def test_value_is_sent_again_after_a_crash(tmp_path):
     here = Here(tmp_path)
     here.see(20)
@@ -91,6 +93,7 @@ def test_value_is_sent_again_after_a_crash(tmp_path):
     assert len(set(here.sent)) == 1
 
 
+@pytest.mark.slow
 def test_value_waits_for_the_mesh(tmp_path):
     here = Here(tmp_path)
     here.look()
@@ -103,6 +106,7 @@ def test_value_waits_for_the_mesh(tmp_path):
     assert [hour for _, hour, _ in here.sent] == [START, START + 1, START + 2]
 
 
+@pytest.mark.slow
 def test_present_hour_goes_on_after_a_restart(tmp_path, quiet):
     risen = HourlyConfig(name="visitors", count="sensor/shop/door/passed")
     here = Here(tmp_path, risen)
@@ -124,6 +128,7 @@ def test_present_hour_goes_on_after_a_restart(tmp_path, quiet):
     assert here.sent == [("visitors", START, 6), ("visitors", START + 2, 1)]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("hours", [0.01, 3, 5_000])
 def test_clock_that_goes_back_gives_no_second_value(tmp_path, quiet, hours):
     here = Here(tmp_path)
@@ -232,6 +237,7 @@ def test_nothing_is_published_until_it_can_be_written(tmp_path, monkeypatch, qui
     assert here.report().problem == ""
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "content", [b"{", b"", b"[]", b'{"hour": -1}', b'{"over": [[1]]}', b"\xff"]
 )

@@ -107,6 +107,7 @@ async def test_calls_on_loopback():
     await server.stop()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("data", "text"),
     [
@@ -160,6 +161,7 @@ async def test_server_can_stop_while_its_port_is_taken():
         await server.stop()
 
 
+@pytest.mark.slow
 async def test_other_machines_need_a_certificate_that_is_valid_now(tmp_path):
     fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)  # gRPC has its own clock
     folder, trust = fleet.join("b"), fleet.trust("a")
@@ -211,6 +213,7 @@ async def test_timeout_parameter_reaches_the_service():
     assert timeouts == [None, 250_000]
 
 
+@pytest.mark.slow
 async def test_renewed_certificate_is_used_for_the_next_connection(tmp_path):
     fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
     folder, trust = fleet.join("b"), fleet.trust("a")

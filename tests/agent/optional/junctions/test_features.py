@@ -94,6 +94,7 @@ def test_rotating_the_city_rotates_the_blocks() -> None:
     np.testing.assert_array_equal(turned_blocks, np.roll(blocks, -1, axis=0))
 
 
+@pytest.mark.slow
 def test_window_equals_the_last_rows() -> None:
     window = FeatureWindow(UPSTREAM)
     rows = []

@@ -120,6 +120,7 @@ def test_file_of_labels_survives_encoding():
     assert len(read.means) == 1_000
 
 
+@pytest.mark.slow
 def test_same_examples_give_the_same_file():
     """Otherwise lessons of devices would not fit after the operator has packed the version again."""
     assert LabelSpace.fitted(examples(300)).encode() == LabelSpace.fitted(examples(300)).encode()

@@ -23,6 +23,7 @@ def full(*_, **__):
     raise SecretUnusable("No space left on device")
 
 
+@pytest.mark.slow
 def test_neighbouring_values_are_almost_equally_likely():
     drawn = noise(400_000, 5.0, Random(1).randbytes)
     counts = {value: int((drawn == value).sum()) for value in range(-10, 11)}

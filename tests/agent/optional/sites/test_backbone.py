@@ -94,6 +94,7 @@ async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
     assert tunnelled.code == 0, tunnelled.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client", [connect, listen])
 @pytest.mark.parametrize(
     ("holder", "host", "is_accepted"),

@@ -41,6 +41,7 @@ def knows(south, north):
     return lambda: south.received.get("s-3", {}) == north.state
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(100))
 @pytest.mark.parametrize("fault", LIMITS_MS)
 def test_asking_site_has_the_right_state_again_soon_after_a_fault(seed, fault):
@@ -60,6 +61,7 @@ def test_asking_site_has_the_right_state_again_soon_after_a_fault(seed, fault):
     assert len([m for m in north.members.values() if m.is_alive and m.gateway.is_exchanging]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(100))
 def test_both_parts_of_a_split_site_get_what_they_want(seed):
     clock, broker, north, south = sites(seed)
@@ -153,6 +155,7 @@ def test_others_get_the_newest_value_of_each_part_of_a_split_site(seed):
     assert all(south.received[device] == newest for device in south.interests)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("successor", ["south-a", "south-b"])
 def test_wishes_of_a_gateway_that_died_expire(successor):
     clock, broker, north, south = sites(1)
@@ -167,6 +170,7 @@ def test_wishes_of_a_gateway_that_died_expire(successor):
     assert active(north).gateway.exporter.subscribers == []
 
 
+@pytest.mark.slow
 def test_revoked_gateway_that_stays_at_the_broker_does_not_silence_its_site():
     """It has the smaller id, and its mesh no longer knows it."""
     clock, broker, north, south = sites(1)

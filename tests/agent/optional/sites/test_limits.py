@@ -30,6 +30,7 @@ def test_gateway_takes_in_a_bounded_amount_in_each_tick(spent):
     assert not pace.is_full
 
 
+@pytest.mark.slow
 def test_all_devices_together_get_a_bounded_amount():
     importer = SiteImporter("north", "n-1", "1")
     devices = [f"n-{number}" for number in range(50)]

@@ -59,6 +59,7 @@ async def test_all_sites_end_on_one_value_and_the_others_are_told(operators, see
         assert {value_of(each) for each in heard} >= {each for each in told if each is not None}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [77, 19, 90, 0, 1, 2, 12])
 async def test_all_sites_get_one_version_with_all_its_files(operators, monkeypatch, seed):
     broker = Broker(seed)
@@ -104,6 +105,7 @@ async def test_number_that_no_operator_has_signed_blocks_nobody(operators):
     assert {value_of(broker.retained[f"flock/v1/{site}/setting/limit"]) for site in SITES} == {5}
 
 
+@pytest.mark.slow
 def test_setting_that_a_full_site_would_refuse_is_not_published(operators, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.settings.publishing.SETTINGS_MAX", 1)
     broker = Broker(0)

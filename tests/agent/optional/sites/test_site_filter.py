@@ -95,6 +95,7 @@ async def test_broker_with_many_topics_looks_less_often(monkeypatch):
     assert pauses[0] >= 10
 
 
+@pytest.mark.slow
 async def test_broker_and_its_programs_hear_only_the_own_site(tmp_path, monkeypatch):
     """As devices do; once the mesh has no gateway, they get again what programs have published."""
     monkeypatch.setattr(site_filter, "POLL_S", 0.05)

@@ -105,6 +105,7 @@ def test_file_that_was_half_deleted_is_put_there_again(broker):
     assert (broker.file(OLD), broker.file(NEW)) == (OLD, b"")
 
 
+@pytest.mark.slow
 def test_file_of_another_model_stays(broker):
     broker.version(OLD)
     broker.version(OLD, name="other")
@@ -112,6 +113,7 @@ def test_file_of_another_model_stays(broker):
     assert (broker.file(OLD), broker.file(NEW)) == (OLD, NEW)
 
 
+@pytest.mark.slow
 def test_nothing_is_sent_twice(broker):
     broker.version(NEW)
     broker.parts_left = 0

@@ -255,6 +255,7 @@ async def test_programs_of_the_own_mesh_cannot_speak_for_another_site(tmp_path):
     assert await story() == (False, False, b"true")
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_mesh_without_a_gateway_may_use_any_names(tmp_path):
     """Once it has one, clients learn that what they have is not from there."""

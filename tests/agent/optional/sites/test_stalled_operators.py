@@ -136,6 +136,7 @@ async def each_write(operators, monkeypatch, tell):
             return
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "own", "ahead_us"),
     [
@@ -215,6 +216,7 @@ async def test_late_deletion_names_the_version_that_it_has_hit(operators, monkey
     assert (set(story.values("model")), story.is_whole("old")) == ({"old"}, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counter", [{}, {"counter": 2**53 - 1}], ids=["0.3.0", "absurd"])
 async def test_list_without_a_usable_counter_blocks_nothing(operators, monkeypatch, counter):
     story = Story(operators, monkeypatch)

@@ -64,6 +64,7 @@ def announce(device, sensor, **fields):
     device.publish(f"flock/v1/{SITE}/tracks/{device.device}/{sensor}", report)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_every_detection_in_a_restless_crowd_is_reported_at_its_place(seed):
     simulation = Simulation(seed)

@@ -48,6 +48,7 @@ def record(device, prefix):
     return heard
 
 
+@pytest.mark.slow
 async def test_six_pallets_and_a_person_seen_by_three_robots_are_seven_objects_two_hops_away():
     start_s = time.monotonic()
 
@@ -90,6 +91,7 @@ async def test_fixed_sensor_is_placed_by_its_device_and_its_mount():
         assert floor.poses["post"] == (10, 20, math.pi / 2)
 
 
+@pytest.mark.slow
 async def test_program_gives_the_pose_and_a_robot_whose_pose_stops_is_blind():
     async with LocalFleet() as fleet:
         robot = await fleet.add_device(observer("robot", {"range_m": 9}, pose="pose", zones=PRESS))
@@ -123,6 +125,7 @@ async def test_program_needs_no_settings_and_its_ids_and_kinds_may_be_written_fr
         assert {("a", "l-1-person-7"), ("a", "l-1-8")} < snapshot.obstacles.keys()
 
 
+@pytest.mark.slow
 async def test_program_that_signs_off_leaves_nothing_and_may_come_back():
     async with LocalFleet() as fleet:
         device = await fleet.add_device({"device": "a", "floor": {"zones": PRESS}})
@@ -137,7 +140,7 @@ async def test_program_that_signs_off_leaves_nothing_and_may_come_back():
         assert places(device) == [("person", 1, 1)]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("scan", "cause"),
     [
@@ -157,7 +160,7 @@ async def test_observer_whose_scans_are_all_refused_is_a_problem_until_one_is_go
         await until(lambda: "blind" not in problems(device))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("sightings", [(), (Sighting("p", "person", "", 1.0, 1.0, 1.0),)])
 async def test_sensor_that_hangs_is_a_problem_and_its_zone_has_no_count(sightings):
     eyes = Eyes(lambda: {"sightings": sightings})
@@ -172,6 +175,7 @@ async def test_sensor_that_hangs_is_a_problem_and_its_zone_has_no_count(sighting
         await until(lambda: "the zone press is not watched" in problems(device))
 
 
+@pytest.mark.slow
 async def test_scan_topics_beyond_the_limit_are_a_problem():
     async with LocalFleet() as fleet:
         device = await fleet.add_device({"device": "a"})
@@ -189,6 +193,7 @@ async def test_frame_that_nobody_else_uses_is_pointed_out():
         await until(lambda: "they use hall" in problems(device))
 
 
+@pytest.mark.slow
 async def test_partition_heals_without_duplicates_and_ids_survive_a_restart():
     seen = []
     async with LocalFleet() as fleet:
@@ -213,6 +218,7 @@ async def test_partition_heals_without_duplicates_and_ids_survive_a_restart():
             assert {each.observers for each in objects.values()} == {("a/lidar", "b/lidar")}
 
 
+@pytest.mark.slow
 async def test_landmarks_and_zones_survive_a_restart_and_a_look_deletes_the_landmark():
     async with LocalFleet() as fleet:
         device = await fleet.add_device(observer("a", remember=["pallet"], zones=PRESS))
@@ -226,6 +232,7 @@ async def test_landmarks_and_zones_survive_a_restart_and_a_look_deletes_the_land
         await until(lambda: not places(device), timeout=5)
 
 
+@pytest.mark.slow
 async def test_program_that_returns_after_a_restart_ends_its_earlier_obstacles():
     async with LocalFleet() as fleet:
         desk = await fleet.add_device({"device": "desk"})
@@ -236,6 +243,7 @@ async def test_program_that_returns_after_a_restart_ends_its_earlier_obstacles()
         assert [*desk.world.snapshot().obstacles] == [("a", "lidar-q")]
 
 
+@pytest.mark.slow
 async def test_only_appearing_changing_zones_and_leaving_are_acknowledged_events():
     async with LocalFleet() as fleet:
         desk = await fleet.add_device({"device": "desk"})
@@ -290,6 +298,7 @@ async def test_unreadable_scan_ends_the_coverage_at_once_and_keeps_the_objects()
         assert (places(device), len(device.world.snapshot().obstacles)) == ([("person", 1, 1)], 1)
 
 
+@pytest.mark.slow
 async def test_zone_with_two_outlines_in_one_frame_is_a_problem_that_names_both_devices():
     async with LocalFleet() as fleet:
         await fleet.add_device(observer("a", zones={"press": box(0, 0, 9, 9)}, frame="yard"))
@@ -298,6 +307,7 @@ async def test_zone_with_two_outlines_in_one_frame_is_a_problem_that_names_both_
         await until(lambda: "the zone press has different outlines on b and c" in problems(edited))
 
 
+@pytest.mark.slow
 async def test_disputed_zone_is_not_watched_although_both_outlines_are_covered():
     async with LocalFleet() as fleet:
         first = await fleet.add_device(observer("a", zones={"press": box(0, 0, 1, 1)}))

@@ -37,6 +37,7 @@ async def beating(device):
         await asyncio.sleep(1)
 
 
+@pytest.mark.slow
 async def test_board_that_has_never_had_a_camera_starts_no_press_and_says_why():
     async with LocalFleet() as fleet:
         press = await add_press(fleet)

@@ -48,6 +48,7 @@ async def pair():
         yield a, b, *cameras
 
 
+@pytest.mark.slow
 async def test_events_follow_the_report_and_hold_what_the_sensor_gave(pair):
     _, b, camera, _ = pair
     arrived = []
@@ -59,6 +60,7 @@ async def test_events_follow_the_report_and_hold_what_the_sensor_gave(pair):
     assert obstacles(b)["ada"].zones == ("door",)
 
 
+@pytest.mark.slow
 async def test_neither_the_next_scan_nor_a_stop_loses_an_event(pair):
     a, b, camera, _ = pair
     events = []
@@ -70,6 +72,7 @@ async def test_neither_the_next_scan_nor_a_stop_loses_an_event(pair):
     assert sorted(each.topic[-3:] for each in events) == ["ada", "ada", "bob"]
 
 
+@pytest.mark.slow
 async def test_tracker_adopts_the_id_from_a_report_that_has_just_arrived(pair):
     a, _, first, second = pair
     await first.see(person(""))

@@ -53,6 +53,7 @@ async def test_pallet_is_gone_once_its_place_has_looked_empty_for_a_while():
     assert not simulation.reader.floor.objects
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "observer",
     [{"kinds": ["person"]}, {"blind": [box(2, 3, 4, 5)]}, {"covers": box(2.9, 0, 9, 9)}],
@@ -66,6 +67,7 @@ async def test_observer_that_could_not_see_the_pallet_does_not_delete_it(observe
     assert len(simulation.reader.floor.objects) == 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("view", [HALL, box(0, 0, 5, 8)], ids=["within view", "out of view"])
 async def test_pallet_that_is_carried_away_leaves_nothing_at_its_old_place(view):
     simulation, robot = await remembered()

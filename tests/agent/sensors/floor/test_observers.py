@@ -74,6 +74,7 @@ async def test_things_at_one_place_stay_apart_if_their_kinds_differ_or_one_obser
     assert kinds == ["pallet", "person", "person"]
 
 
+@pytest.mark.slow_cases
 @any_observer
 @pytest.mark.parametrize("overlap_m", [1.0, 0.0, -1.0])
 async def test_id_survives_a_walk_from_one_view_into_the_next(overlap_m, is_camera):
@@ -102,6 +103,7 @@ async def test_id_survives_the_loss_of_the_observer_that_made_it(is_camera):
         assert [simulation.id_of("anna")] == [*simulation.reader.floor.objects] == [first]
 
 
+@pytest.mark.slow
 @any_observer
 async def test_no_duplicates_are_left_a_second_after_a_partition_has_healed(is_camera):
     simulation = Simulation(noise_m=0.03)
@@ -251,6 +253,7 @@ def circler(x, y, phase):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_invariants_hold_under_delay_loss_partitions_deaths_and_wrong_clocks(seed):
     simulation = Simulation(seed, delay_s=(0.005, 0.15), loss=0.1, noise_m=0.04)

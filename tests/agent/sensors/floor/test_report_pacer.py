@@ -23,7 +23,7 @@ def gaps_ms(rate, jitter_ms=0):
     return [(b - a) / 1e6 for a, b in pairwise(sent_ns)]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("jitter_ms", [0, 4])
 def test_more_frequent_scans_never_make_the_evidence_older(jitter_ms):
     for tenths in range(50, 600, 3):

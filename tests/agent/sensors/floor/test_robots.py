@@ -26,6 +26,7 @@ async def give_pose(robot, x, y, heading, **more):
     await robot.publish(f"flock/v1/{robot.world.site}/sensor/robot/pose", json.dumps(pose))
 
 
+@pytest.mark.slow
 async def test_body_is_one_object_with_the_sightings_of_it_and_is_drawn_once():
     async with LocalFleet() as fleet:
         robot = await fleet.add_device(robot_config(body={"kind": "Robot"}))
@@ -46,6 +47,7 @@ async def test_body_is_one_object_with_the_sightings_of_it_and_is_drawn_once():
         assert (list(drawn["objects"]), list(drawn["places"])) == ([], [("map", "robot")])
 
 
+@pytest.mark.slow
 async def test_vehicle_that_loads_another_map_leaves_the_floor_at_once():
     fields = {
         "x_m": "at.x",
@@ -71,7 +73,7 @@ async def test_vehicle_that_loads_another_map_leaves_the_floor_at_once():
         await until(lambda: "the pose is in the frame 'level-2'" in problems(robot))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("scans_per_pose", "turn_deg"), [(10, 30), (2, 90)])
 async def test_turn_that_begins_and_ends_between_poses_makes_no_ghost(scans_per_pose, turn_deg):
     async with LocalFleet() as fleet:

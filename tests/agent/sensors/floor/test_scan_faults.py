@@ -24,6 +24,7 @@ def report_of(device, sensor="lidar"):
     )
 
 
+@pytest.mark.slow
 async def test_unplaced_detection_names_its_ground_and_its_cause_until_a_second_after_the_last():
     floor = {"observers": {"lidar": {"rename": {"pedestrian": "person"}}}}
     async with LocalFleet() as fleet:
@@ -94,6 +95,7 @@ async def test_robot_that_has_lost_its_pose_places_its_detections_from_the_last_
 SEEN = FloorDetection("person", 1, 1, (0.01, 0, 0.01))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("sightings", "scan", "kinds"),
     [

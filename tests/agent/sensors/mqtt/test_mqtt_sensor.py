@@ -69,6 +69,7 @@ def state(device):
     return device.report()["sensors"]["house"]
 
 
+@pytest.mark.slow
 async def test_documented_payloads_give_as_many_readings(tmp_path):
     async with Device(config(tmp_path, *EVERYTHING)) as device, client(device) as board:
         for topic, payload, *_ in SHOWN:
@@ -105,6 +106,7 @@ async def test_bad_payloads_are_explained_and_others_go_on(tmp_path, caplog):
     assert "esp/broken: it is not valid JSON" in said[1]
 
 
+@pytest.mark.slow
 async def test_only_the_device_of_the_client_gives_readings(tmp_path):
     """Both have the same settings, as two gateways of one house would."""
     mapped = {"topic": "esp/+", "name": "{1}"}
@@ -130,6 +132,7 @@ async def test_reading_is_as_old_as_the_wait_of_its_message(tmp_path):
     assert got[0].published_ns < since_ns + 1_000_000_000
 
 
+@pytest.mark.slow
 async def test_values_from_before_a_restart_give_no_reading(tmp_path):
     mapped = {"topic": "esp/+", "name": "{1}"}
 

@@ -163,6 +163,7 @@ async def test_id_without_a_position_is_unplaced_until_there_is_news_of_it(later
     assert give(sensor, later).floor.unplaced == ()
 
 
+@pytest.mark.slow
 async def test_track_is_held_until_its_id_is_said_to_be_gone():
     async with running(BY_ID | {"hold_s": 1}) as fleet:
         gate, held = fleet.device("gate"), {}
@@ -232,6 +233,7 @@ async def test_flood_of_messages_loses_none(monkeypatch):
     assert len(ids(sensor.observation())) == 10
 
 
+@pytest.mark.slow
 async def test_message_may_be_far_larger_than_a_reading():
     content = {"people": [ANNA], "path": [[[0.1234, 0.5678], 1760000000.123456]] * 9_000}
     assert ids(give(mapped({"jq": ".people"}), content)) == ["anna"]
@@ -370,6 +372,7 @@ async def test_failing_expression_leaves_the_ground_unwatched_until_the_next_sca
     assert ('{"persons": []}' in caplog.text, "folk" in caplog.text) == (True, False)
 
 
+@pytest.mark.slow
 async def test_held_sighting_does_not_travel_with_a_robot():
     sensors = [
         {"name": "eye", "scan": table(BY_ID)},
@@ -419,6 +422,7 @@ async def test_box_of_a_person_whose_legs_may_be_hidden_counts_at_both_places(ke
         assert [gate.world.floor("map").zone(each).at_least() for each in zones] == [1, 1]
 
 
+@pytest.mark.slow
 async def test_lens_of_a_camera_is_a_file_beside_the_settings(tmp_path):
     (tmp_path / "lens.yaml").write_text(
         "image_width: 1280\nimage_height: 720\ncamera_matrix: [820, 0, 640, 0, 820, 360, 0, 0, 1]\n"

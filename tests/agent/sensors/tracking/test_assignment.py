@@ -2,6 +2,7 @@
 
 from itertools import product
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ def least_cost_by_brute_force(table, miss_cost):
     )
 
 
+@pytest.mark.slow
 @given(TABLES, COSTS)
 def test_no_assignment_is_cheaper(table, miss_cost):
     options = [[(cost, column) for column, cost in row.items()] for row in table]

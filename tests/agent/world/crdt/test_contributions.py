@@ -1,5 +1,6 @@
 """Contributions join in any order, and folding keeps their sums."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ SHARES = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(SHARES, SHARES, SHARES)
 def test_join_is_commutative_associative_and_idempotent(a, b, c):
     assert a.join(b) == b.join(a) == a.join(b).join(a)

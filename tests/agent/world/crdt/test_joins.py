@@ -59,6 +59,7 @@ def test_join_laws(values, data):
     assert (a == b) <= (a.canonical() == b.canonical())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", ["g_counter", "pn_counter", "or_set"])
 @given(st.data())
 def test_covers_tells_whether_a_join_changes_anything(name, data):

@@ -412,6 +412,7 @@ def test_detection_without_a_place_keeps_an_object_until_its_observer_is_silent(
     assert memory.hear("camera", times=12) == GONE
 
 
+@pytest.mark.slow
 def test_distant_objects_make_room_for_a_near_one():
     memory = Memory()
     for name in ("a", "b"):

@@ -226,6 +226,7 @@ def test_report_that_would_mislead_or_stall_readers_is_refused(change, cause):
     assert cause in world.statistics().last_invalid["tracks"].reason
 
 
+@pytest.mark.slow
 def test_one_device_counts_with_no_more_observers_than_it_can_have():
     """Splitting the contradicting tracks of one id takes quadratic time."""
     reports = [report("a", track("1-a", 9 * n, 0), sensor=f"s{n}") for n in range(300)]

@@ -40,6 +40,7 @@ def shelf(chance):
             return corners[:: chance.choice((1, -1))]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("view_deg", [10, 180, 270, 360])
 def test_outline_holds_exactly_the_points_in_sight(view_deg, seed):

@@ -57,6 +57,7 @@ def test_member_has_the_rights_of_the_table_and_is_let_in_as_elsewhere(tmp_path,
         assert refusal(infers=True) is expected
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("way", [way for way in WAYS if not way.certificate], ids=str)
 @pytest.mark.event_loop("uvloop")
 async def test_program_or_user_has_the_rights_of_the_table(tmp_path, quick_hashes, way):

@@ -393,6 +393,7 @@ def test_a_thousand_devices_can_be_renewed(fleet):
             issue(authority, "one-too-many")
 
 
+@pytest.mark.slow
 def test_revocation_list_of_the_whole_record_fits_in_a_message(fleet):
     key = certificates.read_key((fleet.authority / "ca.key").read_bytes())
     ca = x509.load_pem_x509_certificate((fleet.authority / "ca.pem").read_bytes())
@@ -417,7 +418,7 @@ def to_der(pem):
     return base64.b64decode(b"".join(pem.splitlines()[1:-1]))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Parsed a serial number")
 @pytest.mark.parametrize("what", ["certificate", "request", "list"])
 def test_any_altered_byte_raises_certificate_invalid(fleet, what):
@@ -474,6 +475,7 @@ def certificate_of_rsa():
     return builder.sign(key, hashes.SHA256()).public_bytes(certificates.PEM)
 
 
+@pytest.mark.slow
 def test_openssl_accepts_certificates(fleet):
     """OpenSSL's own program agrees on chain, purpose, names and role."""
     member = fleet.join("lot-1")

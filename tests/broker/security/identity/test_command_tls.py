@@ -39,7 +39,7 @@ async def run_status(fleet, tmp_path, *, expected=None, reports="a", tls=None):
         return a.statistics().broker.counters.messages_out
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("expected", [None, "a"])
 async def test_expected_device_is_accepted(fleet, tmp_path, capsys, expected):
     assert (
@@ -53,12 +53,14 @@ async def test_unexpected_device_of_the_fleet_is_refused(fleet, tmp_path):
         await run_status(fleet, tmp_path, expected="b")
 
 
+@pytest.mark.slow
 async def test_report_of_another_device_is_refused(fleet, tmp_path, capsys):
     with pytest.raises(NoDevice, match=r"certificate on .* belongs to a, but the report to b"):
         await run_status(fleet, tmp_path, reports="b")
     assert capsys.readouterr().out == ""
 
 
+@pytest.mark.slow
 async def test_revoked_device_is_refused(fleet, tmp_path):
     tls = fleet.tls("a")
     desk = fleet.trust("desk")
@@ -93,6 +95,7 @@ async def test_password_is_checked_on_tls_connections_too(fleet, tmp_path):
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.VIEWER])
 def test_identity_decides_who_may_publish(fleet, tmp_path, role):
     fleet.join("laptop", role)
@@ -111,7 +114,7 @@ def test_identity_decides_who_may_publish(fleet, tmp_path, role):
             run(story(), asyncio.new_event_loop)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("expected", ["a", "b"])
 async def test_commands_that_listen_check_the_device_too(fleet, tmp_path, expected):
     """They connect with paho, which does its handshake on a blocking socket."""
@@ -131,6 +134,7 @@ async def test_commands_that_listen_check_the_device_too(fleet, tmp_path, expect
                 await first()
 
 
+@pytest.mark.slow
 async def test_device_may_close_a_tls_connection_that_is_just_ending(fleet, tmp_path):
     """A second `close` makes asyncio's TLS transport unusable."""
     async with running(("a", tmp_path, fleet.tls("a"))) as (a,):

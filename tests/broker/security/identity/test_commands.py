@@ -95,6 +95,7 @@ def test_doctor_says_that_a_revoked_device_must_join_again(here, call):
     assert f"delete {here / 'identity-lot-1'}, and run `flockmq fleet enroll`" in shown
 
 
+@pytest.mark.slow
 def test_doctor_checks_the_identity(here, call, monkeypatch):
     config = member_toml(here, "lot-1")
     _, shown, _ = call("doctor", "--config", config)

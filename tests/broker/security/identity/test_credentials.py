@@ -82,6 +82,7 @@ def fleet(tmp_path):
     return FleetIdentities(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_renewed_certificate_is_applied(fleet, tmp_path):
     """Links made with the old certificate stay."""
@@ -99,6 +100,7 @@ async def test_renewed_certificate_is_applied(fleet, tmp_path):
     assert fleet.trust("a").certificate == a.trust.certificate  # also after a restart
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_invalid_certificate_changes_nothing(fleet, tmp_path):
     (tmp_path / "x").mkdir()
@@ -122,7 +124,7 @@ async def test_invalid_certificate_changes_nothing(fleet, tmp_path):
     assert fleet.trust("a").certificate == before
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "error"),
     [
@@ -179,6 +181,7 @@ def test_certificate_of_a_replaced_device_is_ignored(fleet):
     assert not fleet.trust("a").adopt_certificate(old)
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_revoked_device_is_disconnected_by_all_neighbours(fleet, tmp_path):
     a, b, c = (Member(fleet, name, tmp_path) for name in "abc")
@@ -310,6 +313,7 @@ async def test_neighbours_clocks_count_only_if_the_own_is_behind_the_newest_cert
     assert await story() == [later_ms, later_ms, signed_ms, T_MS + DAY_MS]
 
 
+@pytest.mark.slow
 async def test_reload_takes_a_renewed_certificate_from_the_folder_and_no_other(tmp_path, caplog):
     fleet = FleetIdentities(tmp_path)
     member, path = Member(fleet, "a", tmp_path), tmp_path / "a" / "own.pem"

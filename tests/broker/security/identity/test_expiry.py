@@ -29,7 +29,7 @@ def clock_after(days):
     return lambda: WallClockReading(T_MS + int(days * DAY_MS), synchronised=True)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("strength", ["mac", "signed"])
 @pytest.mark.event_loop("uvloop")
 async def test_fleet_that_was_left_alone_for_five_years_goes_on(fleet, tmp_path, strength):
@@ -52,6 +52,7 @@ async def test_fleet_that_was_left_alone_for_five_years_goes_on(fleet, tmp_path,
     assert (trust.statistics().graced, trust.expiring()) == (0, ())
 
 
+@pytest.mark.slow
 def test_short_certificate_is_announced_from_a_tenth_of_its_life_before(fleet):
     fleet.join("a", days=60)
     assert fleet.trust("a", clock_after(53)).expiring() == ()
@@ -88,6 +89,7 @@ def test_other_members_are_announced_once_they_connect(fleet):
     assert own.expiring() == ()
 
 
+@pytest.mark.slow
 def test_member_that_stays_connected_is_announced_until_it_is_revoked_or_gone(fleet):
     for name in ("screen", "chip", "guest"):
         fleet.join(name, Role.DEVICE if name == "chip" else Role.VIEWER, days=60)

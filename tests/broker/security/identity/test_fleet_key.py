@@ -100,6 +100,7 @@ def test_notice_for_a_thousand_devices_fits_in_one_message():
     assert len(read_notice(pem, public_key, "town", f"{7:032}", authority).keys) == 3
 
 
+@pytest.mark.slow
 def test_only_devices_that_are_not_revoked_get_the_key(fleet):
     fleet.join("a")
     fleet.join("b")
@@ -219,6 +220,7 @@ def test_damaged_fleet_key_is_kept_and_the_device_starts_without_it(fleet, damag
     assert f"{FLEET_KEY_FILE} is damaged" in caplog.text
 
 
+@pytest.mark.slow
 def test_signature_is_valid_if_the_certificate_was_at_its_stamp(fleet):
     for name in ("a", "b"):
         fleet.join(name, days=60)
@@ -256,6 +258,7 @@ def test_signature_of_a_revoked_device_is_never_valid(fleet):
     assert not fault.blamed, "the neighbour may not know of the revocation yet"
 
 
+@pytest.mark.slow
 def test_revoked_device_cannot_use_the_key_that_it_still_has(fleet):
     """A hub has no certificates to check, so it could come in there. Its successor may use the name."""
     fleet.join("b")
@@ -316,6 +319,7 @@ async def running_chain(*members):
             await member.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_relay_forwards_tagged_bundles_and_a_new_key(fleet, tmp_path):
     a, r, b = (Member(fleet, name, tmp_path) for name in "arb")
@@ -356,6 +360,7 @@ async def test_newest_key_notice_is_published_again(fleet, tmp_path, monkeypatch
         assert a.seals.statistics().fleet_key == b.seals.statistics().fleet_key == 3
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_device_without_tags_is_disconnected_with_a_reason(fleet, tmp_path):
     a, b = Member(fleet, "a", tmp_path), Member(fleet, "b", tmp_path)

@@ -187,6 +187,7 @@ def link(one, other):
 # A dishonest origin.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "strength", [TagStrength.MAC, pytest.param(TagStrength.SIGNED, marks=pytest.mark.slow)]
 )

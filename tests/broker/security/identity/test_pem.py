@@ -42,6 +42,7 @@ def test_identity_files_are_read_however_they_were_saved(tmp_path, saved):
     assert trust.adopt_certificate(fleet.renew("lot-1", fleet.now_ms + 1_000))
 
 
+@pytest.mark.slow
 def test_certificates_may_be_in_any_order(tmp_path):
     """Files of whole chains begin with the authority, or with the device."""
     fleet = FleetIdentities(tmp_path)

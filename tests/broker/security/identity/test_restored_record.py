@@ -26,6 +26,7 @@ def catch_up(fleet, found):
         return is_older
 
 
+@pytest.mark.slow
 def test_what_it_signs_counts_again(tmp_path):
     fleet = FleetIdentities(tmp_path)
     for name in ("a", "b", "c"):

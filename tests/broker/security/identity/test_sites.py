@@ -289,6 +289,7 @@ def test_device_without_a_site_is_no_user_of_a_site_of_its_name(fleet):
     assert user(fleet.create_identity_folder("south")) == "device"
 
 
+@pytest.mark.slow
 async def test_program_uses_the_site_that_its_certificate_names(tmp_path):
     """So its certificate is renewed like those of the site's devices."""
     now_ms, folder = time.time_ns() // 1_000_000, tmp_path / "kitchen"

@@ -80,6 +80,7 @@ async def refusals(fleet, tmp_path, other_tls, name, *, clock=None, dialled="a")
         return set(mine.refused), set(theirs.refused), node.links.failures()[dialled]
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_device_of_another_fleet_is_refused(fleet, tmp_path):
     """Both sides refuse the other's certificate."""
@@ -90,6 +91,7 @@ async def test_device_of_another_fleet_is_refused(fleet, tmp_path):
     assert error == "its certificate is not signed by this fleet's authority"
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_device_with_another_name_than_its_certificate_is_refused(fleet, tmp_path):
     mine, _, error = await refusals(fleet, tmp_path, fleet.tls("b"), "c")
@@ -97,6 +99,7 @@ async def test_device_with_another_name_than_its_certificate_is_refused(fleet, t
     assert "refuses this device" in error
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_dialler_refuses_another_device_than_expected(fleet, tmp_path):
     """It disconnects before it sends any MQTT packet."""
@@ -114,6 +117,7 @@ async def test_operators_and_viewers_cannot_link(fleet, tmp_path, role):
     assert mine == {"wrong name or role"}
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_device_is_refused_after_its_grace_period(fleet, tmp_path):
     fleet.join("b", days=1)
@@ -123,6 +127,7 @@ async def test_device_is_refused_after_its_grace_period(fleet, tmp_path):
     assert mine == {"expired"}
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_device_can_link_in_its_grace_period(fleet, tmp_path):
     fleet.join("b", days=1)
@@ -155,6 +160,7 @@ async def test_device_with_a_clock_of_1970_can_link(fleet, tmp_path):
     assert a_tls.trust.statistics().standing == "good"
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_wrong_unsynchronised_clock_locks_out_no_device(fleet, tmp_path):
     """It shows 2042, but certificates that were valid when the newest one was signed are accepted."""
@@ -187,6 +193,7 @@ def test_time_is_not_before_the_newest_certificate(fleet):
     assert trust.moment() == (before + 40 * DAY_MS, False)
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_revoked_device_is_refused(fleet, tmp_path):
     fleet.join("b")
@@ -225,7 +232,7 @@ async def test_device_with_an_identity_refuses_links_without_tls(fleet, tmp_path
     assert set(a_tls.trust.statistics().refused) == {"a link without TLS"}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @LOOPS
 @pytest.mark.parametrize("secured", [True, False], ids=["to the plain port", "to the TLS port"])
 async def test_dialler_says_that_ports_may_be_confused(fleet, tmp_path, secured, caplog):
@@ -239,7 +246,7 @@ async def test_dialler_says_that_ports_may_be_confused(fleet, tmp_path, secured,
         assert "a client without a name sent a TLS handshake" in caplog.text
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @LOOPS
 @pytest.mark.parametrize("secured", [True, False], ids=["to the plain port", "to the TLS port"])
 async def test_question_at_the_wrong_port_says_that_ports_may_be_confused(fleet, tmp_path, secured):
@@ -356,7 +363,7 @@ async def test_clients_may_use_tls_1_2_if_allowed_but_links_may_not(fleet, tmp_p
     }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("allowed", [True, False])
 @pytest.mark.event_loop("uvloop")
 async def test_tls_1_2_is_allowed_in_device_toml(tmp_path, allowed):
@@ -379,6 +386,7 @@ async def test_tls_1_2_is_allowed_in_device_toml(tmp_path, allowed):
     assert await story() == (0 if allowed else None)
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_viewer_has_no_grace_period(fleet, tmp_path):
     a_tls = fleet.tls("a", clock_at(T_MS + 2 * DAY_MS))
@@ -399,6 +407,7 @@ async def test_client_cannot_connect_as_a_device(fleet, tmp_path):
     assert set(a_tls.trust.statistics().refused) == {"wrong name or role"}
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_members_with_the_same_client_id_have_their_own_sessions(fleet, tmp_path):
     """A new connection replaces an earlier one of the same member, but not one of another member."""
@@ -454,6 +463,7 @@ def publishing(topic, payload, packet_id):
     return bytes((0x32, len(body))) + body
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_clients_may_publish_what_their_role_allows(fleet, tmp_path):
     for name, role in (("desk", Role.OPERATOR), ("screen", Role.VIEWER), ("b", Role.DEVICE)):

@@ -167,6 +167,7 @@ def test_pings_keep_a_connection_alive() -> None:
         runner.run(story(loop))
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_stopped_broker_leaves_no_timers() -> None:
     async with running() as node:

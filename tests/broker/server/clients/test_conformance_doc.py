@@ -75,6 +75,7 @@ def _tests(path: Path) -> set[str]:
     }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("folder", PAGES)
 def test_listed_tests_exist(folder):
     for statement, tests in TESTED[folder]:

@@ -136,7 +136,7 @@ async def lose_while_writing(node, pump, slices, messages):
     write()
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", TRANSPORTS)
 @pytest.mark.parametrize("messages", [1, 1500])
 async def test_goodbye_counts_if_a_write_fails_before_it_is_read(
@@ -150,7 +150,7 @@ async def test_goodbye_counts_if_a_write_fails_before_it_is_read(
         assert node.published == last_words(messages)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", TRANSPORTS)
 async def test_device_stops_while_a_lost_client_waits(tmp_path, slices, transport) -> None:
     async with device(tmp_path, transport) as (node, open_connection):
@@ -183,7 +183,7 @@ async def test_lost_client_that_waits_can_be_disconnected(tmp_path, slices, reas
         await ended(node)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("transport", TRANSPORTS)
 async def test_client_is_released_if_its_last_words_cannot_be_handled(
@@ -291,7 +291,7 @@ async def test_client_may_close_before_it_is_admitted(
         assert node.published == last_words(300)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(("transport", "end"), ENDS)
 async def test_client_may_close_while_the_node_is_full(tmp_path, transport, end) -> None:
     async with device(tmp_path, transport) as (node, open_connection):
@@ -304,7 +304,7 @@ async def test_client_may_close_while_the_node_is_full(tmp_path, transport, end)
         assert node.published == last_words(300)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", TRANSPORTS)
 async def test_client_may_return_before_its_messages_are_handled(
     tmp_path, slices, transport

@@ -215,6 +215,7 @@ async def test_slow_handshake_times_out(fleet):
     assert tls.trust.statistics().refused == {"the TLS handshake timed out": 1}
 
 
+@pytest.mark.slow
 async def test_address_that_connects_too_often_gets_no_handshake(fleet):
     """Each connection counts once, not again after its handshake."""
     limits = Limits(connections_burst_per_address=2, connections_per_address_per_s=0.001)

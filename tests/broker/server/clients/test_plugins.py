@@ -153,7 +153,7 @@ async def test_custom_plugin_gets_its_options_and_can_publish() -> None:
         assert (await anna.publish())[1:3] == ("alarm/login", b"carl")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [0, 1, 2])
 @pytest.mark.parametrize("clean", [True, False])
 async def test_client_gets_only_permitted_messages_in_order(qos, clean) -> None:

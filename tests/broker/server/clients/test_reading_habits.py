@@ -41,6 +41,7 @@ class OnePacketReader:
             return [await self.received.get() for _ in TOPICS]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("qos", [0, 1])
 @pytest.mark.parametrize("transport", ["tls", "tcp", "websockets"])
 async def test_each_message_of_a_turn_is_read(tmp_path, transport, qos):

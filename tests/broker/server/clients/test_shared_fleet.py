@@ -268,6 +268,7 @@ def test_devices_that_crash_and_restart_lose_nothing(run, seed):
     run(story, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_three_parts_that_meet_in_turn_repeat_nothing_that_is_finished(run, seed):
     async def story(fleet):
@@ -430,6 +431,7 @@ def test_jobs_published_while_devices_meet_are_done_once(run, seed):
     run(story, seed, 2 + seed % 2, work_s=0.06)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_killed_and_restarted_robots_repeat_only_what_they_had_in_hand(run, seed):
     async def story(fleet):

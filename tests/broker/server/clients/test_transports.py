@@ -86,6 +86,7 @@ async def test_newest_messages_wait_in_the_session_until_the_client_reads_again(
         assert numbers == sorted(set(numbers))
 
 
+@pytest.mark.slow_cases
 async def test_client_reads_why_it_is_disconnected(tmp_path, transport):
     async with connection(tmp_path, transport) as (_, client):
         client.send(packets.encode_connect("desk", 0, mqtt5=True) * 2)

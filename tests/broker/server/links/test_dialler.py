@@ -333,6 +333,7 @@ async def test_repeated_sightings_cause_no_more_attempts(monkeypatch):
         assert len(network.started) - before <= 50 / ATTEMPT_S / 0.75 + 2
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_link_dialled_by_the_neighbour_ends_the_attempts(monkeypatch):
     async with dialling(monkeypatch, cut=True) as (one, node, network):

@@ -39,6 +39,7 @@ def problem(node):
     return node.statistics().name_problem
 
 
+@pytest.mark.slow
 async def test_first_device_stays_while_it_answers(tmp_path):
     async with fleet(tmp_path, "hub") as ([hub], boot):
         listener = Listener(hub)
@@ -88,6 +89,7 @@ async def test_refused_clone_works_under_a_name_of_its_own(tmp_path):
         assert not hub.statistics().mesh.missing
 
 
+@pytest.mark.slow
 async def test_namesakes_without_a_common_neighbour_are_found(tmp_path):
     async with fleet(tmp_path, "a", "b", "c") as ((a, _, c), boot):
         first = await boot("twin", "first", a)

@@ -31,6 +31,7 @@ async def publish_and_die(node):
     await node.stop()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.interpreted
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, loop_factory()])
 @pytest.mark.parametrize("is_tls", [False, True])

@@ -340,7 +340,7 @@ async def test_connecting_to_a_silent_hub_or_foreign_broker_times_out():
             )
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [

@@ -180,7 +180,7 @@ class TopologySimulation:
 KINDS = ["ring", "full", "nearest"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_graph_stays_connected_while_devices_join_and_round_trips_change(kind, seed):
@@ -236,7 +236,7 @@ def test_halves_of_a_partitioned_fleet_stay_connected_and_join_later(kind, seed)
     assert fleet.connected()
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_parts_join_when_no_device_knows_all_others(kind, seed):
@@ -272,6 +272,7 @@ def test_two_fleets_join_through_one_known_device(kind, seed):
         assert fleet.connected(), "the graph stays connected once it was"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_two_distant_racks_form_one_graph(seed):
     fleet = TopologySimulation(seed, "nearest", 20, near=3, far=0)

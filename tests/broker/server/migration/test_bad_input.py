@@ -51,6 +51,7 @@ async def test_malformed_messages_are_ignored(site):
     assert await client.connect("b")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_clients_can_neither_write_nor_read_messages_about_sessions(site):
     await site.boot("ab")
@@ -63,6 +64,7 @@ async def test_clients_can_neither_write_nor_read_messages_about_sessions(site):
     assert (site.holders(), other.got) == (["a"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(site):
     await site.boot("abc")

@@ -21,6 +21,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.virtual_time
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
     await site.boot("ab")

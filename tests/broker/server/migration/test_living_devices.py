@@ -89,6 +89,7 @@ async def test_what_was_in_flight_keeps_its_packet_id_and_its_state(site):
     assert client.answers.count(packets.PUBREC) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_options_properties_and_expiry_of_mqtt5_move(site):
     await site.boot("ab")
@@ -106,6 +107,7 @@ async def test_options_properties_and_expiry_of_mqtt5_move(site):
     assert values[0] in {(properties.MESSAGE_EXPIRY, 50), (properties.MESSAGE_EXPIRY, 49)}
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_devices_that_deliver_in_different_orders_neither_lose_nor_repeat(site):
@@ -124,6 +126,7 @@ async def test_devices_that_deliver_in_different_orders_neither_lose_nor_repeat(
     assert client.got == [b"x1", b"y1"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_is_behind_the_session_repeats_nothing(site):
@@ -158,6 +161,7 @@ async def test_older_value_that_only_the_new_device_delivers_does_not_follow_the
     assert client.got == [b"off"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_programs_of_the_devices_keep_their_own_sessions_under_one_id(site):
     await site.boot("ab")
@@ -240,6 +244,7 @@ async def test_two_programs_of_one_machine_with_one_id_both_stay_connected(site)
     assert one.got == other.got == [b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_connection_that_no_longer_answers_gives_way_and_no_will_is_published(site):
     await site.boot("ab")
@@ -254,6 +259,7 @@ async def test_connection_that_no_longer_answers_gives_way_and_no_will_is_publis
     assert client.got == [b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_clean_start_elsewhere_ends_the_session_and_its_copy(site):
     await site.boot("abc")
@@ -265,6 +271,7 @@ async def test_clean_start_elsewhere_ends_the_session_and_its_copy(site):
     assert await client.connect("c") is False
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_session_that_has_expired_is_gone_everywhere(site):
     await site.boot("ab")
@@ -276,7 +283,7 @@ async def test_session_that_has_expired_is_gone_everywhere(site):
     assert site.lost("b") == []
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("admitted", "moves"),
@@ -302,6 +309,7 @@ async def test_session_reaches_only_the_same_user_with_the_same_role(site, admit
     assert site.holders("c@user:ann")[0] == "ab"[moves]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_messages_that_stay_on_their_device_are_not_handed_out_but_named(site):
     await site.boot("ab")
@@ -340,6 +348,7 @@ async def test_member_of_a_shared_subscription_moves(site):
     assert sorted(client.got) == numbers(0, 4)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_without_room_refuses_the_client_and_the_session_stays_whole(site):
     await site.boot("ab")
@@ -355,6 +364,7 @@ async def test_device_without_room_refuses_the_client_and_the_session_stays_whol
     assert client.got == [b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_with_a_full_disk_takes_no_session_away(site):
     def fail(*_, **__):
@@ -393,6 +403,7 @@ async def test_clocks_that_jump_change_nothing(site, step_s):
     assert client.got == numbers(0, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_site_without_such_clients_sends_nothing_about_sessions(site):
     await site.boot("ab", 0)
@@ -402,6 +413,7 @@ async def test_site_without_such_clients_sends_nothing_about_sessions(site):
     assert "delivered" not in site["a"].statistics().mesh.counters
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_programs_hear_nothing_of_it_and_visitors_keep_no_copies(site):
     await site.boot("av")
@@ -414,6 +426,7 @@ async def test_programs_hear_nothing_of_it_and_visitors_keep_no_copies(site):
     assert (site.replicas(), heard) == ({"b": [0]}, [])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_status_shows_the_copies_and_what_waits_in_them(site):
     def status(name):

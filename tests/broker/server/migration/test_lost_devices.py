@@ -58,6 +58,7 @@ async def test_stop_repeats_nothing(site, where, qos):
     assert client.got == numbers(0, 120)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_stop_hands_over_what_the_client_has_not_acknowledged(site):
     await site.boot("ab")
@@ -73,6 +74,7 @@ async def test_stop_hands_over_what_the_client_has_not_acknowledged(site):
     assert (client.got, client.unreleased, site.lost("b")) == (numbers(0, 4), set(), [])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_packet_ids_that_a_killed_device_left_in_use_swallow_no_message(site):
     await site.boot("ab")
@@ -91,6 +93,7 @@ async def test_packet_ids_that_a_killed_device_left_in_use_swallow_no_message(si
     assert client.unreleased == set()  # or these ids would swallow messages after 30,000 others
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_absent_client_finds_its_backlog_after_the_whole_site_lost_power(site):
     await site.boot("ab")
@@ -148,6 +151,7 @@ async def test_another_neighbour_gets_the_backlog_if_the_keeper_is_lost(site):
     assert client.got == numbers(0, 5)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_that_stops_right_after_its_keeper_hands_over_to_another(site):
     await site.boot("abc")
@@ -207,6 +211,7 @@ async def test_clean_start_while_the_device_is_dead_holds_when_it_returns(site):
     assert await client.connect("a") is False
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
     await site.boot("ab")
@@ -222,6 +227,7 @@ async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
     assert (site.holders(), site.replicas(), site["b"].clients.trie.count) == ([], {}, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_session_expires_although_its_device_is_dead(site):
     await site.boot("abc")
@@ -236,6 +242,7 @@ async def test_session_expires_although_its_device_is_dead(site):
     assert (site.lost(device), site.holders()) == ([], [device])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_split_network_serves_the_client_on_both_sides_and_one_session_is_left(site):
     await site.boot("ab")
@@ -288,6 +295,7 @@ async def test_what_a_device_has_given_up_comes_from_the_copy(site, monkeypatch)
     assert (client.got, site.holders()) == (numbers(0, 41), ["a"])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_clients_do_not_queue_for_a_keeper_that_is_lost_after_a_gap(site):
     await site.boot("ab")
@@ -321,6 +329,7 @@ async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site
     assert (named.from_ms, named.to_ms) == (first.from_ms, first.to_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_be_missing(site):
     await site.boot("ab")
@@ -353,6 +362,7 @@ async def test_client_whose_session_nobody_can_give_is_told_so_and_gets_its_mess
     assert (client.got, site.holders(), site.sessions(device).unmerged) == ([b"0"], [device], ())
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_devices_that_know_nothing_of_moving_pass_it_on_and_keep_no_copy(site):
     site.edges = ["ao", "ob"]
@@ -383,6 +393,7 @@ async def test_device_that_is_killed_before_it_claims_a_session_drops_it_when_it
     assert site.holders() == ["a"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("first", "ab")
 @pytest.mark.virtual_time
 async def test_kill_repeats_nothing_that_a_slow_client_acknowledged_a_second_before(site, first):

@@ -26,6 +26,7 @@ async def unsubscribe(client, topic_filter):
     await asyncio.sleep(0.1)
 
 
+@pytest.mark.slow
 async def test_filter_that_was_ended_once_and_subscribed_again_elsewhere_survives_a_merge(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -45,6 +46,7 @@ async def test_filter_that_was_ended_once_and_subscribed_again_elsewhere_survive
     assert (client.got, site.lost("a"), site.lost("b")) == ([b"waits", b"later"], [], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subscribes_again", [False, True])
 async def test_unsubscribe_on_the_other_side_holds_unless_the_client_subscribes_again(
     site, subscribes_again
@@ -84,6 +86,7 @@ async def test_stale_unsubscribe_does_not_end_a_later_subscription(site):
     assert (client.got, site.holders()) == ([b"u"], ["a"])
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("first", "second"), ["ab", "ba"])
 async def test_session_from_before_a_change_of_role_is_merged(site, first, second):
@@ -191,6 +194,7 @@ async def two_sessions_with_one_backlog(site):
     return client
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("other_losses", [0, LOSSES_MAX])
 async def test_what_a_full_log_has_dropped_is_not_taken_for_acknowledged(site, other_losses):
@@ -206,6 +210,7 @@ async def test_what_a_full_log_has_dropped_is_not_taken_for_acknowledged(site, o
     assert sorted(client.got) == numbers(0, 5) + numbers(0, 5, b"a")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_merge_takes_what_the_continuing_session_has_lost(site):
     client = await two_sessions_with_one_backlog(site)
@@ -263,6 +268,7 @@ async def test_client_that_once_had_a_twin_gets_its_old_backlog(site):
     assert (client.got, site.holders()) == (numbers(0, 3), [device])
 
 
+@pytest.mark.slow
 async def test_short_subscriptions_do_not_erase_the_history_of_a_long_one(site):
     await site.boot("ab")
     client = await site.subscribed("a")

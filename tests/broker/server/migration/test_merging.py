@@ -106,6 +106,7 @@ async def test_new_device_takes_the_messages_that_are_history_to_it(site):
     assert client.got == [b"own", *numbers(0, 3)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_connected", [True, False])
 async def test_what_was_acknowledged_across_a_split_is_not_repaired_to_the_client(
     site, is_connected
@@ -257,6 +258,7 @@ async def test_late_connect_of_an_abandoned_connection_is_no_second_client(site)
     assert (client.got, site.sessions("a").duplicates) == ([b"0"], ())
 
 
+@pytest.mark.slow
 async def test_packet_ids_of_the_other_side_of_a_split_swallow_no_message(site):
     await site.boot("ab")
     client = await site.subscribed("a", 2)
@@ -420,6 +422,7 @@ async def test_message_between_two_quick_subscriptions_is_not_taken_again(site, 
     assert (client.got, site.holders()) == ([b"0"], [device])
 
 
+@pytest.mark.slow
 async def test_one_late_message_does_not_hide_what_was_acknowledged_after_it(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -435,6 +438,7 @@ async def test_one_late_message_does_not_hide_what_was_acknowledged_after_it(sit
     assert client.got == [b"unacknowledged", *numbers(0, 5), b"unacknowledged"]
 
 
+@pytest.mark.slow
 async def test_message_that_the_source_had_and_that_arrives_during_the_transfer_comes_once(site):
     await site.boot("abc")
     client = await site.subscribed("a")

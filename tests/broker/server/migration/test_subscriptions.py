@@ -26,6 +26,7 @@ def unsubscribe(client, topic_filter):
     client.send(bytes((0xA2, 2 + len(field), 0, 2)) + field)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", ["c", "new"])
 @pytest.mark.virtual_time
 async def test_kill_right_after_the_suback_loses_nothing(site, name):
@@ -41,6 +42,7 @@ async def test_kill_right_after_the_suback_loses_nothing(site, name):
     assert (client.got, site.lost("b")) == ([b"0"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_suback_waits_only_so_long_for_a_silent_keeper_and_not_for_a_lost_one(site):
     await site.boot("ab")
@@ -161,6 +163,7 @@ async def test_devices_that_cannot_merge_offer_filters_and_name_the_loss(
     assert site.lost("b") == [(0, LossCause.SUBSCRIBED_APART)] * is_taken
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_that_returns_brings_back_no_subscription_that_has_ended(site):
     await site.boot("ab")

@@ -13,6 +13,7 @@ from tests.broker.server.migration.stories import upgraded
 pytestmark = pytest.mark.virtual_time
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["replica holder", "other"])
 async def test_jobs_of_an_absent_worker_outlast_its_device(site, where):
     await site.boot("abc")
@@ -92,6 +93,7 @@ async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site, replic
     assert len(client.got) < 600 + 50  # half a second of this client
 
 
+@pytest.mark.slow
 async def test_session_from_before_the_upgrade_follows_its_client(site):
     await site.boot("ab")
     client = site.client()
@@ -104,6 +106,7 @@ async def test_session_from_before_the_upgrade_follows_its_client(site):
     assert await client.connect("a")
 
 
+@pytest.mark.slow
 async def test_programs_from_before_the_upgrade_keep_their_own_sessions_under_one_id(site):
     await site.boot("ab")
     programs = {device: site.client(address=HERE) for device in "ab"}
@@ -144,6 +147,7 @@ async def test_session_from_before_the_upgrade_merges_into_one_that_began_meanwh
     assert (client.got, site.holders()) == ([b"0"], ["b"])
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_worker_without_the_right_to_read_destroys_no_jobs(site):
     await site.boot("ab")

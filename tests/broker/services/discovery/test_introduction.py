@@ -102,6 +102,7 @@ async def test_wrong_answers_are_rejected_quickly(answer):
     server.close()
 
 
+@pytest.mark.slow
 async def test_silent_server_with_tls_does_not_delay_the_result(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.services.discovery.introduction.ASK_TIMEOUT_S", 0.5)
     fleet = FleetIdentities(tmp_path)

@@ -106,6 +106,7 @@ async def test_cached_device_is_reported_again_when_it_returns(swarm, port):
         assert swarm.found["a"] == {"b": port}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "size", [2, pytest.param(10, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.long)]
 )

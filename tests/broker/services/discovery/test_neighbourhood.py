@@ -126,6 +126,7 @@ async def test_wireless_device_finds_an_uplink_and_a_spare_and_nobody_dials_it(
         assert robot.report()["topology"]["wireless"]
 
 
+@pytest.mark.slow
 async def test_devices_that_know_a_seed_only_are_one_graph(tmp_path):
     async with running([config(tmp_path, "c", kind="ring")]) as [seed]:
         others = [config(tmp_path, name, seeds=[address(seed)]) for name in "abde"]
@@ -139,6 +140,7 @@ async def test_devices_that_know_a_seed_only_are_one_graph(tmp_path):
             await until(lambda: all(d.node.retained_matching("t") for d in devices), "news")
 
 
+@pytest.mark.slow
 async def test_seed_is_found_although_looking_its_name_up_takes_longer_than_a_question(
     tmp_path, monkeypatch
 ):
@@ -187,6 +189,7 @@ async def test_useless_seeds_are_reported(tmp_path):
         await story(f"127.0.0.1:{port}")
 
 
+@pytest.mark.slow
 async def test_named_devices_form_a_ring(tmp_path):
     async with running([config(tmp_path, name) for name in "bcd"]) as others:
         mine = config(tmp_path, "a", kind="ring", neighbours=others)

@@ -60,6 +60,7 @@ async def heartbeats(nodes):
         task.cancel()
 
 
+@pytest.mark.slow
 async def test_plain_and_asynchronous_services_answer_calls(tmp_path):
     async with chain(tmp_path) as (a, b, c):
         await publish_from_all([a, b, c])
@@ -160,6 +161,7 @@ async def test_errors_are_returned_to_the_caller(tmp_path):
         assert failed.value.kind == "no-service"
 
 
+@pytest.mark.slow
 async def test_binary_calls_carry_any_bytes_and_more_than_one_message(tmp_path):
     async with chain(tmp_path, "ab") as (a, b):
         asking, serving = RpcEndpoint(a, SITE), RpcEndpoint(b, SITE)
@@ -250,6 +252,7 @@ async def test_calls_in_the_name_of_another_device_are_ignored(tmp_path):
         assert received == []
 
 
+@pytest.mark.slow
 async def test_chunks_reach_one_device_unchanged_and_too_many_are_refused(tmp_path):
     async with chain(tmp_path) as (a, b, c):
         await publish_from_all([a, b, c])
@@ -265,6 +268,7 @@ async def test_chunks_reach_one_device_unchanged_and_too_many_are_refused(tmp_pa
         assert at_b.payloads(topic) == []
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_mqtt_clients_can_call_and_serve_at_the_addressed_device(tmp_path):
     async with chain(tmp_path) as (a, b, c):

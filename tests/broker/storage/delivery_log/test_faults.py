@@ -46,6 +46,7 @@ def fails(code):
     return fail
 
 
+@pytest.mark.slow
 async def test_entries_survive_kills_before_and_after_checkpoints(tmp_path):
     for number in range(6):
         with Stored(tmp_path, **SMALL) as stored:
@@ -62,6 +63,7 @@ async def test_entries_survive_kills_before_and_after_checkpoints(tmp_path):
         assert stored.log.entries.end == 4201
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_power_cut_while_a_segment_is_written_loses_nothing(tmp_path, monkeypatch, seed):
     random, state, cuts = Random(seed), tmp_path / "state", []
@@ -447,6 +449,7 @@ async def test_power_cut_at_any_step_of_a_checkpoint_skips_nothing(tmp_path, mon
     assert (firsts[0], firsts[-1]) == (0, 100 if "synced" in move else 0)
 
 
+@pytest.mark.slow
 async def test_own_message_is_in_its_record_once_and_survives_a_cut_at_any_byte(tmp_path):
     state, ends = tmp_path / "state", []
     with Stored(state) as stored:

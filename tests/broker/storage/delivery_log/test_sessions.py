@@ -132,6 +132,7 @@ async def journal_bytes(folder, sessions):
     return journal.size_bytes - before
 
 
+@pytest.mark.slow
 async def test_hundred_absent_sessions_cost_about_as_much_as_one(tmp_path):
     assert await journal_bytes(tmp_path, 100) < 1.2 * await journal_bytes(tmp_path, 1)
 

@@ -43,6 +43,7 @@ def untouched(spans, first, last):
     return {*before, *after[1:]}
 
 
+@pytest.mark.slow
 def test_turn_takes_less_space_than_its_topic_and_value(tmp_path):
     _, spans = store_turns(tmp_path, 300)
     ((topic, entry),) = turn(299).retained.items()

@@ -158,6 +158,7 @@ def test_journal_that_is_a_folder_is_kept(tmp_path):
     assert kept(tmp_path) == [f"{journal.name}.damaged-1"]
 
 
+@pytest.mark.slow
 def test_oldest_damaged_files_make_room_for_new_ones(tmp_path):
     for number in range(1, DAMAGED_MAX + 3):
         store_turns(tmp_path, 3)

@@ -12,6 +12,7 @@ from flockmq_broker.storage.store.state_store import Store
 from flockmq_broker.storage.store.tables.bulk_insert import BYTES_AT_ONCE, ROWS_AT_ONCE, insert_rows
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("count", "size_bytes", "statements"),
     [

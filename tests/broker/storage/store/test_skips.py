@@ -31,6 +31,7 @@ def turn(meshes, stores, now_ns):
         stores[name].commit(mesh.take_changes())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", ["origin", "relay"])
 def test_superseded_counts_displace_no_stored_order(tmp_path, monkeypatch, name):

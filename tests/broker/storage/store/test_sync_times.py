@@ -92,6 +92,7 @@ def test_closed_store_leaves_no_descriptor_open(tmp_path):
     assert asyncio.run(scenario()) == asyncio.run(scenario())
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("steps", range(4))
 async def test_node_can_stop_just_when_a_checkpoint_is_due(tmp_path, steps):
     store = Store(tmp_path)

@@ -41,6 +41,7 @@ def test_state_is_loaded_and_later_changes_are_stored_once_there_is_room(tmp_pat
     assert first.incarnation < restored.incarnation < last.incarnation
 
 
+@pytest.mark.slow
 def test_stored_incarnation_is_above_all_that_could_not_be_stored(tmp_path, monkeypatch):
     highest = commit(tmp_path).incarnation
     disk = FullDisk(monkeypatch, tmp_path)

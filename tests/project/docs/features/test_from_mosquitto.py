@@ -26,6 +26,7 @@ def test_configurations_and_acl_are_read():
     assert parse_users(block("[acl]"), "the page").acl.users == [None, "homeassistant", "anna"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="haproxy is not installed")
 def test_haproxy_accepts_its_configuration(tmp_path):
     (tmp_path / "haproxy.cfg").write_text(block("defaults"))

@@ -68,6 +68,7 @@ async def test_the_five_commands_teach_a_label(tmp_path):
     await story()
 
 
+@pytest.mark.slow
 def test_device_learns_what_photos_show(tmp_path, monkeypatch):
     """With a model that has the inputs and outputs of Hugging Face's classifiers."""
     cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")

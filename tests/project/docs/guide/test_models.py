@@ -78,6 +78,7 @@ async def test_device_fills_a_model_from_a_reading(tmp_path):
         assert outputs(each) == {"label": [[1]], "scores": [[pytest.approx(7.1)]]}
 
 
+@pytest.mark.slow
 async def test_device_fills_a_model_with_text(tmp_path):
     draft = packed(tmp_path, "door", name="heating")
     text = re.sub("inputs.X = .*\n", "", TOML) + TEXT
@@ -92,7 +93,7 @@ async def test_device_fills_a_model_with_text(tmp_path):
         assert outputs(each, "gateway", "heating") == {"cold": [[33.5]]}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [(None, 64, 3), (1, 3, 64), (None, 192), (None, 3)])
 async def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
     draft = packed(tmp_path, "echo", *shape)

@@ -84,6 +84,7 @@ async def test_messages_that_a_plugin_restores_come_first_and_stay_until_acknowl
                 assert await worker.messages() == [(flags, "t", b"stored"), (flags, "t", b"new")]
 
 
+@pytest.mark.slow
 async def test_returning_motor_gets_the_fallback_that_it_has_missed(tmp_path):
     async with device_with(tmp_path, **ROBOT) as robot:
         async with (
@@ -96,6 +97,7 @@ async def test_returning_motor_gets_the_fallback_that_it_has_missed(tmp_path):
             await until(lambda: motor.payloads("speed") == [CRAWL], "the fallback", 0.02)
 
 
+@pytest.mark.slow
 async def test_session_expiry_interval_ends_a_session_and_its_loss_is_reported(tmp_path):
     text = configured() + "session_expiry_interval: 1\n"
     async with device_with(tmp_path, text=text) as device:
@@ -109,6 +111,7 @@ async def test_session_expiry_interval_ends_a_session_and_its_loss_is_reported(t
             assert not worker.is_resumed
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("listener", ["default", "tls"])
 async def test_packets_before_a_reset_are_handled(tmp_path, listener):
     authority = Authority(tmp_path)

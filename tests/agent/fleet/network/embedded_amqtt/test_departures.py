@@ -85,6 +85,7 @@ async def test_logins_are_answered(tmp_path):
             raw.writer.transport.abort()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("clean", [True, False])
 async def test_requests_are_answered(tmp_path, clean):
     async with device_with(tmp_path) as device:

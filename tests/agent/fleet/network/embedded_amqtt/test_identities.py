@@ -54,6 +54,7 @@ async def is_refused(login):
         return True
 
 
+@pytest.mark.slow
 async def test_certificate_keeps_its_role_and_a_revoked_one_is_refused(tmp_path, fleet):
     async with member_device(tmp_path, fleet) as device, client_at(device, "t") as watcher:
         async with (

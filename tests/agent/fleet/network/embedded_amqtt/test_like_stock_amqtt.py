@@ -185,6 +185,7 @@ async def scenario(port, witness):
     return [each[:2] for each in board.got], [each for each in late.got if each[0] == "lamp"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("more", [(), ("Taboo",)], ids=["alone", "with a topic plugin"])
 async def test_plugin_sees_what_stock_amqtt_shows_it(tmp_path, more):
     text = configured({f"{__name__}.{each}": {} for each in ("Login", "Witness", *more)})

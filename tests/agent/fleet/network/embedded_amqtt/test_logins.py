@@ -50,6 +50,7 @@ async def refused(device, **login):
             pass
 
 
+@pytest.mark.slow
 async def test_stored_session_lends_no_certificate_and_a_refusal_locks_nobody_out(tmp_path):
     authority = Authority(tmp_path)
     certificate, key = map(str, authority.issue("amqtt", "127.0.0.1"))
@@ -66,6 +67,7 @@ async def test_stored_session_lends_no_certificate_and_a_refusal_locks_nobody_ou
                 assert client.is_resumed == is_stored
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("clean", "password"), [(True, b"wrong"), (False, b"wrong"), (True, b"raises")]
 )
@@ -88,6 +90,7 @@ async def test_refused_login_leaves_connection_will_and_session_alone(tmp_path, 
         assert watcher.payloads("will") == [b"own"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("topic_filter", "topic", "inherits"),
     [("secret", "t", False), ("+", "secret", False), ("+", "t", True)],

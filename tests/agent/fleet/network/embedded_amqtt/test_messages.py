@@ -62,6 +62,7 @@ async def pair(folder):
             yield a, b
 
 
+@pytest.mark.slow
 async def test_messages_keep_qos_retain_flag_and_order(tmp_path):
     async with (
         pair(tmp_path) as (a, b),
@@ -85,6 +86,7 @@ async def test_messages_keep_qos_retain_flag_and_order(tmp_path):
         assert len(near.got) == 13
 
 
+@pytest.mark.slow
 async def test_subscribers_end_with_the_value_that_is_retained(tmp_path):
     async with pair(tmp_path) as (a, b), client_at(a, "v") as at_a, client_at(b, "v") as at_b:
         for n in range(20):
@@ -109,6 +111,7 @@ async def test_late_subscriber_gets_current_obstacles(tmp_path):
                 assert [each[0] for each in late.got] == [topic]
 
 
+@pytest.mark.slow
 async def test_command_has_its_fallback_and_one_writer(tmp_path):
     async with contextlib.AsyncExitStack() as stack:
         robot = await stack.enter_async_context(device_with(tmp_path, **ROBOT))
@@ -160,6 +163,7 @@ async def test_second_connection_of_a_client_ends_the_first(tmp_path):
         await until(lambda: second.payloads("t") == [b"1"], "the message")
 
 
+@pytest.mark.slow
 async def test_persistent_session_gets_what_it_has_not_acknowledged(tmp_path):
     session = {"client_id": "x", "clean": False}
     async with device_with(tmp_path, text=configured({f"{__name__}.Login": {}})) as device:
@@ -182,6 +186,7 @@ async def test_plugin_sees_the_fleets_messages_and_publishes_to_it(tmp_path):
         await until(lambda: own.payloads("answer") == [b"flockmq"], "the answer")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("table", "crossing"),
     [
@@ -255,6 +260,7 @@ async def test_rate_limit_delays_qos_1_drops_qos_0_and_spares_commands_and_own_m
         assert len(client.payloads("fresh")) <= 5
 
 
+@pytest.mark.slow
 async def test_backlog_survives_a_restart_under_its_released_name(tmp_path):
     table = {"messages_s": 1, "out": [{"filter": "t", "keep": "1d"}]}
     async with device_with(tmp_path, amqtt=table) as device, client_at(device, "t"):

@@ -54,6 +54,7 @@ def neighbour(device):
     return [{"name": "a", "host": "127.0.0.1", "port": device.port}]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("table", "topic"), [({}, "orders"), (ONLY_OPEN, "open/orders"), (ONLY_OPEN, "orders")]
 )
@@ -74,6 +75,7 @@ async def test_acknowledged_orders_and_values_survive_a_restart(tmp_path, table,
     assert late.got == [(topic, b"2", 1, True)]
 
 
+@pytest.mark.slow
 async def test_messages_that_a_plugin_has_stored_are_adopted_once(tmp_path):
     text = configured({ANONYMOUS: {}, f"{__name__}.Restorer": {}})
     for _ in range(2):
@@ -120,6 +122,7 @@ async def test_shared_subscription_gets_the_jobs_that_do_not_enter_the_fleet(tmp
     assert (worker.payloads("jobs"), outside.got) == ([b"1"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [0, 1])
 async def test_jobs_that_do_not_enter_the_fleet_never_reach_a_member_elsewhere(tmp_path, qos):
     def jobs(numbers):
@@ -143,6 +146,7 @@ async def test_jobs_that_do_not_enter_the_fleet_never_reach_a_member_elsewhere(t
     assert (len(worker.got), len(returned.got), far.got) == (20, 20 * qos, [])
 
 
+@pytest.mark.slow
 async def test_jobs_that_do_not_enter_the_fleet_survive_restarts(tmp_path):
     for job in b"1", b"2":
         async with device_with(tmp_path, amqtt={"in": []}) as device, client_at(device) as desk:
@@ -170,6 +174,7 @@ async def test_replay_that_a_restart_has_interrupted_stays_within_out(tmp_path):
     assert [each[0] for each in cart.got] == ["open/x"]
 
 
+@pytest.mark.slow
 async def test_two_clients_with_one_id_at_the_two_ports_are_reported(tmp_path):
     async with device_with(tmp_path, amqtt=GUARDED) as device, AsyncExitStack() as clients:
         for port in [device.port, port_of(device)] * 5:
@@ -232,6 +237,7 @@ async def test_bridge_gets_no_echo_and_keeps_the_retain_flag(tmp_path):
     assert bridge.got == [("t", b"fleet", 1, True)]
 
 
+@pytest.mark.slow
 async def test_board_that_moves_to_another_device_stays_online(tmp_path):
     board = {"client_id": "board", "will": ("state", b"offline", 1, True), "keep_alive_s": 0}
     async with (
@@ -247,6 +253,7 @@ async def test_board_that_moves_to_another_device_stays_online(tmp_path):
             assert a.node.retained_value("state") == b.node.retained_value("state") == b"online"
 
 
+@pytest.mark.slow
 async def test_will_on_a_topic_that_does_not_cross_stays_among_amqtts_clients(tmp_path):
     async with (
         device_with(tmp_path, amqtt=ONLY_OPEN) as a,
@@ -296,6 +303,7 @@ async def test_value_that_is_too_large_for_the_fleet_ends_its_predecessor(tmp_pa
         await until(lambda: "too large for the fleet" in str(device.report()["problems"]), "it")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.filterwarnings("ignore:The 'acl' option is deprecated")
 @pytest.mark.parametrize(
     ("table", "crosses"),
@@ -351,6 +359,7 @@ async def test_connection_leaves_nothing_for_the_garbage_collector(tmp_path):
             gc.enable()
 
 
+@pytest.mark.slow
 async def test_silent_client_sets_no_timer(tmp_path):
     async def timers_in_10_s():
         calls, call_at = [], loop.call_at

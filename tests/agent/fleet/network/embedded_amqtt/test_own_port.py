@@ -24,6 +24,7 @@ def device_with_port(folder, **table):
     return Device({"device": "a", "state": folder, "broker": {"port": 0}, "amqtt": amqtt})
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_neighbour_links_at_amqtts_port(tmp_path):
     async with device_with(tmp_path) as a, client_at(a, "t") as watcher:
@@ -35,6 +36,7 @@ async def test_neighbour_links_at_amqtts_port(tmp_path):
             assert a.report()["clients"] <= 1
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_neighbour_with_tls_is_told_the_tls_port(tmp_path):
     make_fleet(tmp_path, "home", "ab")

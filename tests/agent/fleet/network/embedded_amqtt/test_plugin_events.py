@@ -119,6 +119,7 @@ def recording(*more, **listeners):
     return configured({ANONYMOUS: {}} | plugins, **listeners)
 
 
+@pytest.mark.slow
 async def test_session_has_the_login_and_follows_its_client(tmp_path):
     login = {"username": "anna", "password": b"secret", "keep_alive_s": 30}
     async with device_with(tmp_path, text=recording()) as device:
@@ -165,6 +166,7 @@ async def test_session_has_the_login_and_follows_its_client(tmp_path):
     ]
 
 
+@pytest.mark.slow
 async def test_session_has_the_certificate(tmp_path):
     authority = Authority(tmp_path)
     certificate, key = map(str, authority.issue("amqtt", "127.0.0.1"))
@@ -179,6 +181,7 @@ async def test_session_has_the_certificate(tmp_path):
         assert "board" in str(Recorder.latest.session.ssl_object.getpeercert()["subject"])
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("qos", [0, 1, 2])
 async def test_beside_a_topic_plugin_a_plugin_can_change_a_clients_payload(tmp_path, qos):
     async with (
@@ -255,6 +258,7 @@ async def test_retained_values_and_messages_for_absent_clients_are_announced(tmp
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [{}, {"in": [{"filter": "other"}]}])
 async def test_value_leaves_the_plugins_table_when_it_expires(tmp_path, table):
     def lasting(topic, seconds):
@@ -300,6 +304,7 @@ async def test_restored_values_and_dollar_topics_stay_among_amqtts_clients(tmp_p
     assert (shadow.payloads("$shadow/c/accepted"), no_shadow.got) == ([b"2"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:`BrokerSysPlugin`")
 async def test_amqtts_statistics_count_its_clients(tmp_path):
     text = configured({ANONYMOUS: {}, "amqtt.plugins.sys.broker.BrokerSysPlugin": {}})
@@ -327,6 +332,7 @@ async def test_right_that_a_plugin_withdraws_ends_without_a_new_login(tmp_path, 
     assert sorted(outside.payloads("t")) == [b"in", b"out", b"out"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("qos", [0, 1, 2])
 async def test_topic_plugin_is_asked_about_each_message(tmp_path, qos):
     numbers = [b"%d" % n for n in range(100)]

@@ -104,6 +104,7 @@ async def test_status_names_the_topic_that_holds_up_messages(guarded_by):
         assert "'odd'" in str(device.report()["problems"])
 
 
+@pytest.mark.slow_cases
 async def test_board_that_returns_meanwhile_keeps_its_session(guarded_by, outage):
     async with guarded_by(RIGHTS) as (device, port):
         async with client_at(device, "orders/#", 1, port=port, **BOARD):
@@ -121,7 +122,7 @@ async def test_board_that_returns_meanwhile_keeps_its_session(guarded_by, outage
         assert sorted(each[1] for each in board.got) == [b"1", b"2", b"3"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 async def test_connected_client_gets_its_messages_afterwards(guarded_by, outage, clean):
     async with (
@@ -138,6 +139,7 @@ async def test_connected_client_gets_its_messages_afterwards(guarded_by, outage,
         assert [each[1] for each in board.got] == [b"1", b"2", b"3"]
 
 
+@pytest.mark.slow_cases
 async def test_packets_of_a_client_wait_for_a_short_outage(guarded_by, outage):
     async with guarded_by(RIGHTS) as (device, port), client_at(device, port=port) as client:
         with outage():
@@ -148,6 +150,7 @@ async def test_packets_of_a_client_wait_for_a_short_outage(guarded_by, outage):
         assert device.node.retained_value("t") == b"1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "packet", [publish("t", b"1", 1), packets.encode_subscribe(1, [("t", 1)])], ids=["pub", "sub"]
 )
@@ -162,6 +165,7 @@ async def test_client_is_disconnected_without_an_answer_in_a_long_one(guarded_by
             assert await client.closed() == []
 
 
+@pytest.mark.slow_cases
 async def test_message_at_qos_0_does_not_wait(guarded_by, outage):
     async with guarded_by(RIGHTS) as (device, port), client_at(device, "+", 0, port=port) as client:
         with outage():
@@ -172,7 +176,7 @@ async def test_message_at_qos_0_does_not_wait(guarded_by, outage):
         assert [each[0] for each in client.got] == ["new"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("has_password", [True, False])
 async def test_device_that_starts_meanwhile_gets_its_rights_afterwards(
     tmp_path, outage, has_password

@@ -98,6 +98,7 @@ async def test_value_keeps_its_qos_supersedes_the_fleets_and_can_be_deleted(tmp_
         assert sorted(late.got) == [("a", b"1", 0, True), ("b", b"2", 2, True)]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("table", "crosses"), [({}, True), ({"in": []}, False), ({"out": []}, True)]
 )

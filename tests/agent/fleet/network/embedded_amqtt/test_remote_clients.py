@@ -117,6 +117,7 @@ async def test_board_sends_operations_if_in_names_them(start):
         assert board.got == []
 
 
+@pytest.mark.slow
 async def test_local_topics_of_boards_stay_among_them(start):
     async with start() as device, client_at(device, "local/x") as agent:
         async with board_at(device, "local/x", will=("local/x", b"will", 1, False)) as board:
@@ -160,6 +161,7 @@ async def test_only_a_program_may_share_local_topics(start):
         assert await board.subscribe("$share/g/jobs/#", 1) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_public", [False, True])
 async def test_absent_agent_keeps_its_session_across_a_restart(start, was_public):
     async with start(is_public=was_public) as device, client_at(device, "local/x", **AGENT):

@@ -51,6 +51,7 @@ async def test_session_follows_its_client_to_another_device_only_if_guarded(
     assert sorted(each[0] for each in panel.got) == ["orders/a"] * follows + ["orders/b"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("before", "after"), [(GUARDED, {}), ({}, GUARDED)])
 async def test_stored_session_is_found_after_the_choice_has_changed(tmp_path, before, after):
     """With `guarded`, a session is stored as release 0.9.0 stored it without."""

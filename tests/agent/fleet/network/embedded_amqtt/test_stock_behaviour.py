@@ -52,6 +52,7 @@ async def test_message_of_30_mib_passes_between_clients(tmp_path, qos, clean):
         assert await outside.messages() == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("topic", ["mesh/node/1", "t" * 2000, "t/" * 100], ids=len)
 async def test_topic_that_the_own_port_refuses_works_between_clients(tmp_path, topic):

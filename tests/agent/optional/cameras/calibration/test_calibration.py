@@ -66,6 +66,7 @@ def test_one_walk_gives_the_floor_and_the_delay(optics, path, kind, aspect, dela
         assert view.place("person", optics.box(*path(at_s))) == pytest.approx(on_map(at_s), abs=0.3)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("path", "others", "lack"),
     [
@@ -94,6 +95,7 @@ def test_people_whom_the_reference_misses_do_not_count_against_a_calibration():
     assert view.place("person", WALL.box(6, 1)) == pytest.approx((6, 1), abs=0.3)
 
 
+@pytest.mark.slow
 def test_only_the_camera_that_has_turned_is_named():
     def misplaced(at_s):
         x, y = eight(at_s)

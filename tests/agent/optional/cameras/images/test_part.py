@@ -34,6 +34,7 @@ async def listed(device):
         return await answer.json()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("access", ["", "device", "fleet"])
 async def test_pictures_go_only_where_their_owner_allows(tmp_path, monkeypatch, access):
     monkeypatch.setattr(device_pictures, "POLL_S", 0.05)
@@ -114,7 +115,7 @@ async def test_live_view_of_another_device_costs_nothing_until_somebody_looks(
         assert (await watch(shop, sensor=7))[0] == 400
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
@@ -136,6 +137,7 @@ async def test_device_without_a_live_view_is_explained(tmp_path, monkeypatch, an
         assert (status, why in text) == (502, True), text
 
 
+@pytest.mark.slow
 async def test_live_view_stays_on_the_device_unless_pictures_may_leave_it(tmp_path):
     async with fleet(tmp_path, "device") as (shop, desk, heard):
         await until(lambda: desk.world.snapshot().all_readings, "a reading of the camera")

@@ -2,6 +2,8 @@
 
 import os
 
+import pytest
+
 from flockmq_agent.optional.cameras.images.limits import AGED_MAX
 from flockmq_agent.optional.cameras.images.store import ImageStore
 
@@ -25,6 +27,7 @@ def test_a_better_picture_replaces_the_first(tmp_path):
     assert album.read(kept.name.replace("seen-1", "seen-2")) is None
 
 
+@pytest.mark.slow
 def test_the_oldest_go_if_there_is_no_room(tmp_path):
     album = ImageStore(tmp_path / "pictures", MB, 7)
     for at_ms in range(60):

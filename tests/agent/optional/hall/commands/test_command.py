@@ -63,6 +63,7 @@ async def test_result_holds_from_its_capture_until_its_age_and_no_longer():
         assert command.status.fallbacks == 1
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("value", "age_s", "why"),
     [(math.nan, 0, "finite"), (math.inf, 0, "finite"), (1.4, 0.6, "came after more than 500 ms")],
@@ -76,6 +77,7 @@ async def test_unusable_result_is_replaced_at_once(value, age_s, why):
         assert why in command.status.why
 
 
+@pytest.mark.slow
 async def test_fallback_is_repeated_once_a_second_however_often_the_model_fails():
     async with hall() as (_, command, motor):
         for _ in range(35):
@@ -91,7 +93,7 @@ async def test_no_result_is_published_after_the_stop():
         assert set(motor.got) == {0.2}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["camera", "camera/door"])
 @pytest.mark.parametrize("fault", ["hangs", "is cut off", "is killed"])
 async def test_lost_observer_gives_the_fallback_within_the_age_although_results_go_on(name, fault):
@@ -114,6 +116,7 @@ async def test_lost_observer_gives_the_fallback_within_the_age_although_results_
         assert (motor.last, command.status.fallbacks) == (1.0, 1)
 
 
+@pytest.mark.slow
 async def test_first_scan_is_not_called_the_return_of_an_observer():
     async with hall("camera") as (fleet, command, _):
         await fleet.device("camera").publish(SCAN, [])
@@ -121,6 +124,7 @@ async def test_first_scan_is_not_called_the_return_of_an_observer():
         assert command.status.why == "the model has given no result yet"
 
 
+@pytest.mark.slow
 async def test_result_from_before_an_observer_returned_is_not_used():
     async with hall("camera") as (fleet, command, motor):
         command.on_value(*(blind := result()))
@@ -132,6 +136,7 @@ async def test_result_from_before_an_observer_returned_is_not_used():
         assert "since its observers returned" in command.status.why
 
 
+@pytest.mark.slow
 async def test_observer_that_stops_saying_what_it_covers_is_blind():
     async with hall("camera") as (fleet, command, motor):
         camera = fleet.device("camera")
@@ -141,6 +146,7 @@ async def test_observer_that_stops_saying_what_it_covers_is_blind():
         assert motor.last == 0.2
 
 
+@pytest.mark.slow
 async def test_observer_in_another_frame_does_not_count():
     async with hall("camera", frame="hall") as (fleet, command, motor):
         await drive(command, 1, fleet.device("camera"))
@@ -148,6 +154,7 @@ async def test_observer_in_another_frame_does_not_count():
         assert 'in the frame "hall"' in command.status.why
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("name", "value"), [("camera/gap", 1.0), ("camera", 0.2)])
 async def test_reading_counts_only_if_it_is_named(name, value):
     async with hall(name) as (fleet, command, motor):
@@ -157,6 +164,7 @@ async def test_reading_counts_only_if_it_is_named(name, value):
         assert motor.last == 0.2
 
 
+@pytest.mark.slow
 async def test_observer_that_leaves_out_an_object_does_not_count():
     person, pallet = {"kind": "person", "x": 2.5, "y": 0}, {"kind": "pallet", "x": 9, "y": 9}
     async with hall("camera") as (fleet, command, motor):
@@ -170,6 +178,7 @@ async def test_observer_that_leaves_out_an_object_does_not_count():
         assert motor.last == 1.0
 
 
+@pytest.mark.slow
 async def test_pose_that_stops_gives_the_fallback_within_the_age():
     async with hall(pose="pose") as (fleet, command, motor):
         pose = {"x_m": 0, "y_m": 0, "heading_rad": 0}
@@ -180,6 +189,7 @@ async def test_pose_that_stops_gives_the_fallback_within_the_age():
         assert command.status.why == "the pose r1/pose is missing, or older than 500 ms"
 
 
+@pytest.mark.slow
 async def test_program_that_subscribes_gets_the_command_without_the_retain_flag():
     async with hall() as (fleet, command, _):
         await drive(command, 0.1)
@@ -188,6 +198,7 @@ async def test_program_that_subscribes_gets_the_command_without_the_retain_flag(
         assert (message.payload, message.retained) == (b"1.0", False)
 
 
+@pytest.mark.slow
 async def test_result_that_expires_while_its_evidence_is_judged_is_not_used(monkeypatch):
     async with hall() as (_, command, motor):
         judge, later_ns = command._decided, time.monotonic_ns() + 200_000_000

@@ -44,6 +44,7 @@ async def test_input_selects_kinds_and_a_sector(source, speed):
     assert await drive.speed(0.3) == speed
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_lost_person_holds_the_robot_until_the_place_is_seen_empty():
     drive = Drive(**AHEAD, safe="low")

@@ -28,6 +28,7 @@ IRRELEVANT = [
 AHEAD = {"range_m": 4, "view_deg": 90}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("other", IRRELEVANT)
 async def test_neither_reruns_nor_irrelevant_scans_renew_a_result(other):
     drive = Drive()

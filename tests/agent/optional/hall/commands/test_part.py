@@ -38,6 +38,7 @@ def problems_of(robot, kind):
     return [each for each in robot.report()["problems"] if each["kind"] == kind]
 
 
+@pytest.mark.slow
 async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start_and_stop(tmp_path):
     async with LocalFleet("desk") as fleet, controller(fleet["desk"]) as motor:
         robot = await start_robot(fleet, tmp_path, template='{"v": {value}}', min=0.25, max=1.5)
@@ -56,6 +57,7 @@ async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start
         await motor.gets({"v": 0.2})
 
 
+@pytest.mark.slow
 async def test_safe_command_claims_its_topic_with_its_safest_value(tmp_path):
     async with LocalFleet("desk") as fleet:
         await start_robot(fleet, tmp_path, safe="low", min=0.0)
@@ -126,6 +128,7 @@ async def test_version_whose_outputs_do_not_fit_fails_and_the_running_one_stays(
             await motor.gets(2.0)
 
 
+@pytest.mark.slow
 async def test_first_version_that_does_not_fit_is_refused_and_the_fallback_stays(tmp_path):
     async with LocalFleet() as fleet:
         manifest = version(tmp_path, 1)
@@ -167,6 +170,7 @@ async def test_neighbour_publishes_the_will_of_a_killed_device_and_the_restart_b
         assert len(fleet.device("r1").node.clients.wills.all_wills()) == 1
 
 
+@pytest.mark.slow
 async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the_command(tmp_path):
     async with LocalFleet("desk") as fleet:
         robot = await start_robot(fleet, tmp_path)
@@ -197,7 +201,7 @@ async def test_fifth_lapse_is_a_problem_although_the_command_has_its_result(tmp_
         assert "is text" in problem["why"]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("guard", [{}, {"safe": "low", "min": 0}])
 async def test_second_writer_is_named_and_with_safe_does_not_reach_the_motor(tmp_path, guard):
     async with LocalFleet() as fleet:
@@ -212,6 +216,7 @@ async def test_second_writer_is_named_and_with_safe_does_not_reach_the_motor(tmp
         assert problems_of(robot, "command_writer")[0]["why"] == "a client of r1"
 
 
+@pytest.mark.slow
 async def test_watched_guards_a_model_without_floor_inputs(tmp_path):
     async def scan(covers):
         await robot.publish("local/flockmq/scan/lidar", {"objects": [], "covers": covers})
@@ -230,6 +235,7 @@ async def test_watched_guards_a_model_without_floor_inputs(tmp_path):
                 assert ("is not watched" in status(robot)["why"]) == (speed == 0.2)
 
 
+@pytest.mark.slow
 async def test_model_of_an_unwatched_zone_makes_its_command_safer_but_publishes_no_result(tmp_path):
     table = settings(tmp_path, safe="high", max=3.0, fallback=0.5)
     table["model"] |= {"inputs": {"x": ["floor/map/zones.press.person"]}, "deadline_ms": 60_000}

@@ -159,6 +159,7 @@ def assert_no_faster(scene, *changes):
     )
 
 
+@pytest.mark.slow
 @given(SCENES, st.sampled_from(list(CHANGES)))
 def test_no_change_makes_a_command_less_safe(scene, change):
     assert_no_faster(scene, change)

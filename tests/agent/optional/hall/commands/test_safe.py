@@ -23,6 +23,7 @@ async def stopped(**command):
     return drive
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "blind",
     [None, {"covers": None, "is_partial": True}, {"covers": None}, {"covers": area(5, 5, 9, 9)}],
@@ -40,6 +41,7 @@ async def test_robot_stays_until_the_only_camera_that_saw_the_person_sees_nobody
     assert await drive.speed(0.3) == FULL
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("name", "fields", "speed"),
     [
@@ -58,6 +60,7 @@ async def test_only_a_new_view_of_the_place_releases_a_lost_person(name, fields,
     assert await drive.speed(2) == speed
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("after_s", [0.8, 3])
 @pytest.mark.parametrize(
     ("seen", "speed"),
@@ -73,6 +76,7 @@ async def test_observer_that_detects_the_person_takes_over(after_s, seen, speed)
     assert await drive.speed(2) == speed
 
 
+@pytest.mark.slow
 async def test_person_whom_two_cameras_saw_is_held_until_either_returns():
     drive = await stopped()
     drive.sees("second", PERSON)
@@ -83,6 +87,7 @@ async def test_person_whom_two_cameras_saw_is_held_until_either_returns():
     assert await drive.speed(1.2) == FULL
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("ys", [[0.4], [3, 2, 1, 0.4, 0.4, 0.4, -1]], ids=["ghost", "passer-by"])
 async def test_other_detection_beside_a_lost_person_releases_nothing(ys):
     drive = await stopped()
@@ -230,7 +235,7 @@ async def test_directions(safe, safest, values):
         assert drive.sent[-1] == (result, 500, value)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("safe", ["low", None])
 async def test_chatter_is_described_and_the_command_waits_for_steady_evidence(safe):
     drive = Drive(safe=safe)

@@ -11,6 +11,7 @@ BUDGETS = {"curve": (46_500, 8_500, 34_000), "model": (46_500, 8_500, 27_200)}
 Before you raise one, try to do the new work after the report or the command has been written."""
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.skipif(sys.gettrace() is not None, reason="coverage or a debugger is tracing")
 @pytest.mark.parametrize("source", ["model", pytest.param("curve", marks=pytest.mark.slow)])

@@ -132,6 +132,7 @@ def neighbour_of(device, folder):
     return Device(settings | {"neighbour": [neighbour]})
 
 
+@pytest.mark.slow
 async def test_loaded_page_and_further_clients_of_a_real_device_are_an_audience(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text('device = "camera-1"\n[broker]\nport = 0\n[http]\nport = 0\n')

@@ -78,6 +78,7 @@ def test_robot_without_the_cameras_is_on_its_own(robot):
     assert {each["name"] for each in settings(robot)["neighbour"]} == set(CAMERAS)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("version", ["1", "2"])
 def test_model_gives_what_the_referee_expects(version):
     for x, y, vy in np.random.default_rng(1).uniform((0.4, -3, -1.5), (5, 3, 1.5), (30, 3)):

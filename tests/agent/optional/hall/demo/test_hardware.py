@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from paho.mqtt.client import MQTT_ERR_CONN_LOST
 
 import flockmq
@@ -35,6 +36,7 @@ async def test_drive_obeys_numbers_and_stops_when_its_device_is_gone():
         await asyncio.wait(tasks)
 
 
+@pytest.mark.slow
 async def test_hardware_ends_whenever_it_is_cancelled():
     async with flockmq.Node("robot-1", port=0) as node:
         for turns in range(12):

@@ -43,6 +43,7 @@ class Scene:
         return [each.invariant for each in self.referee.violations]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("x_m", "heard", "command_mps", "violated"),
     [
@@ -64,6 +65,7 @@ def test_scan_holds_for_its_age_and_the_lag_of_the_device():
     assert scene.run(2, TOP_MPS, heard=[ROBOT]) == ["watched-ground"]
 
 
+@pytest.mark.slow
 def test_dead_device_does_not_suspend_the_referee():
     scene = Scene(BEFORE_THE_CORNER_M)
     scene.referee.timeline.on_end(CAMERA, scene.hall.time_s + 0.05)
@@ -84,12 +86,14 @@ def test_person_limits_the_speed(person, command_mps, violated):
     assert Scene(BEFORE_THE_CORNER_M, person).run(1, command_mps) == violated
 
 
+@pytest.mark.slow
 def test_person_still_counts_when_the_camera_is_lost():
     scene = Scene(6.8, HIDDEN)
     assert scene.run(2, 0.9, heard=[ROBOT]) == []
     assert scene.run(1, TOP_MPS, heard=[ROBOT]) == ["lost-person"]
 
 
+@pytest.mark.slow
 def test_lost_person_ends_when_the_robot_finds_them_behind_itself():
     scene = Scene(6.8, HIDDEN)
     scene.run(2, 0.9, heard=[ROBOT])

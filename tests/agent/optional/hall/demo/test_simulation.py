@@ -37,6 +37,7 @@ def test_sensor_sees_only_along_free_lines_in_its_field(point, is_seen):
     assert View((7, 5, 0), 8, math.radians(270)).sees(point) is is_seen
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("device", DEVICES)
 def test_coverage_from_the_shipped_files_is_what_the_sensor_sees(device):
     hall, random = drive(Hall(1), 5, robot_1=1.5, robot_2=1.5, robot_3=1.5), Random(1)
@@ -82,6 +83,7 @@ def test_robot_turns_at_the_end_of_its_lane():
     assert robot.x_m < LANE_ENDS_M[1] - 1
 
 
+@pytest.mark.slow
 def test_robot_that_does_not_brake_has_one_close_call_and_one_that_stands_has_none():
     assert drive(Hall(1), 8, robot_1=1.5).close_calls == 1
     assert drive(Hall(1), 30).close_calls == 0

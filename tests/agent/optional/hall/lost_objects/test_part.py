@@ -27,6 +27,7 @@ def problems(vehicle, kind):
     return [each["what"] for each in vehicle.report()["problems"] if each["kind"] == kind]
 
 
+@pytest.mark.slow
 async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
     async with LocalFleet() as fleet:
         vehicle = await fleet.add_device(VEHICLE)
@@ -88,7 +89,7 @@ async def test_observer_is_named_until_it_has_reported_a_used_kind():
         assert not problems(vehicle, "unused_kinds")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("content", [b'[{"frame": "ma', b'[{"frame": "\xff"}]', b"[{}]"])
 async def test_damaged_file_is_kept_and_named_and_later_objects_are_stored(content, caplog):
     async with LocalFleet() as fleet:

@@ -75,6 +75,7 @@ async def test_advice_names_the_robot_and_a_late_request_releases_nothing():
         assert speed_of(robot) == 0
 
 
+@pytest.mark.slow
 async def test_command_and_page_release_one_robot_each_and_are_recorded(caplog, monkeypatch):
     monkeypatch.setenv("LOGNAME", "anna")
     caplog.set_level(logging.INFO, "flockmq")
@@ -109,6 +110,7 @@ def test_acl_that_denies_the_release_also_denies_it_by_name():
     assert rules.allow(Access.WRITE, "local/flockmq/explain")
 
 
+@pytest.mark.slow
 async def test_only_an_operator_releases_by_name_and_the_log_names_the_user(
     tmp_path, quick_hashes, caplog
 ):

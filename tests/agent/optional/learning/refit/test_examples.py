@@ -72,6 +72,7 @@ async def test_full_device_replaces_one_answer_a_minute_also_after_a_restart(tmp
     assert numbers(tmp_path) == [4, 5]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_answers_for_a_new_version_displace_the_others_at_once(tmp_path, small):
     other = package(tmp_path, onnx(), version="2")

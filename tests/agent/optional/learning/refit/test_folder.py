@@ -45,7 +45,7 @@ def refit(tmp_path, call, monkeypatch):
     return run
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("file", [lambda: tflite("int8"), onnx])
 def test_folder_gives_a_better_version_with_the_accuracy_that_is_stated(tmp_path, refit, file):
     save(tmp_path / "photos", 175)
@@ -87,6 +87,7 @@ def test_labels_that_teach_nothing_give_no_package(tmp_path, refit):
     assert code and "nothing was written: it has not improved on the held-back examples" in said
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("spoil", "sentence"),
     [
@@ -110,6 +111,7 @@ def test_bad_folder_gets_one_sentence(tmp_path, refit, spoil, sentence):
     assert not (tmp_path / "small-2").exists()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [

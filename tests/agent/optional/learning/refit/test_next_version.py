@@ -26,6 +26,7 @@ def favouring(bias):
     return np.r_[np.zeros(FEATURES), bias][None]
 
 
+@pytest.mark.slow
 def test_both_files_change_and_the_compiled_one_is_left_out(tmp_path):
     compiled = (ROOT / "tests/data/models/unknown_operator.tflite").read_bytes()
     old = package(tmp_path, tflite(), onnx(), compiled)

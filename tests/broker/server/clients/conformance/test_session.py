@@ -62,6 +62,7 @@ async def test_message_is_queued_in_all_sessions_that_match_when_it_is_acknowled
                 assert [payload for _, _, payload in await sub.messages()] == expected
 
 
+@pytest.mark.slow_cases
 async def test_session_lasts_as_long_as_the_connection() -> None:
     async with serving() as node, client(node, "s") as sub, client(node, "pub") as pub:
         await sub.subscribe("t", 1)
@@ -73,6 +74,7 @@ async def test_session_lasts_as_long_as_the_connection() -> None:
         assert (await sub.publish())[2] == b"last"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("qos", [0, 1, 2])
 async def test_messages_of_one_topic_and_qos_arrive_in_the_publishers_order(
     qos: int,

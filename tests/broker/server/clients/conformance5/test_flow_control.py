@@ -47,6 +47,7 @@ async def test_other_packets_are_answered_while_the_quota_is_used_up() -> None:
         assert kinds == [packets.PUBACK, packets.SUBACK, packets.UNSUBACK]
 
 
+@pytest.mark.slow
 async def test_client_may_use_the_brokers_receive_maximum() -> None:
     async with serving() as node, client5(node) as raw:
         most = raw.connack[2].get(p.RECEIVE_MAXIMUM, 65_535)

@@ -36,6 +36,7 @@ async def test_clean_start_discards_the_old_session() -> None:
                 await sub.subscribe(("t", 1))
 
 
+@pytest.mark.slow_cases
 async def test_session_without_an_expiry_interval_ends_with_its_connection() -> None:
     async with serving() as node, client5(node, "pub") as pub:
         async with client5(node, "s", clean=False) as sub:
@@ -109,6 +110,7 @@ async def test_message_that_the_client_rejects_is_not_sent_again(qos, packet_typ
             assert await sub.rest() == []
 
 
+@pytest.mark.slow_cases
 async def test_disconnect_from_the_broker_has_no_expiry_interval() -> None:
     async with serving() as node, client5(node, "s", values=SESSION_STAYS) as old:
         async with client5(node, "s", clean=False):
