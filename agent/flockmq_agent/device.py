@@ -154,7 +154,10 @@ class Device(Startable):
         """Have the node deliver its messages to the supervisor, which feeds the world and then the parts.
 
         Delivery does not wait for the disk. A robot drives on during a stalled write, so its world must not lack an
-        obstacle meanwhile. In return, the node learns which topics the parts need in full, and which current values
+        obstacle meanwhile. After a partition, an obstacle's newest event also comes as a *preview*, ahead of the
+        backlog. It thus arrives twice, which the reducer ignores.
+
+        In return, the node learns which topics the parts need in full rather than as samples, and which current values
         it can show to a new MQTT subscriber.
         """
         node, parts = self.node, self._parts
@@ -371,7 +374,7 @@ class Device(Startable):
     def world(self) -> World:
         """The device's view of the fleet. `world.snapshot()` returns a `Snapshot`.
 
-        From the first use on, the device gets every report of the hall, not only samples of the distant ones.
+        From the first use on, the device gets every track report, and not only samples of distant observers.
         """
         self.node.add_reader(lambda topic: topic.startswith("flock/"))
         return self._world
@@ -456,6 +459,8 @@ class Device(Startable):
 
     async def publish_model(self, payload: bytes) -> None:
         """Publish a signed manifest, which makes its model version the fleet's current version.
+
+        The device must have a `[model]`, and the manifest must name that model.
 
         Raises:
             PublishForbidden: The manifest has no valid signature of an operator.

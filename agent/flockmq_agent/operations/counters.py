@@ -495,7 +495,7 @@ class FleetCounters(StateWriter):
     def _superseded_topic(self, device: str, name: str, contribution_id: str) -> str:
         site = self._local_device.site
         return topic_names.superseded_count_topic(
-            site=site, device=device, name=name, share=contribution_id
+            site=site, device=device, name=name, contribution=contribution_id
         )
 
     def _add_pending(self, name: str, amount: int) -> None:

@@ -119,8 +119,9 @@ class OperationsPart(Part, HasWriters):
     def _apply(self, operation: Operation, accepted: Acceptance | None = None) -> Completion:
         """Have the writer publish an operation's effect.
 
-        An operation that has waited comes with `accepted`, by which the writer spares what was written meanwhile. If an
-        operation may have missed writes that it should undo, as during a partition, the device's status says so.
+        An operation that has waited comes with `accepted`, the moment of its acknowledgement. A `clear` that has waited
+        for three seconds thus leaves the records that others wrote in those seconds. If an operation may have missed
+        writes that it should undo, as during a partition, the device's status says so.
         """
         if accepted is not None:
             operation = operation._replace(arguments=(*operation.arguments, accepted))

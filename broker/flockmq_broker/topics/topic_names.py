@@ -181,9 +181,9 @@ def superseded_topic(*, site: str, kind: str, name: str) -> str:
     return _join(f"flock/v1/{_id(site)}/outdone", kind, name)
 
 
-def superseded_count_topic(*, site: str, device: str, name: str, share: str) -> str:
+def superseded_count_topic(*, site: str, device: str, name: str, contribution: str) -> str:
     """Topic of a superseded contribution to a counter, which has counts that its device's newest message lacks."""
-    return _join(f"flock/v1/{_id(site)}/outdone-count", device, name, share)
+    return _join(f"flock/v1/{_id(site)}/outdone-count", device, name, contribution)
 
 
 def unconfirmed_topic(*, site: str, digest: str, name: str) -> str:

@@ -22,7 +22,9 @@ def counted(at, sums):
 
 
 def superseded(at, sums):
-    topic = topic_names.superseded_count_topic(site=SITE, device="j-2", name="passed", share="a")
+    topic = topic_names.superseded_count_topic(
+        site=SITE, device="j-2", name="passed", contribution="a"
+    )
     message = SupersededCount(replicas={"1": sums}, starts={clock(at): sums})
     return delivered("j-3", clock(at, 2), topic, message)
 

@@ -23,7 +23,7 @@ BUILT = {
     "device-setting": topic_names.setting_topic(site="town", name="speed", device="j-1"),
     "outdone": topic_names.superseded_topic(site="town", kind="setting", name="speed"),
     "outdone-count": topic_names.superseded_count_topic(
-        site="town", device="j", name="n", share="1"
+        site="town", device="j", name="n", contribution="1"
     ),
     "unconfirmed-setting": topic_names.unconfirmed_topic(
         site="town", digest="7f", name="flockmq-zones"

@@ -2,7 +2,8 @@
 
 It is a small message on `flock/v1/{site}/heartbeat/{device}`, usually once a second. The mesh carries it to all devices
 at QoS 0 and never repairs its loss, since the next one replaces it. There the reducer passes it to the failure detector
-(`world/liveness.py`), which takes a device as lost after about five seconds of silence.
+(`world/liveness.py`), which takes a device as lost after about five seconds of silence. Models and rules read its
+verdicts through the paths below `alive/`.
 
 A user's agent has a heartbeat too, but sends that only to its own device (`operations/agents.py`).
 """

@@ -283,7 +283,7 @@ class EmbeddedBroker:
         self._will_replicator.on_link(peer, up=up)
 
     def on_replaced(self, event: ValueReplaced) -> None:
-        """Note that another device has replaced the retained value on a guarded topic."""
+        """Note that another device has replaced the retained value on the topic of a local client's will."""
         self._router.wills.on_replaced(event)
 
     def on_clock_set(self) -> None:
