@@ -37,9 +37,9 @@ def _forgets_some(original: Any) -> Any:
 
 
 def _skips_empty(original: Any) -> Any:
-    def bug(self: Session, flags: int, topic_field: bytes, payload: bytes) -> None:
+    def bug(self: Session, flags: int, topic_field: bytes, payload: bytes, *rest: Any) -> None:
         if payload.strip(b"\0"):
-            original(self, flags, topic_field, payload)
+            original(self, flags, topic_field, payload, *rest)
 
     return bug
 
