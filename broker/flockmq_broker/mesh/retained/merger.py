@@ -10,23 +10,17 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import LARGE_MARK, LOGICAL_BITS, WILL_MARK, is_will
-from flockmq_broker.mesh.limits import (
-    EXPECTED_MAX,
-)
+from flockmq_broker.mesh.limits import EXPECTED_MAX
 from flockmq_broker.mesh.retained.backdating import backdated_stamp
 from flockmq_broker.mesh.retained.retained_map import entry_of
 from flockmq_broker.mesh.spread.will_deduplication import PublishedWills, is_copy
-from flockmq_broker.mesh.wire.pieces import (
-    is_large,
-)
+from flockmq_broker.mesh.wire.pieces import is_large
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.validator import BundleValidator
-    from flockmq_broker.mesh.wire.bundle import (
-        Message,
-    )
+    from flockmq_broker.mesh.wire.bundle import Message
 
 
 class RetainedMerger:
@@ -100,6 +94,7 @@ class RetainedMerger:
         That is so for an old value on an unknown topic, whose compacted tombstone may not have arrived here. A recent
         signed value needs the same care, because a compacted tombstone is unsigned, and cannot delete it once it is in
         the map. So a starting device doubts all signed values until it has the tombstones of its neighbours.
+        Reconciliation then supplies the current ones, but not in the order of their streams.
         """
         state, retained = self._state, self._state.retained
         if topic in retained:
