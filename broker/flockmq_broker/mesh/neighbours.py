@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.limits import (
-    FLOODED_DEVICES_MAX,
-)
+from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable

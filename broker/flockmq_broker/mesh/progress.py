@@ -13,9 +13,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.repair.catch_up import caught_up_with
 from flockmq_broker.mesh.spread.last_arrival import last_arrivals
-from flockmq_broker.mesh.wire.bundle import (
-    START,
-)
+from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,16 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import is_will
-from flockmq_broker.mesh.limits import (
-    BEST_EFFORT_TOPICS_MAX,
-    MS,
-    PIECE_AGE_MS,
-)
-from flockmq_broker.mesh.spread.large_messages import (
-    join_history,
-    join_in_order,
-    join_late,
-)
+from flockmq_broker.mesh.limits import BEST_EFFORT_TOPICS_MAX, MS, PIECE_AGE_MS
+from flockmq_broker.mesh.spread.large_messages import join_history, join_in_order, join_late
 from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.spread.will_deduplication import as_published
 from flockmq_broker.mesh.wire.bundle import (
@@ -31,10 +23,7 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import shortened, text_hash
-from flockmq_broker.mesh.wire.pieces import (
-    REQUESTS_TOPIC,
-    pieces_of,
-)
+from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, pieces_of
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.interest.muting import Muting

@@ -1,6 +1,6 @@
-"""Constant-rate padding for links (steady links), against traffic analysis.
+"""Constant-rate padding for links, against traffic analysis. The manual calls these *steady links*.
 
-Encryption hides the content of a link, but not the timing and size of its messages. So a steady link writes the same
+Encryption hides the content of a link, but not the timing and size of its messages. So a padded link writes the same
 number of bytes at each beat: its data waits for the next beat, and padding fills the rest. Frames may continue in the
 next beat. Everything that the connection writes passes through here, whatever protocol it belongs to.
 

@@ -566,7 +566,7 @@ class Store:
         """Append a journal's entries to the segments of the delivery log.
 
         The journal is synced first. Otherwise a power cut could leave entries whose turns are lost, and these messages
-        would be logged again. It could also move a reader back before entries that were omitted as already read.
+        would be logged again. It could also move a cursor back before entries that were omitted as already read.
 
         Raises:
             StoreFailed: Some entries were not written.
