@@ -34,7 +34,6 @@ async def test_devices_with_the_unchanged_settings_take_a_model(folder):
         assert "2 devices running it" in await asyncio.to_thread(output_of, *publish)
 
 
-@pytest.mark.slow
 async def test_killed_rover_returns_with_its_agent_and_gets_the_model(folder, monkeypatch):
     monkeypatch.setenv("FLOCKMQ_IDENTITY", str(folder / "identity-of-a-real-fleet"))
     async with LocalSwarm(folder) as swarm:

@@ -49,6 +49,7 @@ async def test_operations_of_one_turn_apply_in_their_order():
         assert await merged(fleet, "a", "count/rocks") == 31
 
 
+@pytest.mark.slow
 async def test_addition_right_after_the_start_builds_on_the_stored_contribution():
     async with swarm("a") as fleet:
         await fleet.device("a").add_to_count("rocks", 5)

@@ -236,6 +236,7 @@ async def test_reservation_takes_no_topic_from_a_live_command():
             await fleet["b"].publish(TOPIC, "0")
 
 
+@pytest.mark.slow
 @on_virtual_time
 @of_both_kinds
 async def test_live_owner_keeps_its_topic_when_its_reservation_is_deleted(is_exclusive):

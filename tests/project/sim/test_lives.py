@@ -249,6 +249,7 @@ def test_only_upgraded_board_restores_what_earlier_releases_have_overwritten(old
     run_fleet(story, 1, [release(PRESENT), release(old)], tags="mac")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_board_that_stops_during_a_read_back_first_sends_what_it_has_held_back():
     async def story(fleet):

@@ -1,10 +1,12 @@
 """How often a device sends its heartbeat."""
 
+import asyncio
 import time
 
 import pytest
 
 from flockmq import Device
+from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.messages import Resources
 from flockmq_agent.fleet.telemetry.heartbeat import HeartbeatPublisher
 from flockmq_agent.world.reducer import World
@@ -51,3 +53,13 @@ async def test_heartbeats_come_every_second_while_release_0_1_0_is_there(heartbe
     assert await heartbeats(49, releases=("0.2.0", "")) == 12
     gone = ("0.2.0",) * 49 + ("",)  # without a heartbeat
     assert await heartbeats(49, releases=gone) == 4
+
+
+@pytest.mark.virtual_time
+async def test_heartbeats_reach_the_world_of_another_device():
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "a", "site": SITE})
+        receiver = await fleet.add_device({"device": "b", "site": SITE})
+        await until(lambda: "a" in receiver.world.snapshot().peers, "the first heartbeat")
+        await asyncio.sleep(10)
+        assert receiver.world.snapshot().states(time.monotonic_ns())["a"] == "up"

@@ -372,6 +372,7 @@ async def test_messages_that_arrive_during_a_slow_migration_are_not_taken_again(
     assert (client.got, site.holders()) == ([b"late", b"meanwhile"], ["b"])
 
 
+@pytest.mark.slow
 async def test_acknowledgement_is_stored_by_the_time_that_a_global_id_would_be(site):
     await site.boot("abc")
     client = await site.subscribed("a")

@@ -19,6 +19,7 @@ def lose_global_ids(node):
     node.migration.owner.sessions["c"].tracker.global_ids.by_serial.clear()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_connected", [True, False])
 @pytest.mark.parametrize("payload", [b"missed", b"4"])
 async def test_message_without_a_global_id_does_not_hide_what_was_acknowledged(
