@@ -257,7 +257,7 @@ class Device(Startable):
         if qos:
             await self._parts.require(OperationsPart).wait_for_effect(topic, payload)
 
-    # The operations of an agent that runs in this process. `operations/part.py` describes their way.
+    # The operations of an agent that runs in this process. `operations/part.py` describes how they travel.
 
     async def report_obstacle(
         self,

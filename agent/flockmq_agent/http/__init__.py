@@ -1,1 +1,1 @@
-"""The HTTP server of a device. Only `flockmq_agent/device.py` imports it, and only if device.toml has `[http]`."""
+"""The HTTP server of a device. A device loads it through `part_table.py`, and only if device.toml has `[http]`."""

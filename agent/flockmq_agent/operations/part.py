@@ -88,7 +88,7 @@ class OperationsPart(Part, HasWriters):
         self._node.serve_operations(self._on_message)
         context.calls.serve(OPERATION_SERVICE, self._on_call)
 
-    # The way of an operation.
+    # Receiving and applying an operation.
 
     def _on_message(self, topic: str, payload: bytes, is_awaited: bool, /) -> Completion:  # noqa: FBT001 - the node passes it by position
         """Take an operation that a client has published. `is_awaited` says whether it expects an acknowledgement."""

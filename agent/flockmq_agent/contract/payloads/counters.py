@@ -20,9 +20,10 @@ class CountReset(Struct, frozen=True, omit_defaults=True):
         tuple[tuple[Id, StartId, StartId, NonNegativeInt, NonNegativeInt], ...],
         Meta(max_length=3 * REPLICAS_MAX),
     ]
-    """What it replaces, in about two parts of each share: the device, a first and a last start, and their two sums."""
+    """What the reset replaces, in about two entries for each contribution. An entry has the device, a first and a last
+    start, and their two sums."""
     below_zero: NonNegativeInt = 0
-    """Is subtracted from `total`, since release 0.10.0 refuses a share whose `total` is negative."""
+    """Is subtracted from `total`, since release 0.10.0 refuses a contribution whose `total` is negative."""
 
 
 class Count(Payload, frozen=True, omit_defaults=True):
@@ -49,7 +50,7 @@ class Count(Payload, frozen=True, omit_defaults=True):
 
 
 class SupersededCount(Count, frozen=True):
-    """A share with counts that its device's newest `Count` lacks. Other devices retain it on `outdone-count/`."""
+    """A contribution with counts that its device's newest `Count` lacks. Others retain it on `outdone-count/`."""
 
 
 class Hourly(Payload, frozen=True):

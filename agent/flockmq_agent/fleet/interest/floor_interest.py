@@ -22,8 +22,7 @@ ONCE_AGE_MS_MIN: Final = 500
 NEARBY_INTERESTS_MAX: Final = 32
 """Reports that decide nothing are requested up to this total, so half of the table stays free for decisions."""
 INTEREST_NS: Final = 5_000_000_000
-"""How long an interest outlasts its reason, so that an observer at the edge does not get a new channel again and
-again."""
+"""How long an interest outlasts its reason, so that an observer at the edge does not keep getting new channels."""
 
 
 class FloorInterest:

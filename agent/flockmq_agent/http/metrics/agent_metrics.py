@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
 
 _SKIPPED: Final = ("superseded", "late", "stale", "failed")
-"""Reasons why a reading led to no result, as `inference/loop.py` counts them."""
+"""Reasons why a reading led to no result, as `inference/loop_counters.py` counts them."""
 
 
 def world_metrics(world: World) -> Families:
