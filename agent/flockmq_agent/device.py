@@ -157,7 +157,7 @@ class Device(Startable):
         obstacle meanwhile. After a partition, an obstacle's newest event also comes as a *preview*, ahead of the
         backlog. It thus arrives twice, which the reducer ignores.
 
-        In return, the node learns which topics the parts need in full rather than as samples, and which current values
+        The node also learns which topics the parts need in full rather than as samples, and which current values
         it can show to a new MQTT subscriber.
         """
         node, parts = self.node, self._parts
