@@ -375,7 +375,7 @@ def test_message_that_expires_at_one_device_is_not_held_by_others(run):
 
 
 @pytest.mark.parametrize(
-    "shares",
+    "subscriptions",
     [
         {"members": {"x": [1, [[1, 1 << 40]]]}},
         {"members": {"x": [1, [[1, 0]]]}},

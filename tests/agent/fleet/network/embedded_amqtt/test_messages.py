@@ -188,7 +188,7 @@ async def test_plugin_sees_the_fleets_messages_and_publishes_to_it(tmp_path):
 
 @pytest.mark.slow_cases
 @pytest.mark.parametrize(
-    ("table", "crossing"),
+    ("table", "forwarded"),
     [
         ({"username": "mesh"}, {"open/x"}),
         ({"in": [{"filter": "open/#"}], "out": [{"filter": "open/#"}]}, {"open/x"}),
@@ -197,7 +197,7 @@ async def test_plugin_sees_the_fleets_messages_and_publishes_to_it(tmp_path):
         ({}, {"open/x", "shut/x"}),
     ],
 )
-async def test_filters_and_the_users_rights_limit_what_crosses(tmp_path, table, topic_bridge):
+async def test_filters_and_the_users_rights_limit_what_crosses(tmp_path, table, forwarded):
     if password := (table := dict(table)).pop("password", None):
         table["password_file"] = tmp_path / "password"
         table["password_file"].write_text(password)
@@ -217,7 +217,7 @@ async def test_filters_and_the_users_rights_limit_what_crosses(tmp_path, table, 
             await asyncio.sleep(1)
         assert no.got == []
         for topic in "open/x", "shut/x":
-            both = [b"in", b"out"] if topic in topic_bridge else []
+            both = [b"in", b"out"] if topic in forwarded else []
             assert inside.payloads(topic) == (both or [b"in"])
             assert outside.payloads(topic) == (both or [b"out"])
             assert late.payloads(topic) == inside.payloads(topic)[-1:]
