@@ -31,7 +31,7 @@ class ModelConfig(ConfigTable, frozen=True):
     report one: an observer, or an agent unless `[floor]` has `needs_scans`. A model that also takes a `watched` or a
     grid runs without either.
 
-    A model with inputs from the map runs five to ten times a second, and at once for news on its ground. An encoder
+    A model with inputs from the map runs five to ten times a second, and at once for a change on its ground. An encoder
     of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.
     """
 
