@@ -597,6 +597,21 @@ def test_log_does_not_give_a_new_board_a_deleted_signed_value(
     assert_values_everywhere(network, {"x/current": b"old"})
 
 
+def test_restarted_device_gets_each_signed_value_although_it_lacks_a_tombstone(tmp_path):
+    secured = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = secured.network
+    clock = network.publish("a", "t", b"before", qos=1)
+    network.run(500)
+    network.kill("b")
+    secured.mesh("r").retained.compacted.add((clock, text_hash("gone"), 0))
+    for topic, payload in ("x", b"1"), ("x", b"2"), ("t", b"after"):
+        network.publish("a", topic, payload, qos=1, retained=topic == "x")
+        network.run(500)
+    network.restart("b")
+    network.run(5_000)
+    assert network.payloads("b") == [b"before", b"1", b"2", b"after"]
+
+
 def test_forged_compacted_tombstone_only_delays_a_signed_value(tmp_path):
     secured = TaggedFleet(tmp_path, TagStrength.SIGNED)
     network = secured.network

@@ -93,7 +93,8 @@ class RetainedMerger:
 
         That is so for an old value on an unknown topic, whose compacted tombstone may not have arrived here. A recent
         signed value needs the same care, because a compacted tombstone is unsigned, and cannot delete it once it is in
-        the map. So a starting device doubts all signed values until it has the tombstones of its neighbours.
+        the map. So a new board doubts all signed values until it has the tombstones of its neighbours. A returning
+        device must not, since its subscribers are owed each missed value, in order.
         Reconciliation then supplies the current ones, but not in the order of their streams.
         """
         state, retained = self._state, self._state.retained
@@ -102,7 +103,7 @@ class RetainedMerger:
         if entry.clock < retained.horizon or retained.is_covered(topic, entry):
             return True
         needs_proof = state.authenticator is not None and state.authenticator.needs_proof(topic)
-        if not (needs_proof and state.rebuilding):
+        if not (needs_proof and state.is_new_board and state.rebuilding):
             return False
         return any(
             peer.exchange.compacted.may_have_more_than(retained.compacted)
