@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import flockmq_broker.node.node as node_module
 from bench.attackers.script_runner import CpuLimit
-from bench.common.mesh_names import delivery_policy
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import FORGED, SITE, updates
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -28,6 +27,7 @@ from flockmq_broker.mesh.wire.bundle import Message, encode_body
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.tags import with_tag
+from flockmq_broker.topics.contract import delivery_policy
 from flockmq_broker.topics.topic_names import model_topic
 
 if TYPE_CHECKING:

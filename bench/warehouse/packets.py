@@ -7,9 +7,9 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bench.common.mesh_names import has_limited_fanout
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import decode_body
+from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.packing import unpack
 
 if TYPE_CHECKING:

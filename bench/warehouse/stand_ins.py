@@ -10,8 +10,6 @@ import asyncio
 import itertools
 import random
 import time
-from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -41,6 +39,7 @@ from flockmq_agent.contract.payloads.floor import (
 )
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
+from flockmq_agent.fleet.interest.urgent_reports import SAMPLE_MS, UrgencyCheck, sample_interval_ms
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.report_pacer import ReportPacer
@@ -52,18 +51,6 @@ from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.api.node import DatagramClient, DatagramServer, Store
 from flockmq_broker.services.rpc.calls import Calls
-
-if TYPE_CHECKING or find_spec("flockmq_agent.fleet.interest.urgent_reports"):
-    from flockmq_agent.fleet.interest.urgent_reports import (
-        SAMPLE_MS,
-        UrgencyCheck,
-        sample_interval_ms,
-    )
-else:  # releases up to 0.11.0 have other names
-    _news = import_module("flockmq_agent.fleet.interest.news")
-    SAMPLE_MS, sample_interval_ms = _news.SAMPLE_MS, _news.sample_interval_ms
-    UrgencyCheck = _news.ReportNews
-    UrgencyCheck.is_urgent = UrgencyCheck.is_news
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
