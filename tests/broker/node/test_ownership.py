@@ -322,7 +322,7 @@ async def test_reservation_is_repaired_while_its_command_exists_and_withdrawn_af
         ("r1", {"exclusive": [TOPIC]}),
     ],
 )
-async def test_invalid_reservation_reservations_nothing(by, payload):
+async def test_invalid_reservation_reserves_nothing(by, payload):
     async with LocalFleet(by, "b") as fleet:
         await fleet[by].publish(RESERVATION, payload)
         await until(lambda: fleet["b"].retained_value(RESERVATION), "the claim")
@@ -389,9 +389,8 @@ async def test_release_0_5_0_relays_the_reservation_and_follows_the_lease(tmp_pa
             await until(lambda: robot._node.leased_topics.other_writers(TOPIC), "the other writer")
             assert b"9" not in payloads(got)
             raw.send(encode_subscribe(1, [(TOPIC, 0)]))
-            while (await raw.next_packet())[
-                0
-            ] != SUBACK:  # the reservation may come again before it
+            # The reservation may come again before the acknowledgement.
+            while (await raw.next_packet())[0] != SUBACK:
                 pass
             robot._node.leased_topics.publish(TOPIC, b"go", 500, b"crawl")
             while await raw.take(1) != [b"crawl"]:
