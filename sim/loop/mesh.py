@@ -114,7 +114,7 @@ class StandInNode:
         self._wills: list[Any] = []
         self.clients = SimpleNamespace(
             wills=SimpleNamespace(
-                hold=lambda _session, _device, will, _keep_alive_s: self._wills.append(will),
+                register=lambda _session, _device, will, _keep_alive_s: self._wills.append(will),
                 discard=lambda _: self._wills.clear(),
                 client_returned=lambda *_, **__: None,
             )

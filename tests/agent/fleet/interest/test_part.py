@@ -78,7 +78,7 @@ async def test_revocation_that_only_the_other_end_knows_stops_datagrams(site, re
     await until(lambda: not why_not(robot), "datagrams")
     await relay.stop()
     other = robot if revoked == "camera" else camera
-    other.node.clients._trust.adopt_revocations(site.identities.revoke(revoked))
+    other.node.clients.listeners._trust.adopt_revocations(site.identities.revoke(revoked))
     await until(lambda: why_not(robot), "the end of the datagrams")
 
 
@@ -107,7 +107,7 @@ async def test_only_valid_devices_get_keys_and_only_from_the_device_that_they_me
     place = "127.0.0.1", camera.node.link_port
     identities.join("viewer", Role.VIEWER)
     identities.join("operator", Role.OPERATOR)
-    camera.node.clients._trust.adopt_revocations(identities.revoke("relay"))
+    camera.node.clients.listeners._trust.adopt_revocations(identities.revoke("relay"))
     for name in ("viewer", "operator", "relay"):
         with pytest.raises(ConnectionError):
             await fetch_keys(identities.trust(name), "camera", *place)
