@@ -32,7 +32,8 @@ BY_DEVICES = [attack.name for attack in attacks.ATTACKS if attack.device]
     [
         pytest.param([attacks.NO_ATTACK.name], marks=pytest.mark.long),
         BY_CONNECTIONS[:6],  # these share a fleet
-        BY_CONNECTIONS[6:],
+        BY_CONNECTIONS[6:-1],
+        BY_CONNECTIONS[-1:],  # alone, or the backlog of earlier attacks counts towards its memory
         BY_DEVICES[:1],
         *(pytest.param([name], marks=pytest.mark.long) for name in BY_DEVICES[1:]),
     ],
