@@ -78,11 +78,17 @@ def _kernel(releases: Collection[Release]) -> Iterator[_Replacement]:
     yield random.Random, "seed", seed_from_clock
     yield time, "process_time", float
     yield socket.socket, "__init__", refuse
-    libc = SimpleNamespace(
-        adjtimex=lambda _: _TIME_ERROR if current().machine.wall_offset_ns else 0
-    )
+    libc = SimpleNamespace(adjtimex=_clock_state)
     for code in releases:
         yield code.wall_clock, "libc", lambda: libc
+
+
+def _clock_state(_timex: object) -> int:
+    """Answer like `adjtimex`: a clock is synchronised if it is right."""
+    try:
+        return _TIME_ERROR if current().machine.wall_offset_ns else 0
+    except LookupError:  # the office runs on no board, and has the true time
+        return 0
 
 
 def _cryptography(releases: Collection[Release]) -> Iterator[_Replacement]:

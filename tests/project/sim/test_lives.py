@@ -430,3 +430,16 @@ def test_deletion_gets_its_true_date_after_weeks_without_the_time(learns_from):
             assert not board.read(lambda device: device.node.retained_value("order"))
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_office_issues_an_identity_after_a_long_pause(tmp_path):
+    """The authority then asks whether its clock is synchronised."""
+
+    async def story(fleet):
+        await fleet.pass_days(100)
+        fleet.office.issue("late", tmp_path / "late")
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+    assert any((tmp_path / "late").iterdir())
