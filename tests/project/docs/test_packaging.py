@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.paths import ROOT
 
-NOT_DISTRIBUTED = {".ci", ".github", ".gitignore"}
+NOT_DISTRIBUTED = {".ci", ".gitattributes", ".github", ".gitignore"}
 
 
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a git checkout")
