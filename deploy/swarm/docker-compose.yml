@@ -8,6 +8,7 @@ x-container: &container
   image: flockmq                # built by `identities`
   pull_policy: never
   volumes: [&folder ".:/swarm:ro", &sockets "sockets:/run/amqtt"]
+  environment: {FLOCKMQ_PRETEND: "1"}   # pretended motors, and films instead of cameras
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]

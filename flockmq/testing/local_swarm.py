@@ -17,6 +17,7 @@ from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.demo.process import write_line
 from flockmq_agent.apps.swarm.agents import AgentExitedError, AgentProcess
 from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.apps.swarm.pretending import pretending
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import BrokerConfig
 
@@ -46,7 +47,10 @@ class LocalSwarm(LocalFleet):
 
     def __init__(self, folder: str | Path, *, devices: int | None = None) -> None:
         self._swarm = SwarmFolder(folder)
-        self._configs = {rover: self._swarm.config(rover) for rover in self._swarm.rovers(devices)}
+        rovers = self._swarm.rovers(devices)
+        with pretending:
+            self._configs = {rover: self._swarm.config(rover) for rover in rovers}
+        self._environment = contextlib.ExitStack()
         config = self._configs[self.names[0]]
         self._model = config.model
         super().__init__(site=config.site)
@@ -62,6 +66,7 @@ class LocalSwarm(LocalFleet):
             raise ConfigError("an agent runs in another process, on real time; use asyncio.run")
         if self._linking is not None:
             return
+        self._environment.enter_context(pretending)
         await super().start()
         for rover, config in self._configs.items():
             model = config.model and replace(config.model, unsigned=True)
@@ -70,6 +75,11 @@ class LocalSwarm(LocalFleet):
                 replace(config, model=model, broker=broker, http=None, users=None)
             )
             self.run(rover, partial(self._run_agent, rover))
+
+    async def stop(self) -> None:
+        """End the agents and devices, and delete their state. Raises the error of an agent that has crashed."""
+        with self._environment:
+            await super().stop()
 
     async def publish_model(self, version: str | int) -> None:
         """Pack a version with the folder's cases, publish it at the first running rover, and wait until it runs.

@@ -1,13 +1,14 @@
 """`flockmq.testing` with a swarm's folder. tests/project/docs/guide/test_swarm_folder.py runs the template's test."""
 
 import asyncio
+import os
 import sys
 import tomllib
 
 import pytest
 
 from flockmq import ConfigError, FlockmqError
-from flockmq.testing import LocalFleet, LocalSwarm
+from flockmq.testing import LocalFleet, LocalSwarm, until
 from flockmq_agent.apps.swarm.template import create_swarm
 from tests.support.program import output_of
 
@@ -60,3 +61,14 @@ async def test_agent_that_crashes_fails_the_test_at_once(folder):
 async def test_virtual_time_is_refused(folder):
     with pytest.raises(ConfigError, match=r"use asyncio\.run"):
         await LocalSwarm(folder).start()
+
+
+@pytest.mark.slow
+async def test_hardware_is_pretended_until_the_last_swarm_stops(folder, monkeypatch):
+    monkeypatch.setenv("FLOCKMQ_PRETEND", "0")
+    (folder / "agent.py").write_text("import os\nopen(os.environ['FLOCKMQ_PRETEND'], 'w')")
+    async with LocalSwarm(folder, devices=1) as first, LocalSwarm(folder, devices=1):
+        await until((folder / "1").exists)
+        await first.stop()
+        assert os.environ["FLOCKMQ_PRETEND"] == "1"
+    assert os.environ["FLOCKMQ_PRETEND"] == "0"

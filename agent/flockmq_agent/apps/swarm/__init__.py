@@ -3,6 +3,7 @@
     folder         reads a swarm's folder
     template       writes a new folder from `deploy/swarm`
     layout         the rovers' names, links and ports
+    pretending     switches agents and devices to pretended hardware
 
 Both `run` and the demo use one launcher, which gives each device and each agent a process of its own:
 

@@ -26,6 +26,7 @@ from flockmq_agent.apps.swarm.agents import AgentExit, AgentExitedError
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.launcher import Launcher
 from flockmq_agent.apps.swarm.layout import ROVERS
+from flockmq_agent.apps.swarm.pretending import pretending
 from flockmq_agent.apps.swarm.story import StepFailedError, Story
 from flockmq_agent.apps.swarm.template import find_template
 from flockmq_agent.apps.swarm.watcher import Watcher
@@ -56,7 +57,7 @@ def demo(options: SwarmOptions) -> int:
 
 async def _run(options: SwarmOptions) -> int:
     stopped_by = SignalHandler()
-    with temporary_folder("flockmq-demo-") as directory:
+    with pretending, temporary_folder("flockmq-demo-") as directory:
         swarm = _Swarm(options, directory)
         try:
             await swarm.run()

@@ -17,6 +17,7 @@ from flockmq_agent.apps.swarm.drills import perform, take_requests
 from flockmq_agent.apps.swarm.edits import POLL_S, EditWatcher
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.launcher import Launcher
+from flockmq_agent.apps.swarm.pretending import pretending
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_broker.api.errors import FlockmqError
@@ -33,7 +34,7 @@ _USER_ERRORS: Final = AgentError, FlockmqError
 async def run_swarm(path: Path, devices: int | None, port: int | None) -> int:
     """Run a swarm's folder until a signal arrives, and return the exit status, which is 0 for Ctrl-C."""
     stopped_by = SignalHandler()
-    with temporary_folder("flockmq-swarm-") as directory:
+    with pretending, temporary_folder("flockmq-swarm-") as directory:
         try:
             await _LiveSwarm(SwarmFolder(path), devices, port, directory).run()
         except asyncio.CancelledError:

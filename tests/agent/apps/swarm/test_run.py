@@ -207,6 +207,7 @@ def test_no_process_outlives_the_command(folder, number, status):
         swarm.read("r1 | driving")
         children = psutil.Process(swarm.process.pid).children(recursive=True)
         assert len(children) >= 3
+        assert {child.environ()["FLOCKMQ_PRETEND"] for child in children} == {"1"}
         swarm.process.send_signal(number)
         if number == signal.SIGINT:
             swarm.read("r1 | stopped")
