@@ -151,7 +151,8 @@ class TelemetryPart(Part):
         self._node.set_fleet_size(len(self._world.liveness.peers.frozen()) + 1)
         self._heartbeat.on_second(uptime_s=self.uptime_s, links=len(self._links_up))
         self._publish_presence(now_ms)
-        # A new disk is about to get its old share. Subscribers of the topic would otherwise see less for a moment.
+        # A device with a new disk first waits for its old replica of the counters. Subscribers of the topic would
+        # otherwise see lower counts for a moment.
         is_syncing = self._node.joining and self._links_up
         if not is_syncing or any(map(self._node.has_values_of, self._links_up)):
             self._counters.publish()

@@ -242,7 +242,10 @@ def _sightings(
 def _ambiguous(
     of_scan: list[AmbiguousKey], read: list[tuple[Any, Sighting]], scan_frame: str, age_ms: float
 ) -> Iterator[AmbiguousKey]:
-    """Yield the ambiguous keys of a scan and of its entries. Another frame of the scan is one of each sighting, too."""
+    """Yield the ambiguous keys of a scan and of its entries.
+
+    If a key of the scan names a coordinate frame, it affects every sighting, so it is yielded again for each.
+    """
     yield from of_scan
     frame = next((key for key in of_scan if key.frame), None)
     for entry, sighting in read:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 FLOAT: Final = "float32"
-"""The only type that devices pass to ONNX Runtime."""
+"""The only type of tensor that one stage of an ONNX model can pass to the next."""
 UNKNOWN: Final = "its shape is not known; export the model with a fixed input shape and no operators of ai.onnx.ml"
 
 

@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 
 class DeviceUser:
-    """The login with `username` of `[amqtt]`, and with one of the possible `passwords` in its file."""
+    """Logs the device in at amqtt's plugins, as `username` of `[amqtt]`.
+
+    A password file can be read in more than one way, so `passwords` lists the candidates, which are tried in turn.
+    """
 
     def __init__(
         self,

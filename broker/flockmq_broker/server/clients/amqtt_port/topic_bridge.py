@@ -454,7 +454,10 @@ class TopicBridge(MessageTap):
         *,
         retained: bool,
     ) -> Subscribers:
-        """Pass a message from the fleet to the plugins, and return the inside subscribers with their QoS capped."""
+        """Pass a message from the fleet to amqtt's plugins, and return its recipients at amqtt's port.
+
+        These are the subscribers in `inside`, with their QoS lowered to the highest that the rule allows.
+        """
         qos_max = rule.outward_qos or 0
         if qos > qos_max:
             inside = tuple(
