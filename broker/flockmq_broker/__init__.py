@@ -14,3 +14,9 @@ Each entry imports only those below it:
     base/      errors, logging, files and the event loop
     mesh/      the protocol between devices, as a state machine without I/O
 """
+
+import sys
+
+# Otherwise the error would name one of the Unix modules that Windows lacks.
+if sys.platform == "win32":
+    raise ImportError("flockmq needs Linux, so on Windows install it in WSL2", name=__name__)

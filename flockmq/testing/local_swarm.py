@@ -19,6 +19,7 @@ from flockmq_agent.apps.swarm.agents import AgentExitedError, AgentProcess
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.pretending import pretending
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.operating_system import require_linux
 from flockmq_agent.core.config.device_config import BrokerConfig
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ class LocalSwarm(LocalFleet):
     """
 
     def __init__(self, folder: str | Path, *, devices: int | None = None) -> None:
+        require_linux("running a swarm on this machine")
         self._swarm = SwarmFolder(folder)
         rovers = self._swarm.rovers(devices)
         with pretending:

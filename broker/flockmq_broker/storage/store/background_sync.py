@@ -67,7 +67,7 @@ class KernelSync:
 
     def __init__(self, on_end: Callable[[OSError | None], None]) -> None:
         calls = _SYSCALLS.get(os.uname().machine)
-        if calls is None or sys.maxsize < 1 << 32:
+        if sys.platform != "linux" or calls is None or sys.maxsize < 1 << 32:
             raise OSError("the AIO system call numbers are unknown for this platform")
         self._on_end = on_end
         self._files: list[int] = []

@@ -22,6 +22,7 @@ from flockmq_agent.apps.demo.device_messages import (
     StartFailed,
 )
 from flockmq_agent.apps.demo.fleet.device_process import DeviceProcess
+from flockmq_agent.contract.operating_system import require_linux
 from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ class ProcessGroup:
     def __init__(
         self, names: tuple[str, ...], directory: Path, modules: Path | None = None
     ) -> None:
+        require_linux("running a fleet on this machine")
         self.names = names
         self._directory = directory
         self._modules = modules

@@ -12,6 +12,7 @@ import gc
 import os
 import re
 import socket
+import sys
 import traceback
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
@@ -38,7 +39,7 @@ _forked: list[EarlyForkServer] = []
 
 def start_early_fork_server(config: Path) -> None:
     """Fork the fork server if device.toml has a model. Otherwise the first request for a worker starts it."""
-    if not _has_model(config):
+    if sys.platform != "linux" or not _has_model(config):
         return
     import numpy as np  # noqa: F401, PLC0415 - imported before the fork, to share its memory
 
