@@ -10,6 +10,7 @@ from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_json, print_line, printable
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.optional.cameras.capture.libraries import OPENCV
 from flockmq_agent.optional.cameras.options import read_camera_options
 
 if TYPE_CHECKING:
@@ -41,9 +42,7 @@ def detect(
     try:
         from flockmq_agent.optional.cameras import photo_check  # noqa: PLC0415 - OpenCV is optional
     except ImportError as error:
-        raise SensorError(
-            f"this needs OpenCV: {error}; pip install opencv-python-headless"
-        ) from None
+        raise SensorError(f"this needs OpenCV: {error}; {OPENCV.how_to_install()}") from None
     image = photo_check.read_photo(photo, options.rotate)
     with waiting("running the model"):
         result = asyncio.run(photo_check.find_objects(options, image))

@@ -12,6 +12,7 @@ from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.inference.models.manifest import Detection
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
+from flockmq_agent.optional.cameras.capture.libraries import OPENCV
 from flockmq_agent.optional.cameras.detection.formats import JOINED, Format, ImageFit
 from flockmq_agent.optional.cameras.detection.model import ClassSelection, DetectionModel
 from flockmq_agent.optional.cameras.detection.model_files import (
@@ -105,7 +106,5 @@ def read_stretched(path: Path, size: tuple[int, int]) -> Picture:
         from flockmq_agent.optional.cameras import photo_check  # noqa: PLC0415 - OpenCV is optional
         from flockmq_agent.optional.cameras.capture import opencv  # noqa: PLC0415 - OpenCV is optional
     except ImportError as error:
-        raise ModelUnusable(
-            f"this needs OpenCV: {error}; pip install opencv-python-headless"
-        ) from None
+        raise ModelUnusable(f"this needs OpenCV: {error}; {OPENCV.how_to_install()}") from None
     return opencv.prepared(photo_check.read_photo(path), size, ImageFit.STRETCHED)
