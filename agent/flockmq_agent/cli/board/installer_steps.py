@@ -1,6 +1,7 @@
 """The steps of `deploy/pi/install` that need flockmq's own code. They run as the service's user, in its folder.
 
     enrol                   stores the identity that `accept_invitation.py` has received, from standard input
+    opencv [NEW]            prints pip's requirement for OpenCV if device.toml or the swarm's folder NEW has a camera
     check NEW INSTALLED     checks device.toml with the swarm's folder NEW, and writes device.toml.next, which names the
                             folder INSTALLED. Prints the agent's arguments: the device's name and its MQTT port.
                             With --force at the end, the settings need not fit the model that the device has
@@ -19,6 +20,7 @@ import json
 import re
 import sys
 import time
+from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -39,6 +41,7 @@ from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.core.config.default_ports import without_replaced_tables
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.file import BYTES_MAX, read_table
+from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.config.swarm_folder import SETTINGS, merge_swarm
 from flockmq_agent.core.reports.activity import FILE, FRESH_S, read_activity
 from flockmq_broker.api.errors import EnrolmentFailed, FlockmqError
@@ -70,6 +73,30 @@ def enrol(saved: bytes) -> None:
     store_answer(accepted.answer, key, IDENTITY, CONFIG, needs_device=True)
 
 
+def opencv_requirement(new: str = "") -> str:
+    """Return pip's requirement for OpenCV if the settings have a camera or other pictures, or else an empty string.
+
+    Raises:
+        ConfigError: The settings are invalid.
+    """
+    if new:
+        _write_next_config(new)
+    config = load(NEXT_CONFIG if new else CONFIG)
+    has_camera = any(map(is_camera, config.sensors))
+    if not has_camera and not (config.model and config.model.takes_pictures):
+        return ""
+    requirements = metadata.requires("flockmq") or ()
+    return next(line.partition(";")[0] for line in requirements if line.startswith("opencv"))
+
+
+def _write_next_config(folder: str) -> None:
+    """Copy device.toml to NEXT_CONFIG, with this folder as its swarm."""
+    text = read_text(CONFIG, "the configuration", bytes_max=BYTES_MAX)
+    if "swarm" in read_table(CONFIG, prepare=without_replaced_tables):
+        text = re.sub(r"(?m)^[ \t]*swarm[ \t]*=.*\n?", "", text, count=1)
+    write_file(NEXT_CONFIG, f"swarm = {json.dumps(folder)}\n{text}".encode())
+
+
 def check(new: str, installed: str, *, force: bool = False) -> str:
     """Check the device with a new swarm folder, write NEXT_CONFIG, and return the agent's arguments.
 
@@ -77,14 +104,7 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
         ConfigError: The device would not start.
     """
     own = read_table(CONFIG, prepare=without_replaced_tables)
-    text = read_text(CONFIG, "the configuration", bytes_max=BYTES_MAX)
-    if "swarm" in own:
-        text = re.sub(r"(?m)^[ \t]*swarm[ \t]*=.*\n?", "", text, count=1)
-
-    def write_with(folder: str) -> None:
-        write_file(NEXT_CONFIG, f"swarm = {json.dumps(folder)}\n{text}".encode())
-
-    write_with(new)
+    _write_next_config(new)
     findings = check_device_toml(NEXT_CONFIG, with_running_problems=False)
     problems = [finding for finding in findings if finding.state == "missing"]
     is_only_mismatch = bool(problems) and problems == _model_findings()
@@ -99,7 +119,7 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
         sys.stderr.write(
             f"flockmq: {SETTINGS} has {key} = {theirs!r}, but this board keeps {ours!r} from {CONFIG.absolute()}\n"
         )
-    write_with(installed)
+    _write_next_config(installed)
     return f"{config.device} {(config.amqtt and config.amqtt.port) or config.broker.port}"
 
 
@@ -148,6 +168,8 @@ def main() -> None:
         match sys.argv[1:]:
             case ["enrol"]:
                 enrol(sys.stdin.buffer.read())
+            case ["opencv", *folder]:
+                sys.stdout.write(opencv_requirement(*folder))
             case ["check", new, installed, *options]:
                 with contextlib.redirect_stdout(sys.stderr):  # the user's modules may print
                     arguments = check(new, installed, force="--force" in options)

@@ -66,6 +66,11 @@ def expand_short_form(name: str, entry: dict[str, Any]) -> None:
         options[option] = entry.pop(option)
 
 
+def is_camera(sensor: SensorConfig) -> bool:
+    """Return whether a sensor is the built-in camera, in the short form or under any name of its factory."""
+    return _current(sensor.factory) == _current(SHORT_FORMS["sensor"]["source"])
+
+
 def _current(factory: str) -> str:
     module, _, function = factory.partition(":")
     return f"{current_name(module)}:{function}"

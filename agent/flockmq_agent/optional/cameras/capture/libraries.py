@@ -59,7 +59,7 @@ PICAMERA2: Final = _Library(
     "PiCameraSource",
     by_hand="apt install python3-picamera2, and use an environment made with --system-site-packages",
     installer_argument="--camera",
-    in_container="flockmq's image cannot use a camera module, so run `sudo deploy/pi/install --camera` on the Pi itself",
+    in_container="flockmq's image cannot use a camera module, so run `sudo deploy/pi/install --camera` on the Pi",
     if_broken="on Raspberry Pi OS 12 it needs an older numpy: pip install 'numpy<2'",
 )
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.earlier_names import current_name
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_json, print_line, printable
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.optional.cameras.capture.libraries import OPENCV
 from flockmq_agent.optional.cameras.options import read_camera_options
 
@@ -58,11 +58,7 @@ def detect(
 
 def _camera(config: Config, path: Path, name: str | None) -> SensorConfig:
     """Return the settings of a camera. Raises ConfigError."""
-    cameras = {}
-    for sensor in config.sensors:
-        module, _, function = sensor.factory.partition(":")
-        if f"{current_name(module)}:{function}" == CAMERA:
-            cameras[sensor.name] = sensor
+    cameras = {sensor.name: sensor for sensor in config.sensors if is_camera(sensor)}
     if not cameras:
         raise ConfigError(f'{path} has no camera; add a [sensor] with factory = "{CAMERA}"')
     names = ", ".join(cameras)
