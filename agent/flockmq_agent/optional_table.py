@@ -73,7 +73,7 @@ FEATURES: Final = (
             "describe detector": "cli.detectors:describe_detector",
             "read picture": "cli.detectors:read_stretched",
         },
-        factories={"sensor:make": ("source", "model", "edge_tpu_model", "labels", "lens")},
+        factories={"sensor:make": ("source", "film", "model", "edge_tpu_model", "labels", "lens")},
         sensor_keys={"source": "flockmq_agent.sensors.camera.sensor:make"},
     ),
     # Robots in a hall: commands such as speed limits, and the record of their stops.

@@ -1,1 +1,1 @@
-"""The built-in sensors, such as the camera, and the code that runs sensors and publishes their observations."""
+"""Runs sensors, tracks their objects on the floor, and publishes their observations. The MQTT sensor is built in."""

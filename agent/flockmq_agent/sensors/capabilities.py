@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
     from pathlib import Path
 
     from flockmq_agent.core.optional_names.fleet_models import FleetModels
@@ -61,6 +61,14 @@ class KnowsFrame(Protocol):
 
     def take_frame(self, frame: str) -> None:
         """Receive the frame's name. Called once before `observations`, if device.toml has [floor]."""
+
+
+@runtime_checkable
+class MayBeUnplaced(Protocol):
+    """A camera, whose objects reach the map only if it knows where it looks. Optional."""
+
+    def unplaced_kinds(self) -> Collection[str]:
+        """Return the kinds that it detects without a place on the map."""
 
 
 @runtime_checkable

@@ -113,9 +113,13 @@ def is_path_key(key: str) -> bool:
     return key in _PATHS or key.endswith("_file")
 
 
+def _needs_expansion(path: str) -> bool:
+    return path.startswith("~") or "$" in path
+
+
 def _expand_paths(entry: dict[str, Any], folder: Path) -> None:
     for key, value in entry.items():
-        if is_path_key(key) and isinstance(value, str) and (value.startswith("~") or "$" in value):
+        if is_path_key(key) and isinstance(value, str) and _needs_expansion(value):
             entry[key] = str(beside(folder, value))
 
 
@@ -163,11 +167,29 @@ def _normalize_seeds(table: dict[str, Any], *, tls: bool) -> None:
             seeds[number] = str(address)
 
 
+def missing_files(sensor: dict[str, Any], folder: Path) -> Iterator[str]:
+    """Yield the keys of a sensor's short form whose files would not be found, given the folder of device.toml."""
+    for selecting_key, factory in SHORT_FORMS["sensor"].items():
+        for key in _path_options(factory) if selecting_key in sensor else ():
+            path = sensor.get(key, "")
+            is_plain = _is_path(path) and not _needs_expansion(path)
+            if is_plain and not exists(_option_path(path, folder)):
+                yield key
+
+
+def _path_options(factory: str) -> tuple[str, ...]:
+    module, _, function = factory.partition(":")
+    return _PATH_OPTIONS.get(f"{current_name(module)}:{function}", ())
+
+
+def _is_path(value: Any) -> bool:
+    return isinstance(value, str) and bool(value) and not _NOT_A_PATH.match(value)
+
+
 def _with_paths(name: str, entry: dict[str, Any], options: Any, folder: Path) -> Any:
     """Return the options of a factory with their paths resolved."""
     key, usual = _DEFAULTS[name]
-    module, _, function = str(entry.get(key, usual)).partition(":")
-    for option in _PATH_OPTIONS.get(f"{current_name(module)}:{function}", ()):
+    for option in _path_options(str(entry.get(key, usual))):
         options = _with_path(options, option.split("."), folder)
     return options
 
@@ -177,7 +199,7 @@ def _with_path(value: Any, keys: list[str], folder: Path) -> Any:
         return {key: _with_path(child, keys[1:], folder) for key, child in value.items()}
     if keys and isinstance(value, dict) and keys[0] in value:
         return value | {keys[0]: _with_path(value[keys[0]], keys[1:], folder)}
-    if not keys and isinstance(value, str) and value and not _NOT_A_PATH.match(value):
+    if not keys and _is_path(value):
         return str(_option_path(value, folder))
     return value
 

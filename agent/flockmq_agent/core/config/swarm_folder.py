@@ -1,7 +1,7 @@
 """Adds the settings of a swarm's folder, which `swarm` in device.toml names, to those of one device.
 
 The folder's rover.toml is the same file that Compose and the demo use. Tables are merged key by key, and arrays of
-tables are joined. Where both files have a value, device.toml wins.
+tables are joined, but two `[[sensor]]` of one name are merged. Where both files have a value, device.toml wins.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from flockmq_agent.contract.text.typed_values import exists
 from flockmq_agent.core.config.default_ports import replaced_by
 from flockmq_agent.core.config.file import read_table
-from flockmq_agent.core.config.normalisation import is_path_key
+from flockmq_agent.core.config.normalisation import is_path_key, missing_files
 
 SETTINGS: Final = "rover.toml"
 _OF_THE_MACHINE: Final = frozenset({"state", "tls.identity", "http.host"})
@@ -31,14 +31,15 @@ class Merged(NamedTuple):
     """By dotted key: the value of device.toml, and the different one of rover.toml."""
 
 
-def merge_swarm(own: dict[str, Any], folder: Path) -> Merged:
-    """Merge the contents of a device.toml with the rover.toml of a folder.
+def merge_swarm(own: dict[str, Any], folder: Path, own_folder: Path = Path()) -> Merged:
+    """Merge the contents of the device.toml in `own_folder` with the rover.toml in `folder`.
 
     Raises:
         ConfigError: rover.toml cannot be read, or is not TOML.
     """
     read = read_table(folder / SETTINGS, advice="correct or remove `swarm` in device.toml")
     shared = _for_this_machine(read, "", folder)
+    _expect_files_in(folder, shared.get("sensor"), own_folder)
     replaced = replaced_by(shared, own)
     overridden = {}
 
@@ -48,13 +49,37 @@ def merge_swarm(own: dict[str, Any], folder: Path) -> Merged:
             merged = {name: merge(ours[name], theirs[name], _below(key, name)) for name in common}
             return theirs | ours | merged
         if _is_array_of_tables(ours) and _is_array_of_tables(theirs):
-            return ours + [entry for entry in theirs if entry not in ours]
+            others = [entry for entry in theirs if entry not in ours]
+            if key == "sensor":
+                ours = [
+                    merge(entry, _pop_namesake(others, entry), f"sensor.{entry.get('name')}")
+                    for entry in ours
+                ]
+            return ours + others
         if ours != theirs:
             overridden[key] = ours, theirs
         return ours
 
     own_values = {name: value for name, value in own.items() if name not in replaced}
     return Merged(merge(own_values, shared, ""), overridden)
+
+
+def config_files(*, has_swarm_folder: bool) -> str:
+    """Name the files in which the user configures a device, for messages."""
+    return f"{SETTINGS} or device.toml" if has_swarm_folder else "device.toml"
+
+
+def _pop_namesake(sensors: list[dict[str, Any]], sensor: dict[str, Any]) -> dict[str, Any]:
+    """Remove and return the first of `sensors` that has the name of `sensor`; an empty table if none has."""
+    name, names = sensor.get("name"), [other.get("name") for other in sensors]
+    return sensors.pop(names.index(name)) if name and name in names else {}
+
+
+def _expect_files_in(folder: Path, sensors: Any, own_folder: Path) -> None:
+    """Resolve the sensors' paths that name no file, such as those with `{device}`, against the swarm's folder."""
+    for sensor in sensors if isinstance(sensors, list) else [sensors]:
+        for key in missing_files(sensor, own_folder) if isinstance(sensor, dict) else ():
+            sensor[key] = str(folder / sensor[key].removeprefix(_IN_COMPOSE))
 
 
 def _for_this_machine(value: Any, key: str, folder: Path) -> Any:

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.contract.payloads.floor import kind_name
+from flockmq_agent.core.interfaces.images import Intrinsics
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan
 from flockmq_agent.optional.cameras.geometry.bodies import BoxLocator
+from flockmq_agent.optional.cameras.geometry.camera import Camera, axes_of
 from flockmq_agent.optional.cameras.geometry.fitting import fit_camera, may_be_squeezed
 from flockmq_agent.optional.cameras.geometry.ground import (
     covered_ground,
@@ -36,6 +38,15 @@ SIDE_MIN: Final = 1e-4
 """A box that is thinner than this fraction of the image has no pixel, as when it was clipped to the border."""
 REACH: Final = 1.25
 """The camera covers the floor up to this multiple of the distance to its furthest point pair."""
+REACH_HEIGHTS: Final = 20
+"""A camera without floor points covers the floor up to this multiple of its height. Further ground is less than three
+degrees below the horizon, so an error of the tilt hides it."""
+RANGE_M_MIN: Final = 20.0
+"""Even the lowest such camera places objects this far away, since a person's size also tells the distance."""
+OUT_OF_VIEW: Final = (
+    "is out of view, or so far away that objects are too small for the detector; "
+    "check height_m and view_deg, and that tilt_deg is positive downwards"
+)
 TOO_SMALL: Final = (
     "lies where objects are too small for the detector; "
     "use a larger model input or a narrower lens, or lower pixels_min if your model finds smaller objects"
@@ -51,12 +62,12 @@ class FloorView:
     """The floor as one camera sees it.
 
     Args:
-        options: The camera's options, with `floor`.
+        options: The camera's options, with `floor` or `height_m`.
         aspect: Aspect ratio (width / height) of the camera's frames.
         pixels: Width and height of a frame in the detector's input, if they are known.
 
     Attributes:
-        warning: What is questionable about `floor`, as the end of a sentence with the remedy; empty if nothing is.
+        warning: What is questionable about the floor, as the end of a sentence with the remedy; empty if nothing is.
     """
 
     def __init__(
@@ -65,11 +76,16 @@ class FloorView:
         self.shape = aspect, pixels
         self._score_min = options.score_min
         self._heights_m = heights_of(options)
-        self.camera = camera = fit_camera(options.floor, options.lens, aspect).camera
-        reach_m = REACH * max(math.dist(camera.position[:2], point[2:]) for point in options.floor)
-        self._locator = BoxLocator(
-            camera, 2 * reach_m, may_be_squeezed=options.lens is None and may_be_squeezed(aspect)
-        )
+        if options.floor:
+            camera = fit_camera(options.floor, options.lens, aspect).camera
+            reach_m = REACH * max(math.dist(camera.position[:2], at[2:]) for at in options.floor)
+            is_stretch_open = options.lens is None and may_be_squeezed(aspect)
+            self._locator = BoxLocator(camera, 2 * reach_m, may_be_squeezed=is_stretch_open)
+        else:
+            camera = _measured_camera(options, aspect)
+            reach_m = REACH_HEIGHTS * float(camera.position[2])
+            self._locator = BoxLocator(camera, max(2 * reach_m, RANGE_M_MIN), may_be_squeezed=False)
+        self.camera = camera
         height_m = min(
             self._heights_m.get(kind_name(kind), HEIGHT_M) for kind in options.kinds or HEIGHTS_M
         )
@@ -77,8 +93,11 @@ class FloorView:
         blind = tuple(
             filter(None, (masked_ground(camera, reach_m, mask) for mask in options.masks))
         )
-        flaw = contradiction(options.floor, options.lens) or ("" if covers else TOO_SMALL)
-        self.warning = flaw or calibration_warning(options.floor, options.lens, camera)
+        if options.floor:
+            flaw = contradiction(options.floor, options.lens) or ("" if covers else TOO_SMALL)
+            self.warning = flaw or calibration_warning(options.floor, options.lens, camera)
+        else:
+            self.warning = flaw = "" if covers else OUT_OF_VIEW
         self._scan = FloorScan(
             camera.pose,
             covers or None,
@@ -141,6 +160,16 @@ class FloorView:
         if kind == "person":
             return self._locator.person(box, self._heights_m[kind], others)
         return self._locator.thing(box, self._heights_m.get(kind), others)
+
+
+def _measured_camera(options: Options, aspect: float) -> Camera:
+    """Return the camera that a height, a tilt and an angle of view describe. It looks along its device's x axis."""
+    focal = 0.5 / math.tan(math.radians(options.view_deg) / 2)
+    return Camera(
+        options.lens or Intrinsics((focal / aspect, focal)),
+        np.array([0.0, 0.0, options.height_m]),
+        axes_of(0, math.radians(options.tilt_deg or 0), 0),
+    )
 
 
 def _is_empty(box: Box) -> bool:

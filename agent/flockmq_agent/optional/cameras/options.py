@@ -31,7 +31,7 @@ REGIONS_MAX: Final = 32
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The keys in `[sensor]` of a camera.
 
-    A camera with `floor` watches no ground that it cannot see. These checks have limits:
+    A camera with `floor` or `height_m` watches no ground that it cannot see. These checks have limits:
 
     - An obstruction goes unnoticed if it takes less than a fourteenth of the picture, or looks like the bare ground.
     - Sudden sunlight counts as an obstruction until it ends, or until you confirm the view.
@@ -44,7 +44,11 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     `rtsps`, `http` or `https` stream; the address of a snapshot, which is fetched twice a second; or a video file,
     which repeats. Prefer RTSP to MJPEG over HTTP, whose lag is unknown. H.264 arrives one frame late. Write `#`,
     `/` and `?` in a password as `%23`, `%2F` and `%3F`. FFmpeg decodes inside the device's process, so use only
-    cameras that you trust."""
+    cameras that you trust. `{device}` in a path stands for the device's id, unless a file has that very name."""
+    film: str = ""
+    """A video or photo that repeats in place of `source` while the hardware is pretended (`FLOCKMQ_PRETEND=1`): in
+    `swarm run`, `LocalSwarm` and a swarm's Compose file. `{device}` stands for the device's id. `rotate` turns it too.
+    A board never reads it."""
     resolution: tuple[Side, Side] | None = None
     """Width and height that a USB camera must deliver; default: its driver's choice, usually 640 x 480."""
     rotate: Literal[0, 90, 180, 270] = 0
@@ -128,8 +132,15 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Polygons that are blacked out, both for the model and in saved images."""
     floor: tuple[tuple[float, float, float, float], ...] = ()
     """The floor points: four or more points on the ground. Each has x and y as fractions of the image, from the
-    top left, and then x and y on the map in metres. They place the camera. Six or more also reveal a typo, and the
-    distortion of a wide lens."""
+    top left, and then x and y in metres. A fixed camera's are on the map. On a device that moves they are relative to
+    it, with x ahead and y to the left. They place the camera. Six or more also reveal a typo, and the distortion of a
+    wide lens."""
+    height_m: Annotated[float, Meta(ge=0.02, le=5)] | None = None
+    """The height of the lens above the ground, on a device that moves. With `tilt_deg` and either `view_deg` or `lens`,
+    it places a camera that has no `floor`. The camera looks ahead from the device's position, unless it has a `mount`
+    in `[floor.observers.NAME]`. It covers the ground up to 20 times this height away."""
+    tilt_deg: Annotated[float, Meta(ge=-60, le=90)] | None = None
+    """The angle by which a camera with `height_m` looks down: 0 is level, and a negative angle looks up."""
     lens: Intrinsics | None = None
     """The lens; default: fitted to `floor`. device.toml may instead name a calibration file of OpenCV or ROS. That
     is YAML, JSON or XML with `image_width`, `image_height`, `camera_matrix` and `distortion_coefficients`, and for
@@ -140,7 +151,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     no reverse proxy. `fleet`: everybody who may open the page of any device."""
     view_deg: Annotated[float, Meta(gt=0, lt=180)] = 40.0
     """The vertical angle of view, from which the camera estimates an obstacle's distance by the height of its box. That
-    needs a level camera and an object in full view. Positions on the map follow from `floor` instead."""
+    needs a level camera and an object in full view. Positions on the map follow from `floor` or `height_m`."""
     heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = {}
     """The real height of each kind, as in `{ forklift = 2.2 }`. It gives the distance of an obstacle, and the place on
     the map of an object whose foot is hidden. Default: 1.5 for distances; on the map, a person has 1.7."""
@@ -154,9 +165,14 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """How long other devices keep an obstacle that is not reported again."""
 
     @property
+    def is_placed(self) -> bool:
+        """Whether the camera can put its objects on the map."""
+        return bool(self.floor or self.height_m)
+
+    @property
     def rest_ns(self) -> int:
         """How long the model may rest. By default it does not on a floor, where robots rely on what it sees."""
-        default_ms = 0 if self.floor else 5_000
+        default_ms = 0 if self.is_placed else 5_000
         return (default_ms if self.rest_ms is None else self.rest_ms) * 1_000_000
 
 
@@ -172,6 +188,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
             "[sensor]: set model to a file, or detector to a model that other devices share; "
             "see docs/reference/keys.md#camera"
         )
+    _check_measures(options)
     check_geometry(chosen, is_floor_new=False)
     return chosen
 
@@ -197,6 +214,17 @@ def check_geometry(options: Options, *, is_floor_new: bool = True) -> None:
     flaw_of = calibration_flaw if is_floor_new else fatal_flaw
     if options.floor and (flaw := flaw_of(options.floor, options.lens)):
         raise SensorError(f"floor in [sensor] {flaw}; see docs/guide/commission.md")
+
+
+def _check_measures(options: Mapping[str, Any]) -> None:
+    """Raise SensorError if only some keys are given that stand in for `floor`. A default would misplace objects."""
+    keys = ("height_m", "tilt_deg", "lens" if "lens" in options else "view_deg")
+    missing = [key for key in keys if key not in options]
+    if missing and ("height_m" in options or "tilt_deg" in options):
+        raise SensorError(
+            f"[sensor] lacks {' and '.join(missing)}; give the camera's height_m, its tilt_deg downwards, and its "
+            "vertical view_deg"
+        )
 
 
 def _check_regions(option: str, regions: Mapping[str, Points]) -> None:

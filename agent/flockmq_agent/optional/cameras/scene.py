@@ -106,7 +106,7 @@ class Scene:
         crossed = self._regions.see(self._tracker.tracks, captured_ns)
         self.crossed.update((line, direction) for line, direction, _ in crossed)
         self._crossed_by_kind.update(crossed)
-        if self._options.floor and (self.floor is None or self.floor.shape != (aspect, pixels)):
+        if self._options.is_placed and (self.floor is None or self.floor.shape != (aspect, pixels)):
             self.floor = FloorView(self._options, aspect, pixels)
         self.newest = FrameBoxes(captured_ns, detections, aspect, self._options, self.floor)
         scan = self.floor.scan(detections, tracks, self._counted_kinds) if self.floor else None
@@ -169,7 +169,11 @@ class Scene:
         """Whether to publish the reading that counts kinds. Settings from earlier releases do not gain it."""
         options = self._options
         return bool(
-            self.name or options.zones or options.lines or options.floor or options.format != "ssd"
+            self.name
+            or options.zones
+            or options.lines
+            or options.is_placed
+            or options.format != "ssd"
         )
 
     def _count(self, tracks: Iterable[Track], captured_ns: int) -> dict[str, Any]:

@@ -21,10 +21,15 @@ import time
 from collections import Counter
 from contextlib import asynccontextmanager
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
+from msgspec.structs import replace
+
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.text.typed_values import exists
+from flockmq_agent.core.config.pretending import is_pretending
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
 from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import LoopLimits
@@ -32,7 +37,7 @@ from flockmq_agent.inference.loop import Decision, InferenceLoop
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
-from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
+from flockmq_agent.optional.cameras.capture.source import SourceKind, for_device, source_of
 from flockmq_agent.optional.cameras.detection.letterbox import Masks
 from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
 from flockmq_agent.optional.cameras.detection.remote_detector import SharedDetector
@@ -50,8 +55,7 @@ from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
 from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-    from pathlib import Path
+    from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.core.problems.finding import ProblemFinding
@@ -79,14 +83,25 @@ def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
     Raises:
         SensorError: An option is invalid, OpenCV or picamera2 is not installed, or a file does not exist.
     """
-    del device
-    chosen = read_camera_options(options)
+    chosen = _with_own_source(read_camera_options(options), device)
     kind = source_of(chosen.source).kind
     if chosen.resolution and kind is not SourceKind.DEVICE:
         raise SensorError("resolution in [sensor] is only for USB cameras; remove it")
     if chosen.pictures != "off":
         opener_for(SourceKind.FILE)  # OpenCV also encodes the images
     return CameraSensor(chosen, opener_for(kind))
+
+
+def _with_own_source(options: Options, device: str) -> Options:
+    """Return the options with the source that this device reads. Raises SensorError."""
+    if not (options.film and is_pretending()):
+        return replace(options, source=for_device(options.source, device))
+    film = options.film.replace("{device}", device)
+    if not exists(Path(film)):
+        raise SensorError(
+            f"film in [sensor]: there is no file {film}; save a video or a photo under that name"
+        )
+    return replace(options, source=film, resolution=None)
 
 
 class CameraSensor:
@@ -183,6 +198,11 @@ class CameraSensor:
 
     def install(self, state: Path, *, moves: bool) -> None:
         """See `Commissioned.install`."""
+        if self._options.height_m and not (moves or self._options.floor):
+            raise SensorError(
+                "height_m in [sensor] places a camera on a device that moves; name the reading with its position as "
+                "pose in [floor], or give a fixed camera floor points"
+            )
         if self._detector.local is not None:
             self._detector.local.install(state)
         self._view_file = None if moves else ViewFile(state / f"view-{self._scene.name or UNNAMED}")
@@ -201,6 +221,13 @@ class CameraSensor:
     def newest_boxes(self) -> FrameBoxes | None:
         """See `SeesBoxes.newest_boxes`."""
         return self._scene.newest
+
+    def unplaced_kinds(self) -> Collection[str]:
+        """See `MayBeUnplaced.unplaced_kinds`."""
+        if self._options.is_placed or self._scene.newest is None:
+            return ()
+        in_sight = [track.kind for track in self._scene.objects]  # a model may lack labels
+        return self.model.kinds or self.model.names.values() or in_sight
 
     def counting_reading(self) -> str:
         """See `CountsObjects.counting_reading`."""
@@ -252,7 +279,7 @@ class CameraSensor:
             }
         if state in {"starting", "delivering"} and time.monotonic() - self._decided_s >= BLIND_S:
             state, problem = "away", problem or "its model has produced no result for any frame"
-        if state == "delivering" and self._options.floor and (fault := self._sight.fault):
+        if state == "delivering" and self._options.is_placed and (fault := self._sight.fault):
             state, problem = IMPAIRED, fault.why
         return SensorReport(self._source.shown, state, problem, counters, self._detector.runs_on())
 
@@ -319,7 +346,7 @@ class CameraSensor:
         self._is_stalled = False
         if self._stall is not None:
             self._stall.cancel()
-        if self._options.floor:
+        if self._options.is_placed:
             wait_s = max((self._options.frozen_ms or PAUSE_MS) / 1e3, STALL_FRAMES * gap_ns / 1e9)
             self._stall = asyncio.get_running_loop().call_later(wait_s, self._on_stall)
 

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.text.typed_values import exists
 
 SCHEMES: Final = ("rtsp", "rtsps", "http", "https")
 PI_CAMERA: Final = "picamera"
@@ -39,6 +40,13 @@ class Source(NamedTuple):
 
     def __repr__(self) -> str:
         return f"Source({self.shown})"
+
+
+def for_device(where: int | str, device: str) -> int | str:
+    """Replace `{device}` in a path. An address, whose secrets may hold any text, and an existing file keep theirs."""
+    if isinstance(where, int) or "://" in where or exists(Path(where.strip())):
+        return where
+    return where.replace("{device}", device)
 
 
 def source_of(where: int | str) -> Source:

@@ -118,7 +118,7 @@ class SightCheck:
             self._picture_fault = thumbnail.fault() or self._compare(thumbnail, boxes, now_ns)
             self._sample, self._checked_ns = sample, now_ns
         fault = self._picture_fault
-        pause_ms = self._repeats.pause_ms(frame) if self._options.floor else 0.0
+        pause_ms = self._repeats.pause_ms(frame) if self._options.is_placed else 0.0
         is_frozen = pause_ms >= (
             self._options.frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)
         )
@@ -168,13 +168,13 @@ class SightCheck:
         if self.fault is None:
             return None
         effect, level = (
-            ("watches no ground", BAD) if self._options.floor else ("may miss objects", NOTE)
+            ("watches no ground", BAD) if self._options.is_placed else ("may miss objects", NOTE)
         )
         what = f"{name} is {self.fault.state}, so it {effect}"
         return ProblemFinding("sensor", what, self.fault.why, self.fault.do, level, about=name)
 
     def _is_due(self, sample: npt.NDArray[np.int16], now_ns: int) -> bool:
-        if not self._options.floor:
+        if not self._options.is_placed:
             return now_ns - self._checked_ns >= UNCALIBRATED_NS
         if now_ns - self._checked_ns >= EXAMINE_NS or sample.shape != self._sample.shape:
             return True
@@ -182,7 +182,7 @@ class SightCheck:
 
     def _compare(self, thumbnail: Thumbnail, boxes: Iterable[Box], now_ns: int) -> Fault | None:
         """Compare a frame with the calibration's view, or learn that view."""
-        if self._views is None or not self._options.floor:
+        if self._views is None or not self._options.is_placed:
             return None
         background = background_of(thumbnail, boxes)
         known_view = self._views.get(self._calibration)
