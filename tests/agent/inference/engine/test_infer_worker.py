@@ -8,7 +8,6 @@ import pytest
 from flockmq_agent.core.interfaces.backend import InvokeFailed, ModelRejected, Runtime, TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
-from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.main import ModelWorker, _read_model
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
@@ -74,7 +73,7 @@ def test_model_with_too_large_tensors_is_not_run():
     assert backend.asked == []
 
 
-@pytest.mark.parametrize("settings", [SETTINGS, SETTINGS._replace(pixels=Pixels(127.5, 127.5))])
+@pytest.mark.parametrize("settings", [SETTINGS, SETTINGS._replace(nice=5)])
 def test_settings_survive_encoding(settings):
     assert WorkerSettings.unpack(settings.pack()) == settings
 

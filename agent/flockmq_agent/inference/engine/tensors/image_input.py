@@ -25,8 +25,7 @@ if TYPE_CHECKING:
 class Pixels(NamedTuple):
     """Normalisation of pixel values from 0 to 255: (pixel - mean) / deviation.
 
-    Each field is a scalar, or has one value per channel of an image of shape (1, channels, height, width).
-    Values that differ by channel need a model that is not quantised.
+    Each field is a scalar, or has one value per channel of the image.
     """
 
     mean: float | Sequence[float]
@@ -66,9 +65,11 @@ class PixelConverter:
 
     def __init__(self, tensor: TensorInfo, pixels: Pixels) -> None:
         self._tensor = tensor
-        self._mean, self._deviation = map(_broadcast, pixels)
+        layout = picture_layout(tensor)
+        channels = (-1, 1, 1) if layout is None or layout.channels_first else (-1,)
+        self._mean, self._deviation = (_broadcast(values, channels) for values in pixels)
         self._table = b""
-        if tensor.scale == 0:
+        if tensor.scale == 0 or np.ndim(self._mean) or np.ndim(self._deviation):
             self._values = np.empty(tensor.shape, np.float32)
         else:
             every = self._normalise(np.arange(256, dtype=np.uint8), np.empty(256, np.float32))
@@ -77,12 +78,17 @@ class PixelConverter:
 
     def convert(self, image: npt.NDArray[np.uint8]) -> InputArray:
         """Convert uint8 pixels of the input's shape. The next call may overwrite the result."""
-        if self._tensor.dtype == "uint8" and not self._table:
+        if self._tensor.dtype == "uint8" and not self._tensor.scale:
             return image  # an unquantised uint8 input needs no conversion
         if not self._table:
             if image.shape != self._values.shape:
                 self._values = np.empty(image.shape, np.float32)
-            return self._normalise(image, self._values).astype(self._tensor.dtype, copy=False)
+            values = self._normalise(image, self._values)
+            if self._tensor.scale:  # one table cannot serve channels that are scaled differently
+                return quantise(
+                    values, self._tensor, values, np.empty_like(image, self._tensor.dtype)
+                )
+            return values.astype(self._tensor.dtype, copy=False)
         integers = np.frombuffer(image.tobytes().translate(self._table), self._tensor.dtype)
         return integers.reshape(image.shape)
 
@@ -92,13 +98,13 @@ class PixelConverter:
         return into
 
 
-def _broadcast(of_colours: float | Sequence[float]) -> float | FloatArray:
-    """Return a scalar, or if the channels differ an array that broadcasts over channels-first images."""
+def _broadcast(of_colours: float | Sequence[float], shape: tuple[int, ...]) -> float | FloatArray:
+    """Return a scalar, or if the channels differ an array of this shape, which broadcasts over an image."""
     if isinstance(of_colours, int | float):
         return of_colours
     if len(set(of_colours)) == 1:
         return of_colours[0]
-    return np.array(of_colours, np.float32).reshape(-1, 1, 1)
+    return np.array(of_colours, np.float32).reshape(shape)
 
 
 class ImageBackend(Backend):

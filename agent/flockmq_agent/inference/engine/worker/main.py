@@ -24,7 +24,7 @@ import signal
 import socket
 import time
 from array import array
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
@@ -34,7 +34,6 @@ from flockmq_agent.core.interfaces.backend import (
     Backend,
     FloatArray,
     InferenceError,
-    InputArray,
     InvokeFailed,
     ModelRejected,
     Runtime,
@@ -47,7 +46,7 @@ from flockmq_agent.core.interfaces.backend import (
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.tensors.bound_inputs import bind
-from flockmq_agent.inference.engine.tensors.image_input import ImageBackend
+from flockmq_agent.inference.engine.tensors.image_input import ImageBackend, Pixels
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
@@ -62,6 +61,8 @@ if TYPE_CHECKING:
     Find = Callable[[Kind, EdgeTpu], Runtime]
 
 ONE_DESCRIPTOR: Final = socket.CMSG_SPACE(array("i").itemsize)
+SCALINGS_MAX: Final = 4
+"""Number of pixel scalings whose tables and buffers are kept. The cameras of one model rarely differ in theirs."""
 
 
 class ModelWorker:
@@ -75,7 +76,8 @@ class ModelWorker:
         self._backend: Backend | None = None
         self._streaming: Callable[[], Backend]
         """Returns the model instance that keeps state between inferences, and loads it on the first call."""
-        self._input: InputArray
+        self._for_pixels = lru_cache(SCALINGS_MAX)(_image_backend)
+        self._input: FloatArray
         self._output: FloatArray
         self._arrays = SharedArrays(memory, settings.tensor_bytes_max)
 
@@ -109,7 +111,7 @@ class ModelWorker:
             if backend.plain:
                 wire.reserve(self._memory, backend.input, backend.output)
                 self._input, self._output = wire.map_tensors(
-                    self._memory, backend.input, backend.output, self._settings.input_dtype
+                    self._memory, backend.input, backend.output
                 )
         except OSError as problem:
             return WorkerMessage(Verb.NO_ROOM, request.number, 0, str(problem).encode())
@@ -120,6 +122,7 @@ class ModelWorker:
             for descriptor in descriptors:
                 os.close(descriptor)
         self._backend = backend
+        self._for_pixels.cache_clear()
         # The loader holds the file's bytes.
         frees_file = Kind(request.text).traits.copies_model and backend.state is StateKind.NONE
         self._streaming = (lambda: backend) if frees_file else cache(load)
@@ -132,16 +135,12 @@ class ModelWorker:
             backend = bind(backend, *json.loads(bindings))
         self._check_size(backend.input)
         self._check_size(backend.output)
-        if self._settings.pixels is not None:
-            backend = ImageBackend(backend, self._settings.pixels)
         row = with_categories(np.zeros(backend.input.shape, np.float32), backend.inputs)
         if backend.plain:
-            backend.invoke(row.astype(self._settings.input_dtype))
+            backend.invoke(row)
             self._check_size(backend.output)  # the file may have declared a wrong shape
             return backend
         zeros = split_flattened(row, backend.inputs)
-        if self._settings.pixels is not None:
-            zeros[0] = zeros[0].astype(np.uint8)
         try:
             backend.run(zeros)
         except InvokeFailed:
@@ -165,10 +164,14 @@ class ModelWorker:
         header_size = b""
         try:
             backend = self._backend if request.verb is Verb.INVOKE else self._streaming()
+            if request.tail:
+                backend = self._for_pixels(backend, request.tail)
             started_ns = time.perf_counter_ns()
             if request.value:
                 run = backend.step if request.verb is Verb.STEP else backend.run
                 header_size = self._run(run, request.value)
+            elif request.tail:
+                self._output[...] = backend.invoke(wire.as_pixels(self._input))
             else:
                 self._output[...] = backend.invoke(self._input)
         except InferenceError as problem:
@@ -216,6 +219,11 @@ def run(settings: WorkerSettings, channel: int, memory: int, find: Find) -> None
                 use_short_slices()
             device.send(answer.pack())
             signal.alarm(0)  # after sending, so that the reply is not delayed
+
+
+def _image_backend(backend: Backend, scaling: bytes) -> Backend:
+    """Return a model that takes uint8 pixels, and scales them as a request says."""
+    return ImageBackend(backend, Pixels(*json.loads(scaling)))
 
 
 def _read_model(descriptors: list[int], model_bytes: int) -> tuple[bytes, bytes]:

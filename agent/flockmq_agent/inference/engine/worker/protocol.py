@@ -198,9 +198,8 @@ def map_tensors(
     descriptor: int,
     model_input: TensorInfo,
     model_output: TensorInfo,
-    input_dtype: npt.DTypeLike = np.float32,
-) -> tuple[npt.NDArray[Any], FloatArray]:
-    """Map the shared input (as `input_dtype`) and output (as float32) as writable arrays.
+) -> tuple[FloatArray, FloatArray]:
+    """Map the shared input and output as writable arrays of float32.
 
     The memory must already be reserved. It is unmapped when the last array is freed. Raises OSError, and ValueError if
     the tensors extend beyond the memory.
@@ -208,9 +207,14 @@ def map_tensors(
     output_offset, output_bytes = _layout(model_input, model_output)
     memory = mmap.mmap(descriptor, output_offset + output_bytes)
     return (
-        np.ndarray(model_input.shape, input_dtype, memory),
+        np.ndarray(model_input.shape, np.float32, memory),
         np.ndarray(model_output.shape, np.float32, memory, output_offset),
     )
+
+
+def as_pixels(mapped_input: FloatArray) -> npt.NDArray[np.uint8]:
+    """Return the start of the shared input as uint8 pixels, for a request whose text is a `Pixels` in JSON."""
+    return np.ndarray(mapped_input.shape, np.uint8, mapped_input.data)
 
 
 def _layout(model_input: TensorInfo, model_output: TensorInfo) -> tuple[int, int]:

@@ -4,16 +4,10 @@ from __future__ import annotations
 
 import json
 import math
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-import numpy as np
+from typing import Final, NamedTuple
 
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
-from flockmq_agent.inference.engine.tensors.image_input import Pixels
-
-if TYPE_CHECKING:
-    import numpy.typing as npt
 
 ALARM_MARGIN_S: Final = 1
 
@@ -28,8 +22,6 @@ class WorkerSettings(NamedTuple):
     load_timeout_s: float
     """The device's time-out for loading, which is also the upper bound of its inference time-out."""
     edge_tpu: EdgeTpu
-    pixels: Pixels | None = None
-    """How to normalise pixels for the model; None if the device writes the model's input itself."""
     nice: int = 0
     """Increment of the worker's niceness, from 0 to 19."""
 
@@ -41,23 +33,17 @@ class WorkerSettings(NamedTuple):
     def unpack(cls, packed: bytes) -> WorkerSettings:
         """Decode settings. Raises ValueError."""
         try:
-            kinds, threads, tensor_bytes, load_s, edge_tpu, pixels, nice = json.loads(packed)
+            kinds, threads, tensor_bytes, load_s, edge_tpu, nice = json.loads(packed)
             return cls(
                 tuple(Kind(kind) for kind in kinds),
                 threads,
                 tensor_bytes,
                 load_s,
                 EdgeTpu(*edge_tpu),
-                None if pixels is None else Pixels(*pixels),
                 nice,
             )
         except TypeError as problem:
             raise ValueError(str(problem)) from problem
-
-    @property
-    def input_dtype(self) -> npt.DTypeLike:
-        """The type that the device writes to the shared input."""
-        return np.float32 if self.pixels is None else np.uint8
 
     @property
     def alarm_s(self) -> int:
