@@ -388,8 +388,9 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
         return "" if self.is_single_tensor else NOT_SHARED
 
     def runs_like(self, other: "Draft") -> bool:
-        """Return whether a worker that has loaded one of the versions also runs the other."""
-        return (self.variants, self.options) == (other.variants, other.options)
+        """Return whether a worker that has loaded one of the versions also runs the other, with the same meaning."""
+        is_same_model = (self.variants, self.options) == (other.variants, other.options)
+        return is_same_model and self.detection == other.detection
 
     def with_options(self, **changes: Any) -> Self:
         """Return the version with some of its options changed."""

@@ -201,7 +201,7 @@ async def test_running_version_keeps_its_name_whatever_is_tried():
         for number in range(2, 7):
             switcher.switch_to(accepted(number), SimpleNamespace(**vars(loaded)), None)
         for variant in first.manifest.variants:
-            assert switcher.version_of(variant.content.sha256) == "1"
+            assert switcher.manifest_of(variant.content.sha256).version == "1"
         await switcher.close()
 
     await story()

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.models.manifest import Manifest
 
 WRONG_SHAPE: Final = "wrong shape"
 """The reason under which a version that does not fit is counted."""
@@ -48,3 +49,5 @@ class ModelInputs(NamedTuple):
     on_switch: Callable[[], None] = lambda: None
     """Called when another version may have come into use."""
     keys: Callable[[], InputKeys] = InputKeys
+    describe_unusable: Callable[[Manifest, Manifest | None], str] = lambda *_: ""
+    """Given a new manifest and the running one, returns why the new one alone rules its version out; else empty."""
