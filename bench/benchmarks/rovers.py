@@ -20,7 +20,8 @@ With `-relays`, as in `flockmq-10-relays`, two rovers serve as relays.
 | `airtime` | the share of time for which they hold the channel, by the model in `bench/warehouse/airtime.py` |
 | `cpu_percent` | of one core: a device with its model's worker, the broker, or a peer with its agent |
 | `syncs_s`, `results_s` | a device's syncs for acknowledgements, and the fewest results that an agent got |
-| `clean_…`, `loss_…` | from an agent's report to another agent, while no packet or every tenth is dropped |
+| `clean_…`, `loss_…` | from an agent's report to another agent, while that path loses no packet, or a tenth |
+| `fades_…` | the same while each rover's radio fails for 50 ms, once a second |
 | `silent_gap_ms` | the longest such delay while the link between the first two rovers is silent |
 
 Packets are dropped without a shared channel, so the delays do not show congestion. A missing obstacle is a problem.
@@ -47,7 +48,7 @@ SECONDS: Final = 10.0
 WARM_S: Final = 8.0
 """The time in which trees form, devices mute what they do not read, and links are measured."""
 ROWS: Final = (
-    *("flockmq-5", "virtual-5", "mosquitto-5", "zenoh-5", "limit-5"),
+    *("flockmq-5", "virtual-5", "mosquitto-5", "zenoh-5", "limit-5", "virtual-8", "virtual-9"),
     *("flockmq-10", "flockmq-10-relays", "virtual-10", "virtual-10-relays"),
     *("mosquitto-10", "zenoh-10", "limit-10", "virtual-11", "virtual-12", "virtual-17-relays"),
     *("virtual-20", "virtual-20-relays", "mosquitto-20", "zenoh-20", "limit-20"),

@@ -9,34 +9,29 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-import ssl
 import time
 from abc import ABC, abstractmethod
 from contextlib import AsyncExitStack
 from importlib import import_module
-from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import aiomqtt
 
+from bench.brokers.tls import client_context, tls_files
 from bench.common.role import BenchRole
 from bench.rovers.delays import Sighting
 from bench.rovers.lab import address_of
 from bench.rovers.workload import OPERATIONS, Publish, is_timed, name_of, publishes
 from bench.swarm.roles import SITE
-from flockmq_broker.security.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE
 
-__all__ = ["AMQTT_PORT", "TLS_PORT", "FlockmqAgent", "MosquittoAgent", "ZenohAgent", "tls_files"]
+if TYPE_CHECKING:
+    import ssl
+
+__all__ = ["AMQTT_PORT", "TLS_PORT", "FlockmqAgent", "MosquittoAgent", "ZenohAgent"]
 
 AMQTT_PORT: Final = 1883
 TLS_PORT: Final = 8883
 _NO_DELAY: Final = [(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)]
-
-
-def tls_files(identity: str | Path) -> tuple[str, str, str]:
-    """Return the authority's certificate, the own certificate and the key in an identity folder."""
-    folder = Path(identity)
-    return str(folder / AUTHORITY_FILE), str(folder / CERTIFICATE_FILE), str(folder / KEY_FILE)
 
 
 class _Agent(BenchRole, ABC):
@@ -171,11 +166,7 @@ class MosquittoAgent(_MqttAgent):
     async def open(self, *, rover: int, size: int, identity: str) -> None:
         """Connect, and subscribe to the other rovers."""
         self._rover = rover
-        authority, certificate, key = tls_files(identity)
-        tls = ssl.create_default_context(cafile=authority)
-        tls.check_hostname = False
-        tls.load_cert_chain(certificate, key)
-        await self._connect(address_of(size), TLS_PORT, tls)
+        await self._connect(address_of(size), TLS_PORT, client_context(identity))
         await self._client.subscribe(
             [(f"{SITE}/{name_of(each)}/#", 1) for each in range(size) if each != rover]
         )

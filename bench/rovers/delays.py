@@ -1,4 +1,4 @@
-"""Times a swarm's obstacles: on a clean network, while one link is silent, and under loss."""
+"""Times a swarm's obstacles: on a clean network, under loss, in fades, and while one link is silent."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ if TYPE_CHECKING:
 __all__ = ["LOSS_PERCENT", "Log", "Sighting", "delays_ms", "figures_of", "go_through"]
 
 LOSS_PERCENT: Final = 10
-LOSS_WINDOWS: Final = 3
-"""The time under loss, in windows, since its 99th percentiles need more reports."""
+"""The loss on the whole path from one rover to another, with or without a broker on it."""
+LOSS_WINDOWS: Final = 2
+"""The time under loss, and that in fades, in windows, since their 99th percentiles need more reports."""
 SILENT_S: Final = 2.5
 """Long enough for a link to time out."""
 SETTLE_S: Final = 3.0
@@ -48,8 +49,9 @@ async def go_through(
     seconds: float,
     now_s: Callable[[], float],
 ) -> dict[str, tuple[float, float]]:
-    """Spend some time in each of the conditions `clean`, `silent` and `loss`, and return these times."""
-    lengths_s, windows = {"clean": seconds, "silent": SILENT_S, "loss": LOSS_WINDOWS * seconds}, {}
+    """Spend some time in each of the conditions `clean`, `loss`, `fades` and `silent`, and return these times."""
+    lossy_s, windows = LOSS_WINDOWS * seconds, {}
+    lengths_s = {"clean": seconds, "loss": lossy_s, "fades": lossy_s, "silent": SILENT_S}
     await asyncio.sleep(PAUSE_S)
     for name, condition in conditions.items():
         with condition:

@@ -6,6 +6,7 @@ a lab leaves the host's network for good. Needs root, iproute2 and nftables.
 
 from __future__ import annotations
 
+import math
 import socket
 import struct
 import subprocess
@@ -13,13 +14,14 @@ import time
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from bench.common.processes import program
+from bench.common.processes import BenchFailed, program
 from bench.radio import namespaces
 from bench.rovers.traffic import Transfer, segments
 from bench.warehouse.packets import MTU_BYTES, TCP_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
 
 __all__ = ["Capture", "Lab", "address_of", "missing"]
 
@@ -41,6 +43,12 @@ address add {address}/24 dev eth0 noprefixroute
 link set eth0 up
 route add {network}0/24 dev eth0 congctl cubic
 route add default dev eth0
+"""
+_FILTER: Final = """\
+table bridge lab {{
+    set cut_off {{ type ifname; flags timeout; }}
+    chain forward {{ type filter hook forward priority 0; {rules} }}
+}}
 """
 
 
@@ -82,17 +90,45 @@ class Lab:
         finally:
             namespaces.enter(self._bridge)
 
+    def losing(self, rovers: int, fraction: float) -> AbstractContextManager[None]:
+        """Let the first machines' radios drop packets, so that a path between two of them loses `fraction`.
+
+        Such a path crosses two radios, whether it is direct or leads through a wired broker.
+        """
+        per_million = round(1e6 * (1 - math.sqrt(1 - fraction)))
+        ports = ", ".join(f"port{each}" for each in range(rovers))
+        at_random = f"{{ {ports} }} numgen random mod 1000000 < {per_million}"
+        return _dropping(f"iifname {at_random}", f"oifname {at_random}")
+
+    def silencing(self, one: int, other: int) -> AbstractContextManager[None]:
+        """Drop all packets between two machines."""
+        ports = f"{{ port{one}, port{other} }}"
+        return _dropping(f"iifname {ports} oifname {ports}")
+
     @contextmanager
-    def dropping(self, matches: dict[int, str]) -> Iterator[None]:
-        """Let machines drop the packets that arrive, and that fit an expression of nftables."""
-        for machine, match in matches.items():
-            chain = f"type filter hook input priority 0; iifname eth0 {match} drop;"
-            with self.inside(machine):
-                _run("nft", "-f", commands=f"table ip lab {{ chain input {{ {chain} }}; }}\n")
-        yield
-        for machine in matches:
-            with self.inside(machine):
-                _run("nft", "-f", commands="delete table ip lab\n")
+    def outages(self, seconds: float) -> Iterator[Callable[[int], None]]:
+        """Yield a function that cuts a machine off for `seconds`, without blocking. The kernel ends each outage."""
+        commands: list[subprocess.Popen[bytes]] = []
+
+        def cut_off(machine: int) -> None:
+            add = (
+                f"add element bridge lab cut_off {{ port{machine} timeout {1e3 * seconds:.0f}ms }}"
+            )
+            commands.append(subprocess.Popen([str(program("nft")), add]))
+
+        with _dropping("iifname @cut_off", "oifname @cut_off"):
+            yield cut_off
+            if failed := sum(each.wait() != 0 for each in commands):
+                raise BenchFailed(f"nft could not begin {failed} outages")
+
+
+@contextmanager
+def _dropping(*matches: str) -> Iterator[None]:
+    """Let the bridge drop the IP packets that fit one of these expressions of nftables."""
+    rules = " ".join(f"ether type ip {each} drop;" for each in matches)
+    _run("nft", "-f", commands=_FILTER.format(rules=rules))
+    yield
+    _run("nft", "-f", commands="delete table bridge lab\n")
 
 
 class Capture:

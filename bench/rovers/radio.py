@@ -52,6 +52,8 @@ class Radio(DelayedPipe):
         super().__init__()
         self.loss = 0.0
         """The probability that a packet is lost."""
+        self.faded_until_s = 0.0
+        """Until this time of the loop, every packet is lost."""
         self._ends, self._context, self._log = ends, context, log
         self._loop, self._chance = asyncio.get_running_loop(), random.Random(str(ends))
         self._unread: deque[_Segment] = deque()
@@ -72,7 +74,7 @@ class Radio(DelayedPipe):
 
     def _transmit(self, segment: _Segment) -> None:
         segment.timer = None
-        if self._chance.random() < self.loss:
+        if self._chance.random() < self.loss or self._loop.time() < self.faded_until_s:
             segment.timer = self._loop.call_later(segment.timeout_s, self._time_out, segment)
         else:
             delay_s = draw_delay_s(self._chance)

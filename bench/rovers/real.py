@@ -7,12 +7,16 @@ import math
 import random
 import sys
 import time
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
-from bench.common.processes import BenchFailed, Processes, program, run_flockmq
+from bench.brokers.brokers import start_mosquitto
+from bench.brokers.tls import tls_listener
+from bench.common.processes import BenchFailed, Processes, run_flockmq
 from bench.common.procfs import cpu_s, family
-from bench.rovers.agents import AMQTT_PORT, TLS_PORT, tls_files
+from bench.rovers.agents import AMQTT_PORT, TLS_PORT
 from bench.rovers.delays import LOSS_PERCENT, Log, Sighting, figures_of, go_through
+from bench.rovers.fades import FADE_S, fading
 from bench.rovers.lab import Capture, Lab, address_of
 from bench.rovers.traffic import totals
 from bench.rovers.workload import name_of
@@ -20,6 +24,8 @@ from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from bench.common.processes import RoleProcess
     from bench.rovers.row import Row
 
@@ -37,16 +43,6 @@ port = {port}
 [discovery]
 mdns = true
 [topology]
-"""
-_MOSQUITTO: Final = """\
-user root
-set_tcp_nodelay true
-listener {port}
-cafile {0}
-certfile {1}
-keyfile {2}
-require_certificate true
-use_identity_as_username true
 """
 
 
@@ -69,7 +65,8 @@ class _Swarm:
             "zenoh": self._start_zenoh,
         }
         await starts[self._row.system]()
-        await self._ask_all("play", began_s=time.monotonic() + 0.2)
+        self._began_s = time.monotonic() + 0.2
+        await self._ask_all("play", began_s=self._began_s)
 
     async def measure_traffic(self, seconds: float) -> dict[str, float]:
         """Return packets, airtime and CPU time, and for flockmq the syncs and results of a device."""
@@ -93,24 +90,26 @@ class _Swarm:
         return totals(transfers, seconds) | figures
 
     async def measure_delays(self, seconds: float) -> dict[str, float]:
-        """Return the delays of obstacles: on a clean network, while one link is silent, and under loss."""
+        """Return the delays of obstacles: on a clean network, under loss, in fades, and while one link is silent."""
         await self._ask_all("time_obstacles")
-        lab, conditions = self._lab, {"clean": self._lab.dropping({})}
+        conditions: dict[str, AbstractContextManager[None]] = {
+            "clean": nullcontext(),
+            "loss": self._lab.losing(self._row.size, LOSS_PERCENT / 100),
+            "fades": self._fades(),
+        }
         if self._row.system == "flockmq":
-            conditions["silent"] = lab.dropping(
-                {each: f"ip saddr {address_of(1 - each)}" for each in (0, 1)}
-            )
-        # A rover's radio loses packets in both directions, so a wired broker drops as many.
-        machines = range(self._row.size + (self._row.system == "mosquitto"))
-        conditions["loss"] = lab.dropping(
-            dict.fromkeys(machines, f"numgen random mod 100 < {LOSS_PERCENT}")
-        )
+            conditions["silent"] = self._lab.silencing(0, 1)
         windows = await go_through(conditions, seconds, time.monotonic)
         logs = [
             Log(*([Sighting(*each) for each in side] for side in log))
             for log in await self._ask_all("sightings")
         ]
         return figures_of(logs, windows)
+
+    @contextmanager
+    def _fades(self) -> Iterator[None]:
+        with self._lab.outages(FADE_S) as cut_off, fading(self._row.size, self._began_s, cut_off):
+            yield
 
     async def _ask_all(self, verb: str, **arguments: Any) -> list[Any]:
         return await asyncio.gather(*(each.ask(verb, **arguments) for each in self._agents))
@@ -159,11 +158,13 @@ class _Swarm:
             )
 
     async def _start_mosquitto(self) -> None:
-        size, config = self._row.size, self._processes.directory("broker") / "mosquitto.conf"
-        config.write_text(_MOSQUITTO.format(*tls_files(self._identity(size)), port=TLS_PORT))
-        command = [str(program("mosquitto")), "-c", str(config)]
+        size = self._row.size
+        listener = tls_listener(self._identity(size), TLS_PORT, address_of(size))
         with self._lab.inside(size):
-            self._pids.add(await self._processes.start_program("mosquitto", command, TLS_PORT))
+            broker = await start_mosquitto(self._processes, more=listener)
+        if isinstance(broker, str):
+            raise BenchFailed(broker)
+        self._pids.add(broker.pid)
         for rover in range(size):
             await self._start_agent(
                 "MosquittoAgent", rover, size=size, identity=self._identity(rover)

@@ -23,7 +23,7 @@ WRITE_S: Final = 0.00013
 """The time between the copies of a bundle for two neighbours: the median among five real rovers on x86."""
 LEAST_MESSAGE_BYTES: Final = 40
 TLS_BYTES: Final = 22
-LIMIT_S: Final = 10
+LIMIT_S: Final = 30
 
 
 class Transfer(NamedTuple):

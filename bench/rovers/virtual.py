@@ -21,6 +21,7 @@ from unittest.mock import patch
 from bench.common.processes import BenchFailed
 from bench.rovers.delays import LOSS_PERCENT, Log, Sighting, figures_of, go_through
 from bench.rovers.discovery import virtual_discovery
+from bench.rovers.fades import FADE_S, fading
 from bench.rovers.radio import Radio
 from bench.rovers.traffic import Transfer, in_sequence, totals, with_acks
 from bench.rovers.workload import MOVING, RESTING, is_timed, name_of, publishes
@@ -84,6 +85,7 @@ class _Swarm:
             self._devices[0].publish_model(manifest), context=self._contexts[0].copy()
         )
         await self._wait_for_models()
+        self._began_s = asyncio.get_running_loop().time()
         agents = [
             asyncio.create_task(self._play(each), context=self._contexts[each].copy())
             for each in rovers
@@ -110,8 +112,9 @@ class _Swarm:
             context.run(device.node.subscribe, partial(_note_arrivals, log), prefixes=prefixes)
         conditions: dict[str, AbstractContextManager[None]] = {
             "clean": nullcontext(),
-            "silent": self._silence(),
             "loss": self._loss(),
+            "fades": fading(self._row.size, self._began_s, self._fade),
+            "silent": self._silence(),
         }
         return figures_of(
             self._reports, await go_through(conditions, seconds, asyncio.get_running_loop().time)
@@ -130,6 +133,11 @@ class _Swarm:
         self._set_loss(LOSS_PERCENT / 100)
         yield
         self._set_loss(0)
+
+    def _fade(self, rover: int) -> None:
+        for ends, radio in self._radios.items():
+            if rover in ends:
+                radio.faded_until_s = asyncio.get_running_loop().time() + FADE_S
 
     def _set_loss(self, share: float) -> None:
         self._loss_share = share
@@ -190,10 +198,9 @@ class _Swarm:
 
     async def _play(self, rover: int) -> None:
         loop, node = asyncio.get_running_loop(), self._devices[rover].node
-        began_s = loop.time()
         for each in publishes(rover):
             turns = {"": 0, MOVING: 1}.get(each.obstacle, 2)
-            if (wait_s := began_s + each.at_s + turns * TURN_S - loop.time()) > 1e-6:
+            if (wait_s := self._began_s + each.at_s + turns * TURN_S - loop.time()) > 1e-6:
                 await asyncio.sleep(wait_s)
             if self._reports and is_timed(each.obstacle):
                 y_m = json.loads(each.payload)["y_m"]
@@ -206,7 +213,7 @@ class _Swarm:
 
 def _count_obstacles(device: Device) -> int:
     """Return how many obstacles a device knows. Reading its world may end a turn, so this needs the device's clock."""
-    return len(device.world.snapshot().obstacles)
+    return len(device._world.snapshot().obstacles)  # noqa: SLF001 - `world` would unmute all topics
 
 
 def _note_arrivals(log: Log, messages: list[Delivered]) -> None:

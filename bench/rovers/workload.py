@@ -2,7 +2,7 @@
 
 An agent sends a heartbeat and adds to a counter once a second, and changes a set every five seconds. It sends its pose
 five times a second, and reports five obstacles twice a second, of which one moves. Only the counter and the set use
-QoS 1. Agents begin at different phases.
+QoS 1. Each agent keeps drawing a new phase, so that no two stay in step. The draws are the same for every system.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ NEW: Final = "n"
 """How the ids of new obstacles begin."""
 STEPS_PER_S: Final = 10
 RESTING: Final = 4
+REPORT_STEPS: Final = 5
+PHASE_STEPS: Final = 20
+"""An agent glides to its next phase over this many steps, since a jump would be a pause or a burst."""
 
 
 class Publish(NamedTuple):
@@ -63,16 +66,14 @@ def publishes(rover: int) -> Iterator[Publish]:
     rocks = [
         home + complex(chance.uniform(-4, 4), chance.uniform(-4, 4)) for _ in range(1 + RESTING)
     ]
-    first, phase = divmod(chance.uniform(0, 5) * STEPS_PER_S, 1)
-    for step in count(int(first)):
-        at_s = (step - first + phase) / STEPS_PER_S
+    for step, at_s in enumerate(_step_times_s(chance), chance.randrange(5 * STEPS_PER_S)):
         if step % 10 == 0:
             yield Publish(at_s, f"{OPERATIONS}/agent/driver/heartbeat", b"")
         if step % 2 == 0:
             spot = home + cmath.rect(3, at_s / 4)
             pose = _json(x_m=spot.real, y_m=spot.imag, heading_rad=at_s / 4 % math.tau)
             yield Publish(at_s, f"flock/v1/{SITE}/sensor/{name_of(rover)}/pose", pose)
-        if step % 5 == 0:
+        if step % REPORT_STEPS == 0:
             yield _report(at_s, MOVING, complex(rocks[0].real, home.imag + step / 20))
             if step % 20 == 0:
                 yield _report(at_s, f"{NEW}{step}", home)
@@ -83,6 +84,15 @@ def publishes(rover: int) -> Iterator[Publish]:
         if step % 50 == 7:
             verb = "remove" if step // 50 % 2 else "add"
             yield Publish(at_s, f"{OPERATIONS}/set/tasks/{verb}", f"dig-{rover}".encode(), qos=1)
+
+
+def _step_times_s(chance: random.Random) -> Iterator[float]:
+    """Yield the time of each step, delayed by a phase of up to one period of the reports."""
+    phase = chance.uniform(0, REPORT_STEPS)
+    for first in count(0, PHASE_STEPS):
+        previous, phase = phase, chance.uniform(0, REPORT_STEPS)
+        for step in range(PHASE_STEPS):
+            yield (first + step + previous + (phase - previous) * step / PHASE_STEPS) / STEPS_PER_S
 
 
 def _report(at_s: float, obstacle: str, place: complex) -> Publish:

@@ -1,8 +1,9 @@
 """`rovers`: its workload and arithmetic, and very small runs."""
 
+import asyncio
 import math
 from collections import Counter
-from itertools import takewhile
+from itertools import combinations, islice, pairwise, takewhile
 
 import pytest
 
@@ -10,14 +11,48 @@ from bench.benchmarks import rovers
 from bench.common.processes import BenchFailed
 from bench.common.targets import TARGETS
 from bench.rovers.delays import Sighting, delays_ms
+from bench.rovers.fades import fading
 from bench.rovers.traffic import Transfer, in_sequence, limit, totals, with_acks
-from bench.rovers.workload import publishes
+from bench.rovers.workload import MOVING, publishes
 
 
 def test_agent_publishes_at_the_stated_rates():
-    played = list(takewhile(lambda each: each.at_s < 10, publishes(3)))
+    played = list(takewhile(lambda each: each.at_s < 100, publishes(3)))
     kinds = Counter("new" if each.is_new_obstacle else each.topic.split("/")[2] for each in played)
-    assert kinds == {"agent": 10, "swarm": 50, "obstacle": 100, "new": 5, "count": 10, "set": 2}
+    rates = {"agent": 1, "swarm": 5, "obstacle": 10, "new": 0.5, "count": 1, "set": 0.2}
+    assert {kind: count / 100 for kind, count in kinds.items()} == pytest.approx(rates, rel=0.02)
+
+
+def moves_s(rover):
+    return list(islice((each.at_s for each in publishes(rover) if each.obstacle == MOVING), 40))
+
+
+def test_no_two_rovers_stay_in_step():
+    for one, other in combinations(map(moves_s, range(5)), 2):
+        assert sum(any(abs(a - b) < 0.01 for b in other) for a in one) < len(one) / 4
+
+
+def test_new_phases_are_repeatable_and_cause_no_pause():
+    assert moves_s(1) == moves_s(1)
+    assert all(0.37 < later - earlier < 0.63 for earlier, later in pairwise(moves_s(1)))
+
+
+@pytest.mark.virtual_time
+async def test_each_radio_fades_once_a_second_at_the_same_points_of_the_workload():
+    now_s = asyncio.get_running_loop().time
+
+    async def fades_from(second):
+        began_s, fades = now_s(), []
+        await asyncio.sleep(second)
+        with fading(3, began_s, lambda rover: fades.append((rover, now_s() - began_s))):
+            await asyncio.sleep(4 - second)
+        await asyncio.sleep(2)
+        return fades
+
+    whole, late = await fades_from(0), await fades_from(3)
+    assert Counter(rover for rover, _ in whole) == {0: 4, 1: 4, 2: 4}
+    assert len(late) == 3
+    assert dict(late) == pytest.approx(dict(whole[-3:]), abs=0.002)
 
 
 def test_later_report_stands_in_for_a_lost_one_but_not_for_another_obstacle():
@@ -73,6 +108,7 @@ async def test_virtual_swarm_knows_all_obstacles_and_sends_more_than_the_limit()
     found = await rovers.run(quick=True)
     assert found.problems == []
     assert found.systems["virtual-3"]["links"] == 3
+    assert found.systems["virtual-3"]["fades_moved_p99_ms"] > 10, "no other path helps in a fade"
     assert found.systems["virtual-3"]["packets_s"] > found.systems["limit-3"]["packets_s"]
 
 
