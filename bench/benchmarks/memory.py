@@ -5,8 +5,9 @@ the libraries of a device, a second one runs the model, and neither does anythin
 case, since a damaged model may crash the process that runs it. The figure covers all processes, and counts each page
 once.
 
-The complete device also has amqtt's port, the page, an identity and a neighbour, which is not counted. An idle
-Mosquitto is measured in the same way.
+The complete device also has amqtt's port, the page, an identity and a neighbour, which is not counted. Its peer is
+a Mosquitto with one TLS connection, together with a paho program that runs the same model on each reading. That pair
+has no page and stores nothing.
 
 Of the device's private memory, Python with numpy takes 14 MB, other imports 18 MB, and the fork server and the worker
 12 MB more. Most of those 12 MB are copy-on-write pages of Python and numpy, which both sides write to because Python
@@ -22,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 import aiomqtt
 
 from bench.brokers.brokers import start_mosquitto
+from bench.brokers.tls import client_context, tls_listener
 from bench.common.memory import Memory, memory_of
 from bench.common.processes import BenchFailed, Processes, free_port, run_flockmq
 from bench.common.procfs import family
@@ -98,6 +100,18 @@ taken = model.get_input_details()[0]
 model.set_tensor(taken["index"], numpy.zeros(taken["shape"], taken["dtype"]))
 model.invoke()
 """
+_CLIENT: Final = """
+import json, paho.mqtt.client as paho
+def infer(client, _, message):
+    model.set_tensor(taken["index"], numpy.array(json.loads(message.payload), taken["dtype"]))
+    model.invoke()
+    client.publish("result", json.dumps(model.get_tensor(model.get_output_details()[0]["index"]).tolist()))
+client = paho.Client(paho.CallbackAPIVersion.VERSION2)
+client.on_message = infer
+client.connect("127.0.0.1", int(sys.argv[3]))
+client.subscribe("reading")
+client.loop_start()
+"""
 _WAIT: Final = """
 listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
 while True:
@@ -120,11 +134,12 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         found["complete device"] = await _measure_complete(processes, settle_s)
         await processes.clear()
         found["bare programs"] = await _measure_bare(processes)
-        mosquitto = await start_mosquitto(processes)
-        if isinstance(mosquitto, str):
-            result.add("mosquitto", missing=mosquitto)
+        await processes.clear()
+        if isinstance(peers := await _measure_mosquitto(processes, settle_s), str):
+            result.add("mosquitto", missing=peers)
+            result.add("mosquitto with a model", missing=peers)
         else:
-            found["mosquitto"] = memory_of([mosquitto.pid])
+            found["mosquitto"], found["mosquitto with a model"] = peers
     for name, memory in found.items():
         result.add(name, all_mb=memory.all_mb, own_mb=memory.own_mb, files_mb=memory.files_mb)
     result.ratios["model_mb"] = found["device with a model"].all_mb
@@ -167,7 +182,9 @@ async def _measure_device(
     if _MODEL in config:
         package = str(folder / "models" / "occupancy-1")
         await run_flockmq("model", "publish", package, *(as_operator or ("-p", str(port))))
-        await _wait_for_result(port)
+        async with aiomqtt.Client("127.0.0.1", port) as client:
+            await client.subscribe("flock/v1/town/inference/lot-1/occupancy")
+            await _wait_for_result(client)
     await asyncio.sleep(settle_s)
     return memory_of(family({pid})[pid])
 
@@ -179,11 +196,10 @@ def _pack_model(folder: Path) -> None:
     write_package(folder, *pack(described, [("network.tflite", dense(4, 1, 1))]))
 
 
-async def _wait_for_result(port: int) -> None:
+async def _wait_for_result(client: aiomqtt.Client) -> None:
     """Return when the model has run. Raises BenchFailed."""
     try:
-        async with asyncio.timeout(RESULT_S), aiomqtt.Client("127.0.0.1", port) as client:
-            await client.subscribe("flock/v1/town/inference/lot-1/occupancy")
+        async with asyncio.timeout(RESULT_S):
             await anext(aiter(client.messages))
     except TimeoutError:
         raise BenchFailed("the model does not run") from None
@@ -191,11 +207,33 @@ async def _wait_for_result(port: int) -> None:
 
 async def _measure_bare(processes: Processes) -> Memory:
     """Measure a program with a device's libraries together with one that runs the model."""
-    model = processes.path / "network.tflite"
+    return memory_of(
+        [await _start_python(processes, each) for each in (_LIBRARIES, _RUNTIME + _WAIT)]
+    )
+
+
+async def _measure_mosquitto(processes: Processes, settle_s: float) -> tuple[Memory, Memory] | str:
+    """Measure Mosquitto alone, and with the program that runs the model; or return why that is impossible."""
+    fleet, tls_port = processes.directory("fleet"), free_port()
+    make_fleet(fleet, "town", ["lot-1", "lot-2"])
+    broker = await start_mosquitto(
+        processes, more=tls_listener(identity_of(fleet, "lot-1"), tls_port)
+    )
+    if isinstance(broker, str):
+        return broker
+    pid = await _start_python(processes, _RUNTIME + _CLIENT + _WAIT, str(broker.port))
+    tls = client_context(identity_of(fleet, "lot-2"))
+    async with aiomqtt.Client("127.0.0.1", tls_port, tls_context=tls) as neighbour:
+        await neighbour.subscribe("result")
+        await neighbour.publish("reading", "[[1, 0, 0, 1]]", retain=True)
+        await _wait_for_result(neighbour)
+        await asyncio.sleep(settle_s)
+        return memory_of([broker.pid]), memory_of([broker.pid, pid])
+
+
+async def _start_python(processes: Processes, source: str, *arguments: str) -> int:
+    """Start a program with a port to listen on, the model's file and further arguments; return its process id."""
+    port, model = free_port(), processes.directory("model") / "network.tflite"
     model.write_bytes(dense(4, 1, 1))
-    pids = []
-    for program in (_LIBRARIES, _RUNTIME + _WAIT):
-        port = free_port()
-        command = [sys.executable, "-P", "-c", program, str(port), str(model)]
-        pids.append(await processes.start_program("bare", command, port))
-    return memory_of(pids)
+    command = [sys.executable, "-P", "-c", source, str(port), str(model), *arguments]
+    return await processes.start_program("python", command, port)

@@ -1,9 +1,10 @@
 """`models`: measures how a model version reaches a fleet, and how much it delays urgent messages.
 
 All devices use mutual TLS with tags. First, ten complete devices fetch a version of 4 MB that one of them has
-(`rollout.py`). Five such devices then time new versions and rollbacks. Devices without agents compare one hop with a
-chain of five, and one device is killed after half of a transfer and starts again (`transfers.py`). Finally, a version
-in which one layer was trained further is sent as a delta. Missing or late content is a problem.
+(`rollout.py`). Five such devices then time new versions and rollbacks, and five programs on Mosquitto give the baseline
+(`by_hand.py`). Devices without agents compare one hop with a chain of five, and one device is killed after half of a
+transfer and starts again (`transfers.py`). Finally, a version in which one layer was trained further is sent as a
+delta. Missing or late content is a problem.
 
 Most late obstacles come when all devices read the manifest, and when they try the version. They then wait for each
 other, because they share this machine's cores.
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from bench.common.processes import Processes
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
+from bench.models.by_hand import time_by_hand
 from bench.models.rollout import roll_out, time_new_versions, time_rollbacks
 from bench.models.tflite_file import convolutions, dense
 from bench.models.transfers import chain, delta, killed
@@ -61,7 +63,7 @@ QUICK: Final = ModelsPlan(
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Run the parts `rollout`, `new`, `rollback`, `chain`, `killed` and `delta`, or those in `only`."""
+    """Run the parts `rollout`, `new`, `mosquitto`, `rollback`, `chain`, `killed` and `delta`, or those in `only`."""
     plan = QUICK if quick else ModelsPlan()
     result = BenchResult("models")
     network, devices, times = plan.network, plan.timed_devices, plan.switches
@@ -71,6 +73,9 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         ),
         "new": partial(
             time_new_versions, network=network, devices=devices, times=times, rate=plan.rate
+        ),
+        "mosquitto": partial(
+            time_by_hand, network=network, devices=devices, times=times, rate=plan.rate
         ),
         "rollback": partial(
             time_rollbacks, network=network, devices=devices, times=times, rate=plan.rollback_rate

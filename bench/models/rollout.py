@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from bench.common.processes import Processes, RoleProcess
     from bench.common.result import BenchResult
 
-__all__ = ["roll_out", "time_new_versions", "time_rollbacks"]
+__all__ = ["SETTLE_S", "roll_out", "time_new_versions", "time_rollbacks"]
 
 SETTLE_S: Final = 1.0
 """Pause between two windows, so that one does not affect the next."""

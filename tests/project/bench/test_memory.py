@@ -49,6 +49,7 @@ async def test_device_and_bare_programs_are_measured():
         "complete device",
         "bare programs",
         "mosquitto",
+        "mosquitto with a model",
     }
     assert (
         found["ratios"]["complete_mb"]

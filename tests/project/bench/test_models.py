@@ -32,6 +32,14 @@ async def test_version_reaches_every_device_without_loss():
 
 
 @pytest.mark.long
+async def test_programs_on_mosquitto_all_switch_to_the_new_version():
+    taken_ms = (await measured("mosquitto"))["systems"]["mosquitto"]["new_version_ms"]
+    if isinstance(taken_ms, str):
+        pytest.skip(taken_ms)
+    assert taken_ms > 0, "the switch to the previous version does not count"
+
+
+@pytest.mark.long
 async def test_new_version_and_rollback_are_timed():
     ratios = (await measured("new", "rollback"))["ratios"]
     assert set(ratios) == {"new_version_ms", "rollback_ms", "rollback_results_ms"}
