@@ -10,7 +10,8 @@ ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=igno
 RUN apt-get update -qq \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends git
 
-# Dependencies first, so that a change of the code does not download them again.
+# Dependencies first, so that a change of the code does not download them again. OpenCV is among them, since a swarm's
+# folder can gain a camera after the build. A device without a camera does not load it.
 COPY pyproject.toml constraints.txt ./
 RUN python3 -m venv /build \
  && python3 -m venv --without-pip /opt/flockmq \
@@ -18,7 +19,8 @@ RUN python3 -m venv /build \
       hook = project['tool']['hatch']['build']['targets']['wheel']['hooks']['custom']; \
       print(*project['build-system']['requires'], sep='\n', file=open('/build/requires', 'w')); \
       print(*hook['dependencies'], sep='\n', file=open('/build/compiler', 'w')); \
-      print(*project['project']['dependencies'], sep='\n', file=open('/build/dependencies', 'w'))" \
+      camera = project['project']['optional-dependencies']['camera']; \
+      print(*project['project']['dependencies'], *camera, sep='\n', file=open('/build/dependencies', 'w'))" \
  && /build/bin/pip install -q -r /build/requires \
  && /build/bin/pip --python /opt/flockmq/bin/python install -q -r /build/dependencies
 

@@ -57,28 +57,13 @@ services:
   agent-4: {<<: *agent, command: [r4]}
   agent-5: {<<: *agent, command: [r5]}
 
-  # Packs NAME-VERSION.tflite or .onnx with its cases, signs it as the operator, and publishes it at r1. NAME is that of
-  # rover.toml, and VERSION is by default the lowest. With --first, another start does not replace a newer version.
+  # Publishes the lowest version of each model that the rovers lack, signed by the operator.
+  # `docker compose run --rm model drive-2` publishes that version.
   model:
     <<: *container
     networks: [west]
-    working_dir: /swarm
     volumes: [*folder, "operator:/var/lib/flockmq"]
-    entrypoint:
-      - sh
-      - -ec
-      - |
-        name=$$(python3 -c "import tomllib; settings = tomllib.loads(open('rover.toml', encoding='utf-8-sig').read())
-        print(settings.get('model', {}).get('name', ''))")
-        [ "$$name" ] || { echo "rover.toml names no model, so nothing is published"; exit; }
-        version=$${0:-$$(ls | sed -nE "s/^$$name-(.+)\.(tflite|onnx)$$/\1/p" | sort -V | head -1)}
-        files=$$(ls | grep -Fx -e "$$name-$$version.tflite" -e "$$name-$$version.onnx") ||
-          { echo "the folder has no $$name-$${version:-1}.tflite or .onnx" >&2; exit 2; }
-        cases=$$(ls -U "cases-$$version.toml" cases.toml 2> /dev/null | head -1)
-        flockmq model pack $$files --name "$$name" --version "$$version" --task "$$name" \
-          $${cases:+--cases "$$cases"} -o /tmp/package > /dev/null
-        flockmq model publish /tmp/package --host r1 --identity /var/lib/flockmq/identity "$$@"
-    command: ["", "--first"]
+    entrypoint: [flockmq, swarm, publish, /swarm, --host, r1, --identity, /var/lib/flockmq/identity]
     depends_on: [r1]
     healthcheck: {disable: true}
     restart: on-failure

@@ -21,11 +21,13 @@ from flockmq_agent.apps.swarm.pretending import pretending
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.operating_system import require_linux
 from flockmq_agent.core.config.device_config import BrokerConfig
+from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from flockmq_agent.apps.swarm.models import Version
     from flockmq_agent.device import Device
 
 __all__ = ["LocalSwarm"]
@@ -36,7 +38,8 @@ class LocalSwarm(LocalFleet):
 
     Each device has the settings of `rover.toml`, without its page and logins. Its `agent.py` runs in a process of its
     own, whose output is printed, and is stopped and restarted together with the device. An agent that crashes fails the
-    test. The rovers have no model until `publish_model` is called.
+    test. The rovers have no model until `publish_model` is called. While the swarm runs, `FLOCKMQ_PRETEND` is 1 in the
+    environment, so that motors are pretended and cameras play their films.
 
     Args:
         folder: The folder, as `flockmq swarm new` creates it.
@@ -49,12 +52,14 @@ class LocalSwarm(LocalFleet):
     def __init__(self, folder: str | Path, *, devices: int | None = None) -> None:
         require_linux("running a swarm on this machine")
         self._swarm = SwarmFolder(folder)
+        self._agent = self._swarm.agent()
         rovers = self._swarm.rovers(devices)
         with pretending:
             self._configs = {rover: self._swarm.config(rover) for rover in rovers}
         self._environment = contextlib.ExitStack()
         config = self._configs[self.names[0]]
-        self._model = config.model
+        self._models = self._swarm.models()
+        self._published: set[str] = set()
         super().__init__(site=config.site)
 
     @property
@@ -70,11 +75,14 @@ class LocalSwarm(LocalFleet):
             return
         self._environment.enter_context(pretending)
         await super().start()
+        for warning in self._models.misnamed():
+            write_line(f"Warning: {warning}")
         for rover, config in self._configs.items():
             model = config.model and replace(config.model, unsigned=True)
+            share = config.share and replace(config.share, unsigned=True)
             broker = BrokerConfig(not_readings=config.broker.not_readings)
             await self.add_device(
-                replace(config, model=model, broker=broker, http=None, users=None)
+                replace(config, model=model, share=share, broker=broker, http=None, users=None)
             )
             self.run(rover, partial(self._run_agent, rover))
 
@@ -86,26 +94,28 @@ class LocalSwarm(LocalFleet):
     async def publish_model(self, version: str | int) -> None:
         """Pack a version with the folder's cases, publish it at the first running rover, and wait until it runs.
 
-        Rovers that are killed or cut off are not waited for.
+        A version of `[model]` brings along the lowest version of each other model that the rovers run and still lack,
+        such as a camera's detector. Rovers that are killed or cut off are not waited for.
 
         Args:
-            version: The version in the file's name, such as 2 for `drive-2.tflite` or `drive-2.onnx`.
+            version: A file's name without its suffix, such as "detect-2". For `[model]`, 2 will do.
 
         Raises:
             FlockmqError: The file is missing, the version fails a case, or a device rejects it.
         """
         self._check_runs()
-        if self._model is None:
-            raise ConfigError(f"rover.toml in {self._swarm.path} has no [model]")
-        running = [rover for rover in self.names if rover in self._network.nodes]
-        first = (running or self.names)[0]
-        reached = sum(self._network.reaches(first, rover) for rover in running)
-        package = self._state(first).with_name(f"{version}.package")
-        await run_flockmq(*self._swarm.pack_arguments(self._model.name, str(version), package))
-        await run_flockmq(
-            "model", "publish", str(package), "--host", HOST, "--port", str(self.device(first).port),
-            "--wait-for", str(reached), "--within", str(DEADLINE_S),
-        )  # fmt: skip
+        models = self._models
+        wanted = models.find(str(version))
+        for model in models.on_rovers if wanted.model == models.main else ():
+            if model == models.main or model in self._published:
+                continue
+            try:
+                await self._publish(models.lowest(model), "--first")
+            except FlockmqError as error:
+                if model in models.required:
+                    raise
+                write_line(f"Warning: {model} is not published: {error}")
+        await self._publish(wanted)
 
     async def wait_for(
         self,
@@ -153,9 +163,21 @@ class LocalSwarm(LocalFleet):
         finally:
             receiving.cancel()
 
+    async def _publish(self, version: Version, *options: str) -> None:
+        running = [rover for rover in self.names if rover in self._network.nodes]
+        first = (running or self.names)[0]
+        reached = sum(self._network.reaches(first, rover) for rover in running)
+        awaited = reached if version.model in self._models.on_rovers else 0
+        await run_flockmq(
+            "swarm", "publish", str(self._swarm.path), version.stem, *options,
+            "--host", HOST, "--port", str(self.device(first).port),
+            "--wait-for", str(awaited), "--within", str(DEADLINE_S),
+        )  # fmt: skip
+        self._published.add(version.model)
+
     async def _run_agent(self, rover: str, device: Device) -> None:
         directory = self._state(rover).parent
-        process = AgentProcess(self._swarm.agent, rover, device.port, directory, _show)
+        process = AgentProcess(self._agent, rover, device.port, directory, _show)
         try:
             ending = await process.wait()
         finally:

@@ -1,6 +1,7 @@
 """A swarm's folder on this machine: `flockmq swarm new`, `flockmq swarm run` and `flockmq demo swarm`.
 
     folder         reads a swarm's folder
+    models         finds the versions of its models, which `flockmq swarm publish` packs
     template       writes a new folder from `deploy/swarm`
     layout         the rovers' names, links and ports
     pretending     switches agents and devices to pretended hardware

@@ -8,15 +8,16 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.apps.demo.process import run_until_one_ends
-from flockmq_agent.apps.demo.steps import CHECK_S, until
+from flockmq_agent.apps.demo.steps import CHECK_S
 from flockmq_agent.apps.swarm.run_until_eof import BROKEN
 from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
     from pathlib import Path
 
     from flockmq_agent.apps.swarm.layout import Ports
@@ -44,6 +45,16 @@ class AgentExit(NamedTuple):
     """Whether it has a syntax error or lacks a package, so that another start would not help."""
 
 
+@contextlib.contextmanager
+def _sigint_blocked() -> Iterator[None]:
+    """Let a child inherit a blocked SIGINT, which would give a traceback while Python starts."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
 class AgentProcess:
     """Runs one rover's agent as a child process, and shows its output line by line.
 
@@ -67,23 +78,24 @@ class AgentProcess:
         self._last_line = self._why_broken = ""
         temporary = directory / f"{rover}.tmp"
         temporary.mkdir(exist_ok=True)
-        self._process = subprocess.Popen(  # noqa: S603 - it runs the user's own agent
-            [
-                sys.executable,
-                "-uPm",
-                "flockmq_agent.apps.swarm.run_until_eof",
-                script,
-                rover,
-                str(port),
-            ],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            bufsize=0,
-            cwd=script.parent,
-            env=os.environ | {"TMPDIR": str(temporary)},
-            start_new_session=True,
-        )
+        with _sigint_blocked():
+            self._process = subprocess.Popen(  # noqa: S603 - it runs the user's own agent
+                [
+                    sys.executable,
+                    "-uPm",
+                    "flockmq_agent.apps.swarm.run_until_eof",
+                    script,
+                    rover,
+                    str(port),
+                ],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                bufsize=0,
+                cwd=script.parent,
+                env=os.environ | {"TMPDIR": str(temporary)},
+                start_new_session=True,
+            )
         assert self._process.stdout is not None
         self._output = self._process.stdout
         os.set_blocking(self._output.fileno(), False)
@@ -102,12 +114,26 @@ class AgentProcess:
         return AgentExit(status, sentence, bool(self._why_broken))
 
     async def stop(self) -> None:
-        """Stop the agent as Ctrl-C does, and then kill what is left of it."""
+        """Stop the agent as Ctrl-C does, and then kill what is left of it.
+
+        The agent gets its time even if its output cannot be shown, or the caller is cancelled meanwhile. A closed
+        terminal causes both.
+        """
+        self._process.send_signal(signal.SIGINT)
+        deadline_s = time.monotonic() + STOP_S
+        cancellation = None
         try:
-            self._process.send_signal(signal.SIGINT)
-            await until(self._poll, STOP_S)
+            while self._process.poll() is None and time.monotonic() < deadline_s:
+                with contextlib.suppress(OSError):
+                    self._poll()
+                try:
+                    await asyncio.sleep(CHECK_S)
+                except asyncio.CancelledError as error:
+                    cancellation = error
         finally:
             self.kill()
+        if cancellation is not None:
+            raise cancellation
 
     def kill(self) -> None:
         """Kill the agent and all that it has started, and show its last output. Idempotent."""
@@ -117,7 +143,8 @@ class AgentProcess:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()
-            self._poll()
+            with contextlib.suppress(OSError):  # the terminal may be closed
+                self._poll()
 
     def _poll(self) -> bool:
         """Show new output, and return whether the agent has ended."""

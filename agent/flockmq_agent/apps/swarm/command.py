@@ -25,7 +25,7 @@ from flockmq_agent.apps.demo.process import (
 from flockmq_agent.apps.swarm.agents import AgentExit, AgentExitedError
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.launcher import Launcher
-from flockmq_agent.apps.swarm.layout import ROVERS
+from flockmq_agent.apps.swarm.layout import MODEL, ROVERS
 from flockmq_agent.apps.swarm.pretending import pretending
 from flockmq_agent.apps.swarm.story import StepFailedError, Story
 from flockmq_agent.apps.swarm.template import find_template
@@ -108,7 +108,8 @@ class _Swarm:
 
     async def _play(self) -> None:
         options, story, audience = self._options, self.story, self._audience
-        await asyncio.gather(self._invite(), self._fleet.publish_first_version())
+        first_version = self._fleet.models.lowest(MODEL)
+        await asyncio.gather(self._invite(), self._fleet.publish(first_version.stem))
         await story.open()
         await asyncio.sleep(options.seconds or 0)
         if not options.calm:

@@ -14,15 +14,17 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.apps.swarm.folder import MODEL_SUFFIXES, REQUIREMENTS
+from flockmq_agent.apps.swarm.folder import REQUIREMENTS, named_files, texts_in
+from flockmq_agent.apps.swarm.models import model_files
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 POLL_S: Final = 0.3
-FOLDERS_MAX: Final = 200
-"""Maximum folders that are searched for Python files, so that a data set does not make each poll slow."""
+FOLDERS_PER_POLL: Final = 200
+"""How many folders one poll searches for new packages, so that a data set does not make it slow. The next poll goes on
+from there. Folders that already have Python files are checked at every poll."""
 _TEST: Final = re.compile(r"test_.*|.*_test|conftest")
 
 
@@ -47,13 +49,14 @@ class EditWatcher:
         self._revisions: dict[Path, tuple[int, int]] = {}
         self._device_files: set[Path] = set()
         self._devices_import_code = False
+        self._code_folders = {folder, *(path for path, has_code in _search(folder) if has_code)}
+        self._search = _search(folder)
         self.follow(settings)
 
     def follow(self, settings: object) -> None:
         """Start anew with these settings, which are those that the devices are about to use."""
-        texts = set(_texts(settings))
-        named_files = {Path(text) for text in texts if text.startswith(f"{self._folder}/")}
-        self._device_files = {self._folder / SETTINGS, *filter(Path.is_file, named_files)}
+        texts = set(texts_in(settings))
+        self._device_files = {self._folder / SETTINGS, *named_files(self._folder, settings)}
         # Factories are written as module:callable, and plugins as module.Class. They may import any other file.
         modules = {match[1] for text in texts if (match := re.match(r"(\w+)[.:]\w", text))}
         self._devices_import_code = any(
@@ -75,8 +78,11 @@ class EditWatcher:
         return Edit(files, has_settings or (has_code and self._devices_import_code), has_code)
 
     def _read_revisions(self) -> dict[Path, tuple[int, int]]:
-        patterns = (REQUIREMENTS, "cases*.toml", *(f"*{suffix}" for suffix in MODEL_SUFFIXES))
-        others = (file for pattern in patterns for file in self._folder.glob(pattern))
+        self._continue_search()
+        models = model_files(self._folder)
+        detector_keys = (file.with_suffix(".toml") for file in models)
+        cases = self._folder.glob("cases*.toml")
+        others = self._folder / REQUIREMENTS, *models, *detector_keys, *cases
         revisions = {}
         for file in (*self._device_files, *self._python_files(), *others):
             with contextlib.suppress(OSError):
@@ -84,19 +90,26 @@ class EditWatcher:
                 revisions[file] = status.st_mtime_ns, status.st_size
         return revisions
 
+    def _continue_search(self) -> None:
+        searched = list(islice(self._search, FOLDERS_PER_POLL))
+        self._code_folders.update(folder for folder, has_code in searched if has_code)
+        if len(searched) < FOLDERS_PER_POLL:
+            self._search = _search(self._folder)
+
     def _python_files(self) -> Iterator[Path]:
-        """Yield the files that the agent could import, without tests and virtual environments."""
-        for parent, folders, names in islice(os.walk(self._folder), FOLDERS_MAX):
-            folders[:] = [] if "pyvenv.cfg" in names else sorted(filter(str.isidentifier, folders))
-            for module in (name.removesuffix(".py") for name in names if name.endswith(".py")):
-                if module.isidentifier() and not _TEST.fullmatch(module):
-                    yield Path(parent, f"{module}.py")
+        for folder in self._code_folders:
+            with contextlib.suppress(OSError):  # it may have been deleted
+                yield from (file for file in folder.glob("*.py") if _is_module(file.name))
 
 
-def _texts(value: object) -> Iterator[str]:
-    """Yield all keys and strings of nested tables."""
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict | list):
-        for inner in (*value, *value.values()) if isinstance(value, dict) else value:
-            yield from _texts(inner)
+def _search(top: Path) -> Iterator[tuple[Path, bool]]:
+    """Yield each folder from which the agent could import, and whether it has a module. Skip virtual environments."""
+    for parent, folders, names in os.walk(top):
+        folders[:] = [] if "pyvenv.cfg" in names else filter(str.isidentifier, folders)
+        yield Path(parent), any(map(_is_module, names))
+
+
+def _is_module(name: str) -> bool:
+    """Return whether a file of this name can be imported, and is no test."""
+    module = name.removesuffix(".py")
+    return module != name and module.isidentifier() and not _TEST.fullmatch(module)

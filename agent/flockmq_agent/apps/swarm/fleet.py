@@ -1,13 +1,15 @@
-"""The rovers' devices, and the operator who packs and publishes their model."""
+"""The rovers' devices, and the operator who publishes their models."""
 
 from __future__ import annotations
 
 import json
+import os
+import re
 import shlex
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.apps.demo.fleet.identities import identity_of
-from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet, run_flockmq
+from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.swarm.layout import SITE, dials
 from flockmq_agent.core.config.swarm_folder import SETTINGS
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.swarm.folder import SwarmFolder
     from flockmq_agent.apps.swarm.layout import Ports
+    from flockmq_agent.apps.swarm.models import FolderModels
 
 _LEFT_OUT: Final = (
     "neighbour", "discovery", "hub", "bridge",
@@ -50,8 +53,10 @@ class SwarmFleet(OperatedFleet):
         self._folder = folder
         self._ports = ports
         self._first = next(iter(ports))
-        self.site = self.model = ""
-        """The names in `rover.toml`. That of the model is empty if there is none."""
+        self._copy = directory / "swarm"
+        self.site = ""
+        self.models: FolderModels
+        """The site and the models of the settings that the devices have."""
         self.left_out: list[str] = []
         """The keys of `rover.toml` that the devices do not get."""
         self.configure()
@@ -63,56 +68,46 @@ class SwarmFleet(OperatedFleet):
             ConfigError: `rover.toml` is invalid, or its model has no file. The earlier settings then remain.
         """
         config, settings = self._folder.config(self._first), self._folder.settings()
-        if config.model is not None:
-            self._folder.versions(config.model.name)
-        self.site, self.model = config.site, config.model.name if config.model else ""
+        models = self._folder.models()
+        if models.main:
+            models.lowest(models.main)
+        self.site, self.models = config.site, models
         self.left_out = [key for key in _LEFT_OUT if _remove(settings, key)]
-        copy = self.directory / "swarm"
-        copy.mkdir(exist_ok=True)
-        _write_toml(copy / SETTINGS, settings)
+        self._copy.mkdir(exist_ok=True)
+        _write_toml(self._copy / SETTINGS, settings)
         for rover in self._ports:
-            _write_toml(self.directory / f"{rover}.toml", self._own_settings(rover, copy))
+            _write_toml(self.directory / f"{rover}.toml", self._own_settings(rover))
 
-    async def pack(self, version: str) -> None:
-        """Pack a version of the model with its cases; see `run_flockmq`."""
-        await run_flockmq(*self._pack_arguments(version))
-
-    async def publish(self, version: str) -> None:
-        """Sign a packed version, and publish it at the first rover; see `run_flockmq`."""
-        await run_flockmq(*self._publish_arguments(version))
-
-    async def publish_first_version(self) -> None:
-        """Pack and publish the lowest version in the folder."""
-        version = next(iter(self._folder.versions(self.model)))
-        await self.pack(version)
-        await self.publish(version)
+    async def publish(self, version: str, *options: str) -> None:
+        """Pack and sign a version, such as `drive-2`, and publish it at the first rover; see `operate`."""
+        await self.operate(self._first, *self._publish_arguments(version), *options)
 
     def publishing_line(self, version: str) -> str:
-        """Return the shell's line with which a user packs and publishes a version."""
-        pack, publish = self._pack_arguments(version), self._publish_arguments(version)
-        wait = f"--wait-for {len(self._ports)}"
-        return f"flockmq {shlex.join(pack)} >/dev/null && flockmq {shlex.join(publish)} {wait}"
+        """Return the shell's line with which a user publishes a version."""
+        arguments = *self._publish_arguments(version), *self.operator_options(self._first)
+        return f"flockmq {shlex.join(arguments)} --wait-for {len(self._ports)}"
 
-    def _pack_arguments(self, version: str) -> list[str]:
-        return self._folder.pack_arguments(self.model, version, self._package(version))
+    def with_users_paths(self, message: str) -> str:
+        """Return a device's message with the swarm's folder in place of the temporary one.
+
+        That concerns the copy of rover.toml, and missing files, which a device seeks beside its own settings.
+        """
+
+        def replace(path: re.Match[str]) -> str:
+            return path[0] if os.path.lexists(path[0]) else f"{self._folder.path}/{path[1]}"
+
+        message = message.replace(f"{self._copy}/", f"{self._folder.path}/")
+        return re.sub(rf"{re.escape(str(self.directory))}/([\w.-]*\w|.)", replace, message)
 
     def _publish_arguments(self, version: str) -> list[str]:
-        return [
-            "model",
-            "publish",
-            str(self._package(version)),
-            *self.operator_options(self._first),
-        ]
+        return ["swarm", "publish", str(self._folder.path), version]
 
-    def _package(self, version: str) -> Path:
-        return self.directory / f"{self.model}-{version}"
-
-    def _own_settings(self, rover: str, swarm: Path) -> dict[str, Any]:
+    def _own_settings(self, rover: str) -> dict[str, Any]:
         """Return what a rover needs to share one machine with the others."""
         ports, identity = self._ports[rover], identity_of(self.directory, rover)
         return {
             "device": rover,
-            "swarm": str(swarm),
+            "swarm": str(self._copy),
             "state": str(self.directory / f"{rover}.{self.site}.state"),
             "broker": {"host": HOST, "port": 0},
             "amqtt": {"port": ports.amqtt},

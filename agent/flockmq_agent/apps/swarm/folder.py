@@ -1,14 +1,15 @@
-"""Reads a swarm's folder: its agent, its settings, the names of its rovers and the versions of its model."""
+"""Reads a swarm's folder: its agent, its settings, the names of its rovers and its models."""
 
 from __future__ import annotations
 
-import re
+import glob
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import yaml
 
 from flockmq_agent.apps.swarm.layout import ROVERS, name_rovers
+from flockmq_agent.apps.swarm.models import FolderModels
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.core.config.device_config import load
@@ -17,13 +18,13 @@ from flockmq_agent.core.config.swarm_folder import SETTINGS, merge_swarm
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from flockmq_agent.core.config.device_config import Config
 
 AGENT: Final = "agent.py"
-CASES: Final = "cases.toml"
 COMPOSE: Final = "docker-compose.yml"
 REQUIREMENTS: Final = "requirements.txt"
-MODEL_SUFFIXES: Final = (".tflite", ".onnx")
 
 
 class SwarmFolder:
@@ -34,12 +35,11 @@ class SwarmFolder:
 
     def __init__(self, path: Path | str) -> None:
         self.path = Path(path).resolve()
-        self.agent = self.path / AGENT
-        for name in (SETTINGS, AGENT):
-            if not path_exists(self.path / name):
-                raise ConfigError(
-                    f"{self.path} has no {name}; name a swarm's folder, or create one with `flockmq swarm new FOLDER`"
-                )
+        self._existing(SETTINGS)
+
+    def agent(self) -> Path:
+        """Return the agent's program. Publishing needs none, and in Compose any image can be the agent."""
+        return self._existing(AGENT)
 
     def rovers(self, count: int | None = None) -> tuple[str, ...]:
         """Return the names of so many rovers; by default those of the Compose file, or else five."""
@@ -57,36 +57,17 @@ class SwarmFolder:
         except ConfigError as error:
             raise ConfigError(str(error).removeprefix("the configuration with ")) from None
 
-    def versions(self, model: str) -> dict[str, list[Path]]:
-        """Return the files of each version of a model, beginning with the lowest version."""
-        versions: dict[str, list[Path]] = {}
-        for file in sorted(self.path.glob(f"{model}-?*"), key=_natural_order):
-            if file.suffix in MODEL_SUFFIXES:
-                versions.setdefault(file.stem.removeprefix(f"{model}-"), []).append(file)
-        if not versions:
-            raise self._missing_version(model, "1")
-        return versions
+    def models(self) -> FolderModels:
+        """Return the models that the present settings name."""
+        config = self.config(ROVERS[0])
+        return FolderModels(self.path, config, named_files(self.path, self.settings()))
 
-    def pack_arguments(self, model: str, version: str, package: Path) -> list[str]:
-        """Return the arguments of `flockmq` that pack a version, with its own cases or else the common ones.
-
-        A version with a new input needs cases of its own, since earlier versions could not run those that name it.
-        """
-        files = self.versions(model).get(version)
-        if not files:
-            raise self._missing_version(model, version)
-        case_files = [
-            *filter(path_exists, (self.path / f"cases-{version}.toml", self.path / CASES))
-        ]
-        cases = ["--cases", str(case_files[0])] if case_files else []
-        names = ["--name", model, "--version", version, "--task", model]
-        return ["model", "pack", *map(str, files), *names, *cases, "-o", str(package)]
-
-    def _missing_version(self, model: str, version: str) -> ConfigError:
-        files = " or ".join(f"{model}-{version}{suffix}" for suffix in MODEL_SUFFIXES)
-        return ConfigError(
-            f'{self.path} has no {files}; save the model "{model}" of {SETTINGS} under that name'
-        )
+    def _existing(self, name: str) -> Path:
+        if not path_exists(self.path / name):
+            raise ConfigError(
+                f"{self.path} has no {name}; name a swarm's folder, or create one with `flockmq swarm new FOLDER`"
+            )
+        return self.path / name
 
     def _rovers_of_compose(self) -> list[str]:
         """Return the services that run a device. Each is named after its rover, since neighbours dial that name."""
@@ -105,6 +86,18 @@ class SwarmFolder:
         ]
 
 
-def _natural_order(file: Path) -> tuple[list[int], str]:
-    """Sort version 2 before version 10."""
-    return [int(digits) for digits in re.findall(r"\d+", file.stem)], file.name
+def named_files(folder: Path, settings: object) -> set[Path]:
+    """Return the files of a folder that its settings name, for any rover."""
+    paths = (text for text in texts_in(settings) if text.startswith(f"{folder}/"))
+    patterns = (glob.escape(path).replace("{device}", "*") for path in paths)
+    found = (Path(path) for pattern in patterns for path in glob.glob(pattern))  # noqa: PTH207 - the pattern is absolute
+    return set(filter(Path.is_file, found))
+
+
+def texts_in(value: object) -> Iterator[str]:
+    """Yield all keys and strings of nested tables."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for inner in (*value, *value.values()) if isinstance(value, dict) else value:
+            yield from texts_in(inner)

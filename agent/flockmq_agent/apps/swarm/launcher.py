@@ -48,7 +48,7 @@ class Launcher:
     ) -> None:
         self.ports = choose_ports(rovers, port)
         self.fleet = SwarmFleet(directory, folder, self.ports, revive=revive)
-        self.agents = Agents(folder.agent, directory, self.ports, show, on_exit)
+        self.agents = Agents(folder.agent(), directory, self.ports, show, on_exit)
         if port is None and self.ports[rovers[0]].amqtt != AMQTT_PORT:
             write_line(
                 "Another program has one of the usual ports, so the manual's commands need those below."

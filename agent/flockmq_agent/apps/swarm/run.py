@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from flockmq_agent.apps.demo.process import SignalHandler, write_line
 from flockmq_agent.apps.swarm.agents import AWAY_S, AgentExitedError
@@ -18,7 +18,6 @@ from flockmq_agent.apps.swarm.edits import POLL_S, EditWatcher
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.launcher import Launcher
 from flockmq_agent.apps.swarm.pretending import pretending
-from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_broker.api.errors import FlockmqError
 
@@ -27,8 +26,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.swarm.agents import AgentExit
     from flockmq_agent.apps.swarm.edits import Edit
-
-_USER_ERRORS: Final = AgentError, FlockmqError
+    from flockmq_agent.apps.swarm.models import FolderModels
 
 
 async def run_swarm(path: Path, devices: int | None, port: int | None) -> int:
@@ -53,6 +51,8 @@ class _LiveSwarm:
     ) -> None:
         self._folder = folder
         self._rovers = rovers = folder.rovers(devices)
+        self._warnings: list[str] = []
+        self._warn_of_names(folder.models())
         self._launcher = Launcher(
             folder, rovers, directory, port, revive=True, show=self._show, on_exit=self._on_exit
         )
@@ -78,7 +78,7 @@ class _LiveSwarm:
                 await self._launcher.run(
                     self._follow_edits, self._show_devices, self._serve_buttons
                 )
-            except _USER_ERRORS as error:
+            except FlockmqError as error:
                 self._report(error)
                 await self._next_edit()
                 while not self._configure_devices():
@@ -90,8 +90,8 @@ class _LiveSwarm:
         devices_are_outdated = False
         while True:
             try:
-                await self._provide_model(saved_files)
-            except _USER_ERRORS as error:
+                await self._provide_models(saved_files)
+            except FlockmqError as error:
                 self._report(error)
             edit = await self._next_edit()
             saved_files = edit.files
@@ -114,46 +114,74 @@ class _LiveSwarm:
         try:
             self._fleet.configure()
             self._edits.follow(self._folder.settings())
-        except _USER_ERRORS as error:
+        except FlockmqError as error:
             self._report(error)
             return False
         write_line("The devices and agents restart.")
         return True
 
-    async def _provide_model(self, saved_files: list[Path]) -> None:
-        """Publish the lowest version if there is none yet, and print how to publish another.
+    async def _provide_models(self, saved_files: list[Path]) -> None:
+        """Publish the lowest version of each model that has none yet, and print how to publish others.
 
-        That is each version whose file was just saved, or after a start the highest one.
+        Those are the versions whose files were just saved, or after a start the highest of each model.
         """
+        models = self._fleet.models
+        self._warn_of_names(models)
+        for model in models.on_rovers:
+            try:
+                await self._publish_once(model)
+            except FlockmqError as error:
+                if model == models.main:
+                    raise
+                write_line(f"Warning: {model} is not published: {error}")
+        if saved_files:
+            saved = {file.stem for file in saved_files}
+            offered = [
+                version
+                for version in models.versions()
+                if any(file.stem in saved for file in version.files)
+            ]
+        else:
+            numbered = map(models.numbered, models.on_rovers)
+            offered = [versions[-1] for versions in numbered if versions]
+        for version in offered:
+            write_line(
+                f"To publish version {version.name} of {version.model}, run this in another terminal:"
+            )
+            write_line(f"  {self._fleet.publishing_line(version.stem)}")
+
+    async def _publish_once(self, model: str) -> None:
         fleet = self._fleet
-        if not fleet.model:
-            return
-        versions = self._folder.versions(fleet.model)
-        if (fleet.site, fleet.model) not in self._published:
-            write_line(f"Publishing version {next(iter(versions))} of {fleet.model}.")
+        if (fleet.site, model) not in self._published:
+            version = fleet.models.lowest(model)
+            write_line(f"Publishing version {version.name} of {model}.")
             async with self._operating:
-                await fleet.publish_first_version()
-            self._published.add((fleet.site, fleet.model))
-        saved = [version for version, files in versions.items() if {*files} & {*saved_files}]
-        for version in saved if saved_files else list(versions)[-1:]:
-            write_line(f"To publish version {version}, run this in another terminal:")
-            write_line(f"  {fleet.publishing_line(version)}")
+                await fleet.publish(version.stem, "--first")
+            self._published.add((fleet.site, model))
+
+    def _warn_of_names(self, models: FolderModels) -> None:
+        """Name each model file that does not fit, once."""
+        shown, self._warnings = self._warnings, models.misnamed()
+        for warning in self._warnings:
+            if warning not in shown:
+                write_line(f"Warning: {warning}")
 
     async def _show_devices(self) -> None:
-        """Print the devices' warnings, and the version that each begins to run."""
-        shown_versions: dict[str, str] = {}
+        """Print the devices' warnings, and the versions that each begins to run."""
+        shown_versions: dict[tuple[str, str], str] = {}
         while True:
             for rover in self._rovers:
                 with self._fleet.processes.log(rover).open("rb") as log:
                     log.seek(self._log_positions[rover])
                     lines = log.read().decode(errors="replace").splitlines()
                     self._log_positions[rover] = log.tell()
-                version = self._fleet.versions.get(rover)
-                if version and version != shown_versions.get(rover):
-                    shown_versions[rover] = version
-                    lines.append(f"runs version {version} of {self._fleet.model}")
+                for model, version in self._fleet.versions.get(rover, {}).items():
+                    if version != shown_versions.get((rover, model)):
+                        shown_versions[rover, model] = version
+                        self._published.add((self._fleet.site, model))
+                        lines.append(f"runs version {version} of {model}")
                 for line in lines:
-                    self._show(rover, f"device: {line}")
+                    self._show(rover, f"device: {self._fleet.with_users_paths(line)}")
             await asyncio.sleep(POLL_S)
 
     async def _serve_buttons(self) -> None:
@@ -174,9 +202,10 @@ class _LiveSwarm:
 
     def _report(self, error: Exception) -> None:
         """Raise the error if nothing was edited yet. Otherwise print it once, although every rover has it."""
+        problem = self._fleet.with_users_paths(str(error))
         if not self._was_edited:
-            raise error
-        if str(error) != self._last_problem:
-            self._last_problem = str(error)
-            write_line(f"flockmq: {error}")
+            raise FlockmqError(problem) from error
+        if problem != self._last_problem:
+            self._last_problem = problem
+            write_line(f"flockmq: {problem}")
             write_line("Save a file to try again.")

@@ -26,6 +26,7 @@ def _end_with_input(descriptor: int) -> None:
 def _run(script: Path) -> str | int:
     """Run the agent, and return the argument for `sys.exit`."""
     try:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})  # the launcher has blocked it
         runpy.run_path(str(script), run_name="__main__")
     except KeyboardInterrupt:
         pass

@@ -272,14 +272,11 @@ class Story:
         def has_moved(rover: str) -> bool:
             return bool(self._watcher.value(rover, pose_topic(rover)) != poses[rover])
 
-        await asyncio.gather(
-            self._tell(
-                "The model wants 10 samples, so the rovers stop. An operator publishes version 2.",
-                LAST,
-                result_topic(LAST),
-                fields=("version", "outputs"),
-            ),
-            self._fleet.pack("2"),
+        await self._tell(
+            "The model wants 10 samples, so the rovers stop. An operator publishes version 2.",
+            LAST,
+            result_topic(LAST),
+            fields=("version", "outputs"),
         )
         poses = {rover: self._watcher.value(rover, pose_topic(rover)) for rover in ROVERS}
         await self._fleet.publish("2")

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote, urlsplit
 
-from flockmq_agent.apps.swarm.folder import AGENT, CASES, COMPOSE, REQUIREMENTS
+from flockmq_agent.apps.swarm.folder import AGENT, COMPOSE, REQUIREMENTS
 from flockmq_agent.apps.swarm.layout import AMQTT_PORT, PAGE_PORT, SITE, dials, name_rovers, sides
+from flockmq_agent.apps.swarm.models import CASES
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.core.config.tables.types import ID_WORDS

@@ -34,27 +34,12 @@ def folder(tmp_path, monkeypatch):
     return tmp_path / "my orchard"
 
 
-def test_rovers_are_those_of_compose_and_versions_are_in_order(folder):
+def test_rovers_are_those_of_compose(folder):
     edit(folder / "docker-compose.yml", "r1", "apple")
     assert SwarmFolder(folder).rovers() == ("apple",)
     assert SwarmFolder(folder).rovers(2) == ("apple", "r1")
     (folder / "docker-compose.yml").unlink()
     assert len(SwarmFolder(folder).rovers()) == 5
-    for name in ("drive-10.onnx", "drive-2.onnx", "drive-0.txt"):
-        (folder / name).touch()
-    versions = SwarmFolder(folder).versions("drive")
-    assert [(name, len(versions[name])) for name in versions] == [("1", 1), ("2", 2), ("10", 1)]
-
-
-def test_version_takes_its_own_cases_or_else_the_common_ones(folder):
-    def case_files(version):
-        arguments = SwarmFolder(folder).pack_arguments("drive", version, folder / "package")
-        return [Path(word).name for word in arguments if word.endswith(".toml")]
-
-    (folder / "cases-2.toml").touch()
-    assert (case_files("1"), case_files("2")) == (["cases.toml"], ["cases-2.toml"])
-    (folder / "cases.toml").unlink()
-    assert case_files("1") == []
 
 
 @pytest.mark.slow_cases

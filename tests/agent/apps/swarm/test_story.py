@@ -2,7 +2,7 @@
 
 import contextlib
 import json
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,7 +23,6 @@ class Swarm:
         self.boulder = self.dead = None
         self.version, self.metres = "1", 0
         self.processes = Mock(cut=self.cut, heal=self.heal, drills=Mock(qsize=lambda: 0))
-        self.pack = AsyncMock()
 
     def side_of(self, rover):
         return next(side for side in self.sides if rover in side)

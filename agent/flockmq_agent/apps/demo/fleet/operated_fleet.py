@@ -80,8 +80,8 @@ class OperatedFleet:
         self.processes = ProcessGroup(tuple(tls_ports), directory, modules)
         self.ready: set[str] = set()
         """The devices that have started."""
-        self.versions: dict[str, str] = {}
-        """By device: the model version that it runs."""
+        self.versions: dict[str, dict[str, str]] = {}
+        """By device and model: the version that runs."""
         self.versions_run: set[str] = set()
         """All versions that any device has run."""
         self._revive = revive
@@ -102,7 +102,7 @@ class OperatedFleet:
                 if isinstance(record, DeviceReady):
                     self.ready.add(name)
                 elif isinstance(record, ModelActive):
-                    self.versions[name] = record.version
+                    self.versions.setdefault(name, {})[record.name] = record.version
                     self.versions_run.add(record.version)
             for name in self.processes.killed_by_user(is_allowed=self._revive):
                 self.kill(name)

@@ -2,7 +2,7 @@
 
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -37,6 +37,14 @@ from flockmq_agent.cli.commands.model.options import (
     Wait,
     Within,
 )
+from flockmq_agent.cli.commands.model.publish_options import (
+    CANARY_SHARE,
+    ERROR_FACTOR,
+    ERROR_SHARE,
+    HEALTH_WINDOW,
+    LATENCY_FACTOR,
+    publishes,
+)
 from flockmq_agent.cli.connection.options import (
     ConnectionOptions,
     connects_to_any_device,
@@ -57,32 +65,6 @@ TOLERANCE = number_option(
     min=0,
     max=1e30,
     help="How far a device's output for the sample may differ; by default as much as runtimes differ.",
-)
-CANARY_SHARE = number_option(
-    min=0,
-    max=1,
-    help="Fraction of devices that update first, from 0 to 1; 0: all at once. "
-    "The rollout stops if a device rejects the version, or if three of these canaries are lost.",
-)
-HEALTH_WINDOW = number_option(
-    min=0,
-    max=86_400,
-    help="Seconds for which a device monitors the version, from its first inference. "
-    "Meanwhile the previous version repeats any inference that fails.",
-)
-ERROR_SHARE = number_option(
-    min=0, max=1, help="Fraction of inferences that may fail before a device rolls back."
-)
-LATENCY_FACTOR = number_option(
-    min=0,
-    max=1e6,
-    help="Maximum inference time, as a multiple of the previous version's, plus 10 ms; 0: no limit.",
-)
-ERROR_FACTOR = number_option(
-    min=0,
-    max=1e6,
-    help="Maximum forecast error, as a multiple of the previous version's; 0: no limit. "
-    "It needs features with an outcome, and a health window of at least 480 s and 15 horizons.",
 )
 
 
@@ -253,55 +235,11 @@ def try_recording(
 
 @app.command()
 @connects_to_any_device
+@publishes
 def publish(
     package: PackageName,
     connection: ConnectionOptions,
-    days: Days = 365,
-    counter: Annotated[
-        int | None,
-        typer.Option(
-            min=1, help="Sequence number of the publication; by default the current counter plus 1."
-        ),
-    ] = None,
-    after: Annotated[
-        int | None,
-        typer.Option(
-            min=0,
-            help="Publish only if this is still the current counter; 0: if there is no version.",
-        ),
-    ] = None,
-    first: Annotated[
-        bool, typer.Option("--first", help="Publish only if the fleet has no version yet.")
-    ] = False,
-    upload: Annotated[
-        bool,
-        typer.Option(
-            help="Upload the files to a device first; not needed if one already has them."
-        ),
-    ] = True,
-    canary_share: Annotated[float | None, CANARY_SHARE] = None,
-    health_window: Annotated[float | None, HEALTH_WINDOW] = None,
-    error_share: Annotated[float | None, ERROR_SHARE] = None,
-    latency_factor: Annotated[float | None, LATENCY_FACTOR] = None,
-    error_factor: Annotated[float | None, ERROR_FACTOR] = None,
-    replace_cases: Annotated[
-        bool,
-        typer.Option(
-            "--replace-cases",
-            help="Drop the cases of earlier versions; only this version's cases apply.",
-        ),
-    ] = False,
-    ignore_readers: IgnoreReaders = False,
-    site: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="Publish to this site through the backbone broker at --host; all: to every site. May be "
-            "repeated."
-        ),
-    ] = None,
-    wait_for: Wait = 0,
-    wait: LegacyWaitOption = 0,
-    within: Within = 300,
+    settings: Any,
     json: Json = False,
 ) -> None:
     """Publish a version to the fleet.
@@ -314,26 +252,6 @@ def publish(
     from flockmq_agent.cli.commands.model import publish as model_publish
     from flockmq_agent.cli.output.text import print_result
 
-    rollout = {
-        "canary_share": canary_share,
-        "health_window_s": health_window,
-        "error_share_max": error_share,
-        "latency_factor_max": latency_factor,
-        "error_factor_max": error_factor,
-        "ignores_readers": ignore_readers or None,
-    }
-    settings = model_publish.PublishSettings(
-        days,
-        counter=counter,
-        after=after,
-        first=first,
-        upload=upload,
-        rollout={key: value for key, value in rollout.items() if value is not None},
-        devices=wait_for or wait,
-        wait_s=within,
-        sites=tuple(site or ()),
-        replace_cases=replace_cases,
-    )
     target = connection.target()
     print_result(lambda: model_publish.publish(package, target, settings), as_json=json)
 

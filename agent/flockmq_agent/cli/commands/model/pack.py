@@ -87,10 +87,12 @@ def pack(
     length: int | None = None,
     *,
     softmax: bool = False,
+    is_temporary: bool = False,
 ) -> dict[str, Any]:
     """Create a package, and return a description of its contents.
 
     Optionally the package has deltas from earlier versions, stages from cuts, and labels learnt from examples.
+    The folder of a temporary package is not printed.
 
     Raises:
         ModelUnusable: A file is not a usable model or cannot be cut as requested, or a base belongs to another model.
@@ -159,7 +161,9 @@ def pack(
         *describe_model_options(draft, backend),
         *describe_random_outputs(draft.sample, backend.outputs),
     ]
-    _print_created(draft, out, contents.get(Kind.ONNX, b""), notes)
+    _print_tensors(draft, contents.get(Kind.ONNX, b""), notes)
+    if not is_temporary:
+        _print_created(draft, out)
     if replaced is not None:
         print_line(
             f"{out} held version {replaced.version} of {replaced.name}, which is now overwritten, so a rollback "
@@ -217,7 +221,7 @@ def _described_files(variants: Iterable[Variant]) -> list[dict[str, Any]]:
     ]
 
 
-def _print_created(draft: Draft, out: Path, onnx: bytes, notes: Iterable[str]) -> None:
+def _print_tensors(draft: Draft, onnx: bytes, notes: Iterable[str]) -> None:
     names = draft.tensor_names[0] if draft.tensor_names else ("", "")
     for what, name, tensor in zip(
         ("input", "output"), names, (*draft.inputs, *draft.outputs), strict=False
@@ -248,8 +252,11 @@ def _print_created(draft: Draft, out: Path, onnx: bytes, notes: Iterable[str]) -
         print_line(
             "all outputs of the sample are equal, so it detects few errors; set --low and --high, or another --seed"
         )
+
+
+def _print_created(draft: Draft, out: Path) -> None:
     print_line(
-        f"created {out}: {draft.name} version {draft.version}, sample tolerance {sample.tolerance:.3g}"
+        f"created {out}: {draft.name} version {draft.version}, sample tolerance {draft.sample.tolerance:.3g}"
     )
     print_line(f"to publish it to the fleet: flockmq model publish {shlex.quote(str(out))}")
     print_line(

@@ -1,1 +1,1 @@
-"""`flockmq swarm`: creates a swarm's folder, and runs it on this machine."""
+"""`flockmq swarm`: creates a swarm's folder, runs it on this machine, and publishes its models."""

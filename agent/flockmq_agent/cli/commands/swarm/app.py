@@ -1,19 +1,24 @@
-"""Names and options of the commands `flockmq swarm ...`, which `flockmq_agent/apps/swarm` implements."""
+"""Names and options of the commands `flockmq swarm ...`. `flockmq_agent/apps/swarm` implements `new` and `run`."""
 
 import shlex
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from flockmq_agent.cli.arguments import first_port_option
-from flockmq_agent.cli.connection.options import run_async
+from flockmq_agent.cli.arguments import Json, first_port_option
+from flockmq_agent.cli.commands.model.publish_options import publishes
+from flockmq_agent.cli.connection.options import (
+    ConnectionOptions,
+    connects_to_any_device,
+    run_async,
+)
 from flockmq_agent.contract.text.typed_values import expanded
 
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
-    help="Create your own swarm, and run it on this machine.",
+    help="Create your own swarm, run it, and publish its models.",
 )
 
 Folder = Annotated[
@@ -60,8 +65,8 @@ def run(
 ) -> None:
     """Run a swarm's folder on this machine, until Ctrl-C.
 
-    Each device and each agent is a process. Every run begins with empty state, and with the lowest version among the
-    model's files, which are called NAME-VERSION.tflite or NAME-VERSION.onnx.
+    Each device and each agent is a process. Every run begins with empty state, and with the lowest version of each
+    model. FLOCKMQ_PRETEND is 1, so motors are pretended, and cameras play their films.
 
     Agents restart when a Python file changes. Devices restart, with their state, when rover.toml changes or a file that
     it names. They listen only on 127.0.0.1, and leave out its neighbours, discovery, hubs and bridges.
@@ -69,3 +74,35 @@ def run(
     from flockmq_agent.apps.swarm.run import run_swarm
 
     raise typer.Exit(run_async(run_swarm(folder, devices, port)))
+
+
+@app.command()
+@connects_to_any_device
+@publishes
+def publish(
+    folder: Folder,
+    connection: ConnectionOptions,
+    settings: Any,
+    version: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[VERSION]",
+            help="A model's file without its suffix, such as detect-2; for [model], 2 will do. "
+            "By default, the lowest version of each model that the fleet lacks.",
+        ),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Pack a version from a swarm's folder, and publish it.
+
+    A version is NAME-VERSION.tflite or NAME-VERSION.onnx, with NAME-VERSION_edgetpu.tflite if that exists. NAME is a
+    model of rover.toml. That of [model] must pass cases-VERSION.toml, or else cases.toml. A detector is packed with the
+    keys format, labels and size of its camera, unless NAME-VERSION.toml has others.
+
+    The options are those of `flockmq model publish`. `flockmq swarm run` prints those that reach its swarm.
+    """
+    from flockmq_agent.cli.commands.swarm.publish import publish_from_folder
+    from flockmq_agent.cli.output.text import print_result
+
+    target = connection.target()
+    print_result(lambda: publish_from_folder(folder, version, target, settings), as_json=json)

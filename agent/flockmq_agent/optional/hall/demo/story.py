@@ -296,7 +296,8 @@ class Story:
             )
 
     def _all_run(self, version: str) -> bool:
-        return self._fleet.versions == dict.fromkeys(ROBOTS, version) and _follow_models(self._hall)
+        running = {robot: models.get(MODEL) for robot, models in self._fleet.versions.items()}
+        return running == dict.fromkeys(ROBOTS, version) and _follow_models(self._hall)
 
     async def _perform_drills(self) -> None:
         drills = self._fleet.processes.drills

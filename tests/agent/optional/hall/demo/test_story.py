@@ -106,7 +106,7 @@ async def test_full_speed_without_a_camera_is_no_recovery():
 async def test_bad_model_that_has_run_for_a_moment_is_not_refused(has_run):
     stage = Stage()
     stage.command(1.5)
-    stage.fleet.versions = dict.fromkeys(ROBOTS, "2")
+    stage.fleet.versions = {robot: {"speed": "2"} for robot in ROBOTS}
     stage.fleet.versions_run = {"2", "3"} if has_run else {"2"}
     status = SimpleNamespace(version="3", state="failed", reason="case")
     stage.narrator.statuses = dict.fromkeys(ROBOTS, status)

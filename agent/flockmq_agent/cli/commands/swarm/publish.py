@@ -1,0 +1,116 @@
+"""`flockmq swarm publish`: packs versions from a swarm's folder, and publishes them.
+
+`flockmq swarm run`, the demo, `LocalSwarm` and Compose all publish through this command.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.cli.commands.model.pack import DetectorOptions, pack
+from flockmq_agent.cli.commands.model.publish import publish
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import ConfigError, ModelUnusable, NoDevice
+from flockmq_agent.core.config.paths import temporary_folder
+from flockmq_agent.core.config.swarm_folder import SETTINGS
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.inference.models.manifest import RolloutPolicy
+from flockmq_agent.inference.models.packing.builder import VersionDescription
+from flockmq_agent.inference.models.packing.case_file import read_cases
+from flockmq_broker.api.topics import model_topic
+
+if TYPE_CHECKING:
+    from flockmq_agent.apps.swarm.models import FolderModels, Version
+    from flockmq_agent.cli.commands.model.publish import PublishResult, PublishSettings
+    from flockmq_agent.cli.connection.connect import Target
+
+
+def publish_from_folder(
+    folder: Path, version: str | None, target: Target, settings: PublishSettings
+) -> dict[str, list[PublishResult]]:
+    """Publish a version, or else the lowest of each model that the fleet lacks. Return the results for `--json`.
+
+    Raises:
+        ConfigError: A file of the folder is missing or broken.
+        AgentError: See `pack` and `publish`.
+    """
+    models = SwarmFolder(folder).models()
+    for warning in models.misnamed():
+        print_line(f"warning: {warning}")
+    try:
+        if version is None:
+            return {"published": _publish_lacking(models, target, settings)}
+        return {"published": [_publish(models, models.find(version), target, settings)]}
+    except NoDevice as error:
+        if target.identity is not None:
+            raise
+        raise NoDevice(
+            f"{error}; for a swarm on this machine, copy the line that `flockmq swarm run` has printed"
+        ) from None
+
+
+def _publish_lacking(
+    models: FolderModels, target: Target, settings: PublishSettings
+) -> list[PublishResult]:
+    if settings.sites:
+        raise ConfigError("--site needs a version; name one after the folder")
+    if not models.on_rovers:
+        print_line(f"{SETTINGS} names no model for the rovers, so nothing is published")
+        return []
+    fleet = asyncio.run(fetch_retained(target, ["flock/v1/+/model/+"]))
+    only_first = settings._replace(first=True)
+    results = []
+    for model in models.on_rovers:
+        if model_topic(site=fleet.site, name=model) in fleet.retained:
+            versions = models.numbered(model)
+            example = shlex.quote(versions[-1].stem) if versions else f"{model}-2"
+            print_line(
+                f"the fleet keeps its version of {model}; to replace it, name one after the folder, such as {example}"
+            )
+            continue
+        try:
+            results.append(_publish(models, models.lowest(model), target, only_first))
+        except ConfigError as error:
+            if model in models.required or models.numbered(model):
+                raise
+            print_line(f"warning: {model} is not published: {error}")
+    return results
+
+
+def _publish(
+    models: FolderModels, version: Version, target: Target, settings: PublishSettings
+) -> PublishResult:
+    with temporary_folder() as directory:
+        _pack(models, version, directory / "package")
+        return publish(str(directory / "package"), target, settings)
+
+
+def _pack(models: FolderModels, version: Version, package: Path) -> None:
+    keys, cases = models.detector_keys(version), models.cases(version)
+    labels = Path(keys.labels) if keys.labels else None
+    names = ", ".join(file.name for file in (*version.files, labels, cases) if file)
+    print_line(f"packing version {version.name} of {version.model} from {names}")
+    description = VersionDescription(
+        version.model, version.name, task=version.model, rollout=RolloutPolicy(),
+        low=0.0, high=1.0, seed=1, tolerance=None, cases=read_cases(cases) if cases else (),
+    )  # fmt: skip
+    detector = DetectorOptions(keys.format, labels, keys.size)
+    try:
+        pack(version.files, description, package, detector=detector, is_temporary=True)
+    except ModelUnusable as error:
+        problem = str(error)
+        if keys.format and re.search(r"\b(format|labels|size)\b", problem):
+            problem = re.sub(r"--size (\d+) (\d+)", r"size = [\1, \2]", problem)
+            problem = re.sub(r"--(?=format|labels|size)", "", problem)
+            problem += (
+                f"; write format, labels and size into the camera's table in {SETTINGS}, "
+                f"or for this version alone into {version.stem}.toml"
+            )
+        elif re.search(r"\s--\w", problem):
+            problem += "; a model that needs such options is packed with `flockmq model pack`"
+        raise ModelUnusable(problem) from None
