@@ -1,7 +1,10 @@
 """`flockmq swarm run`, and how it reads a folder."""
 
+import asyncio
+import errno
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -12,6 +15,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from flockmq.testing import until
 from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
 from flockmq_agent.apps.swarm.agents import AgentProcess
 from flockmq_agent.apps.swarm.edits import EditWatcher
@@ -55,6 +59,7 @@ def test_rovers_are_those_of_compose(folder):
             "hardware.py", "\ndef", "hardware.py is not valid Python in line 2", marks=slow
         ),
         pytest.param("hardware.py", "import numpi", "import numpi; .*pip install -r", marks=slow),
+        pytest.param("rover.toml", "users.file = 'staff'", "my orchard/staff", marks=slow),
         pytest.param("drive-1.tflite", "text", "drive-1.tflite", marks=slow),
         pytest.param("cases.toml", "[[case", "cases.toml", marks=slow),
     ],
@@ -101,6 +106,84 @@ async def test_edit_concerns_the_processes_that_read_the_file(
         (folder / file).parent.mkdir(exist_ok=True)
         (folder / file).write_text("new")
     assert await watcher.next_edit() == ([folder / name], devices, agents)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("data", [".", "data"])
+async def test_data_set_hides_no_edit(folder, monkeypatch, data):
+    monkeypatch.setattr("flockmq_agent.apps.swarm.edits.FOLDERS_PER_POLL", 3)
+    for number in range(20):
+        (folder / data / f"run_{number}").mkdir(parents=True)
+    known, new = folder / "wheels/left/motor.py", folder / "zoom/a/b/lens.py"
+    known.parent.mkdir(parents=True)
+    known.touch()
+    watcher = EditWatcher(folder, {})
+    for file in (known, new):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("GAIN = 2")
+        assert (await asyncio.wait_for(watcher.next_edit(), 60)).files == [file]
+    shutil.rmtree(folder / "zoom")
+    assert (await watcher.next_edit()).files == [new]
+
+
+CAREFUL_AGENT = """
+import os, time
+try:
+    open("driving", "w")
+    time.sleep(3600)
+finally:
+    print("stopping")
+    while not os.path.exists("go on"):
+        time.sleep(0.01)
+    time.sleep(0.2)
+    open("stopped", "w")
+"""
+
+
+@slow
+async def test_closed_terminal_does_not_cut_the_agents_stop_short(tmp_path, monkeypatch):
+    def show(*_):
+        stopping.cancel()  # as SIGHUP does
+        (tmp_path / "go on").touch()
+        raise OSError(errno.EIO, "the terminal is closed")
+
+    monkeypatch.setattr("flockmq_agent.apps.swarm.agents.STOP_S", 60)
+    (tmp_path / "agent.py").write_text(CAREFUL_AGENT)
+    agent = AgentProcess(tmp_path / "agent.py", "r1", 1, tmp_path, show)
+    await until((tmp_path / "driving").exists)
+    stopping = asyncio.create_task(agent.stop())
+    await asyncio.wait([stopping])
+    assert (tmp_path / "stopped").exists()
+    assert stopping.cancelled()
+
+
+@slow
+async def test_agent_that_is_stopped_while_python_starts_prints_nothing(tmp_path, monkeypatch):
+    lines = []
+    (tmp_path / "sitecustomize.py").write_text("import os\nos.kill(os.getpid(), 2)")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    (tmp_path / "agent.py").write_text("print('driving')")
+    agent = AgentProcess(
+        tmp_path / "agent.py", "r1", 1, tmp_path, lambda _, line: lines.append(line)
+    )
+    assert ((await agent.wait()).status, lines) == (0, [])
+
+
+@slow
+def test_each_model_is_published_and_reported_under_its_own_name(folder):
+    append(folder / "rover.toml", '[share]\nmodels = ["other"]')
+    (folder / "model.tflite").touch()
+    with own_swarm(folder) as swarm:
+        swarm.read(
+            "model.tflite is left out",
+            "has no other-1.tflite",
+            "runs version 1 of drive",
+            "--wait-for",
+        )
+        shutil.copy(ROOT / "tests/data/models/dense.tflite", folder / "other-7.tflite")
+        output = swarm.read("runs version 7 of other", "other-7 --host")
+        assert "of drive" not in output
+        assert "left out" not in output
 
 
 @slow
