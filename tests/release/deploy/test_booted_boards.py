@@ -3,7 +3,6 @@
 The commands are those of the page, except that `cp` stands in for `scp`, and addresses for the boards' names.
 """
 
-import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,7 +13,7 @@ from tests.support.program import started
 
 pytestmark = MARKS
 
-INIT, ISSUE, COPY, INVITE, INSTALL, PACK, PUBLISH, UPDATE, LOG = commands(
+INIT, ISSUE, COPY, INVITE, INSTALL, PUBLISH, UPDATE, LOG = commands(
     "docs/guide/swarm.md", "Put it on boards"
 )
 STATUS, SUBSCRIBE, _ = commands("docs/guide/swarm.md", "Watch from the laptop")
@@ -121,7 +120,7 @@ def test_page_leads_to_two_driving_rovers(tmp_path):
         laptop = Laptop(network, tmp_path)
         laptop.shell(f"{INIT} && {ISSUE}")
         install(laptop, boards)
-        laptop.shell(f"{PACK} && {PUBLISH}")
+        laptop.shell(PUBLISH)
         until_driving(boards, "1")
         assert "scout" in laptop.shell(STATUS)
         assert "speed" in laptop.shell(SUBSCRIBE)
@@ -129,7 +128,7 @@ def test_page_leads_to_two_driving_rovers(tmp_path):
         rock = '{"kind": "rock", "x_m": 30, "y_m": 30, "ttl_s": 600}'
         first.shell(f"mosquitto_pub -q 1 -t local/flockmq/obstacle/granite/report -m '{rock}'")
         second.until_printed("mosquitto_sub -C 1 -t local/flockmq/obstacles", "granite")
-        laptop.shell(re.sub(r"\b1\b", "2", f"{PACK} && {PUBLISH}"))
+        laptop.shell(PUBLISH.replace("my-swarm", "my-swarm drive-2").replace("-for 1", "-for 2"))
         until_driving(boards, "2")
 
         for board in boards:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-_VARIABLE: Final = "FLOCKMQ_PRETEND"
+from flockmq_agent.core.config.pretending import PRETEND_VARIABLE
 
 
 class _Pretending:
@@ -18,14 +18,14 @@ class _Pretending:
         self._earlier_values: list[str | None] = []
 
     def __enter__(self) -> None:
-        self._earlier_values.append(os.environ.get(_VARIABLE))
-        os.environ[_VARIABLE] = "1"
+        self._earlier_values.append(os.environ.get(PRETEND_VARIABLE))
+        os.environ[PRETEND_VARIABLE] = "1"
 
     def __exit__(self, *_: object) -> None:
         if (value := self._earlier_values.pop()) is None:
-            os.environ.pop(_VARIABLE, None)
+            os.environ.pop(PRETEND_VARIABLE, None)
         else:
-            os.environ[_VARIABLE] = value
+            os.environ[PRETEND_VARIABLE] = value
 
 
 pretending: Final = _Pretending()
