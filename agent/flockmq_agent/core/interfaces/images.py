@@ -102,6 +102,10 @@ class SensorView(msgspec.Struct, frozen=True):
     """The options that come from the camera's setting; None from a release that reads no such setting."""
     fault: str = ""
     """Why the camera does not see, such as `dark`; empty if it does."""
+    moves: bool = False
+    """Whether the camera's device moves, so that its floor points are relative to it. The device fills this in."""
+    config_files: str = "device.toml"
+    """The files that have the camera's options. The device fills this in."""
 
 
 class Renderer(Protocol):

@@ -11,6 +11,7 @@ import msgspec
 
 from flockmq_agent.contract.catch_up import CATCH_UP_S
 from flockmq_agent.contract.payloads.problem import CATCH_UP, PROBLEMS_SENT_MAX, Problem
+from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.lost_agent import LostAgentFolding
 from flockmq_agent.core.problems.overload import blame_cpu, overload_problems
@@ -46,7 +47,7 @@ class DeviceProblems:
         self._clock = clock or time.monotonic_ns
         self._list = ProblemList()
         self._lost_agents = LostAgentFolding()
-        self._config_files = "rover.toml or device.toml" if has_swarm_folder else "device.toml"
+        self._config_files = config_files(has_swarm_folder=has_swarm_folder)
         self._fleet: set[str] = set()
         """The devices that the world knew at the last check. One that it no longer knows has been retired."""
         self._retired: set[str] = set()
@@ -85,6 +86,7 @@ class DeviceProblems:
         """Fill in this device's name, and the files in which its user configures it."""
         return finding._replace(
             device=finding.device or self._world.device,
+            what=finding.what.replace("device.toml", self._config_files),
             do=finding.do.replace("device.toml", self._config_files),
         )
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, ApplyOverride, is_hall
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import HallChangedEvent, NoteEvent
@@ -40,6 +41,7 @@ class SettingsPart(Part, OverridesConfig):
         """By the setting of each hall: the keys of `[floor]` that it replaces."""
         self._settings: SettingStore | None = None
         self._overrides: Overrides | None = None
+        self._config_files = config_files(has_swarm_folder=bool(context.config.swarm))
         self._followers: dict[str, ApplyOverride] = {}
 
     def follow(self, name: str, apply: ApplyOverride) -> None:
@@ -84,7 +86,7 @@ class SettingsPart(Part, OverridesConfig):
         keys: dict[str, list[str]] = {name: [] for name in self._followers if name != ZONES_SETTING}
         keys |= self._overrides.in_force() if self._overrides else {}
         keys |= {name: hall_key for name, hall_key in self._hall_keys.items() if hall_key}
-        report |= {"overrides": keys} if keys else {}
+        report |= {"overrides": keys, "config_files": self._config_files} if keys else {}
 
     async def stop(self) -> None:
         if self._settings is not None:

@@ -118,7 +118,7 @@ class ScanPlacer:
         self._scan_poses = PoseReader(self._floor.extent_m)
         self._hall_of, self._occluders = hall_of, Occluders(NO_HALL)
         self._view = LastView(config, poses if self._floor.pose_reading else None)
-        self._renames = {kind_name(old): kind_name(new) for old, new in config.rename.items()}
+        self._renames = config.renames
 
     def place(
         self, sightings: Sequence[Sighting], scan: FloorScan | None, at_ns: int

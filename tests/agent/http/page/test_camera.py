@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.optional.cameras.calibration import watch
 from flockmq_agent.optional.cameras.calibration.service import Proposal
 from flockmq_agent.optional.cameras.images import part as device_pictures
@@ -156,6 +157,23 @@ def test_proposal_of_a_self_calibration_is_shown_and_saved_only_on_request(
             assert shop.setting("flockmq-camera-door") is None
             await user.press("Save")
             await page.get_by_text("In force: the saved delay_ms, floor").wait_for()
+
+    in_browser(story)
+
+
+def test_camera_that_moves_asks_for_marks_from_its_robot_and_offers_no_self_calibration(
+    in_browser, tmp_path
+):
+    async def story(page):
+        moving = FloorConfig(pose="pose")
+        async with fleet(tmp_path, "device", moving) as (shop, _, _), opened(page, shop) as user:
+            await user.press("Floor")
+            await user.dialog.get_by_text("from its robot: x ahead, y to the left").wait_for()
+            assert await user.dialog.get_by_text("Calibrate from the fleet").is_hidden()
+            cameras, devices = [
+                await page.locator(panel).bounding_box() for panel in ("#pictures", "#devices")
+            ]
+            assert cameras["y"] < devices["y"]
 
     in_browser(story)
 

@@ -21,6 +21,7 @@ from flockmq_agent.contract.payloads.floor import (
     ZONES_MAX,
     Frame,
     Kind,
+    kind_name,
 )
 from flockmq_agent.contract.typed_names import id_for, normal_text, read_name
 from flockmq_agent.core.config.tables.sensors import SENSOR_NAME_PATTERN, SENSOR_NAME_WORDS
@@ -75,6 +76,11 @@ class ObserverConfig(ConfigTable, frozen=True):
         """Accept polygons that repeat their first point."""
         force_setattr(self, "covers", self.covers and opened(self.covers))
         force_setattr(self, "blind", tuple(map(opened, self.blind)))
+
+    @property
+    def renames(self) -> dict[str, str]:
+        """`rename` with the floor's spelling of each kind."""
+        return {kind_name(old): kind_name(new) for old, new in self.rename.items()}
 
 
 class BodyConfig(ConfigTable, frozen=True):

@@ -16,8 +16,14 @@ export class Calibrating {
 
   open({ device, sensor }, isOperator) {
     this.camera = { device, sensor };
-    this.element.hidden = !isOperator;
+    this.isOperator = isOperator;
+    this.element.hidden = true;
     this.stop();
+  }
+
+  /** Offer the button once a frame has said that the camera is fixed. One that moves cannot calibrate itself. */
+  show({ moves }) {
+    this.element.hidden = moves || !this.isOperator;
   }
 
   /** Stop asking; the camera then gives up by itself. */

@@ -14,6 +14,7 @@ const HINTS = {
   line: "Click both ends. Crossing in the arrow's direction counts as in.",
   mask: "Click the corners of the area to hide, then the first corner again.",
   floor: "Click four or more points on the floor, ideally nine, far apart, and enter where each is.",
+  movingFloor: "Click four or more points on the floor, far apart. This camera moves, so measure each from its robot: x ahead, y to the left.",
   chosen: "Drag a point or the whole shape. Drag a small dot to add a point; Delete removes one.",
   none: "Choose what to draw, or click a shape to change it.",
 };
@@ -26,7 +27,7 @@ export class CameraDialog {
       this.editor.load({ ...geometryOf(this.editor.shapes), floor: proposal.floor });
     });
     [this.dialog, this.fleet] = [dialog, fleet];
-    for (const name of ["stage", "about", "hint", "shapes", "fit", "toml", "verdict", "copy", "undo", "reset", "hold"]) this[name] = dialog.querySelector(`.${name}`);
+    for (const name of ["stage", "about", "hint", "shapes", "fit", "toml", "verdict", "copy", "undo", "reset", "hold", "files"]) this[name] = dialog.querySelector(`.${name}`);
     this.tools = [...dialog.querySelectorAll("[data-tool]")];
     this.editors = new Map(); // by camera, so that a drawing survives the dialog
     for (const button of this.tools) button.onclick = () => this.editor.use(this.editor.tool === button.dataset.tool ? null : button.dataset.tool);
@@ -67,6 +68,8 @@ export class CameraDialog {
     view.onFrame = ({ geometry, objects }) => {
       write(this.about, tally(objects.filter(({ lost }) => !lost).map(({ kind }) => kind)) || "nothing in sight");
       this.saving.show(view.seen);
+      this.calibrating.show(view.seen);
+      write(this.files, view.seen.config_files);
       const now = JSON.stringify(geometry);
       if (now !== loaded) editor.load(geometry); // the first frame, or the camera has other settings
       loaded = now;
@@ -86,7 +89,8 @@ export class CameraDialog {
     for (const button of this.tools) button.setAttribute("aria-pressed", button.dataset.tool === tool);
     for (const button of [...this.tools, this.reset]) button.disabled = !view.seen;
     this.undo.disabled = !editor.history.length && !editor.draft.length;
-    write(this.hint, HINTS[tool ?? (chosen && chosen.type !== "floor" ? "chosen" : "none")]);
+    const hint = tool === "floor" && view.seen?.moves ? "movingFloor" : tool;
+    write(this.hint, HINTS[hint ?? (chosen && chosen.type !== "floor" ? "chosen" : "none")]);
     show(this.shapes, shapes, (shape) => shape, (shape) => this.row(shape), (row, shape) => {
       row.classList.toggle("chosen", shape === chosen);
       const number = shapes.filter(({ type }) => type === shape.type).indexOf(shape) + 1;
@@ -129,7 +133,7 @@ export class CameraDialog {
     const { editor, camera } = this;
     const running = editor.view.seen && shapesOf(editor.view.seen.geometry);
     const isRunning = !running || JSON.stringify(geometryOf(running)) === JSON.stringify(geometryOf(editor.shapes));
-    const todo = `This drawing is not in force. Without a setting, ${toml ? "put these lines in place of" : "remove"} zones, lines, masks and floor of ${camera.sensor} in device.toml, and restart ${camera.device}.`;
+    const todo = `This drawing is not in force. Without a setting, ${toml ? "put these lines in place of" : "remove"} zones, lines, masks and floor of ${camera.sensor} in ${this.files.textContent}, and restart ${camera.device}.`;
     const drawn = geometryOf(editor.shapes);
     if (JSON.stringify(drawn.floor) === JSON.stringify(this.proposal?.floor) && !isRunning) drawn.delay_ms = this.proposal.delay_ms;
     if (running && !problem) this.saving.offer(drawn, geometryOf(running));

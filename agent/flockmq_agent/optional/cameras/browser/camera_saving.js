@@ -25,7 +25,8 @@ export class CameraSaving {
   show(seen) {
     const keys = seen?.overridden;
     const masks = keys?.includes("masks") ? ", whose masks always stay" : "";
-    write(this.source, !seen ? "" : keys?.length ? `In force: the saved ${keys.join(", ")}; otherwise device.toml${masks}.` : "In force: device.toml.");
+    write(this.source, !seen ? "" : keys?.length ? `In force: the saved ${keys.join(", ")}; otherwise ${seen.config_files}${masks}.` : `In force: ${seen.config_files}.`);
+    if (seen) write(this.revert, `Use ${seen.config_files}`);
     write(this.fault, seen?.fault ? `The camera is ${seen.fault}.` : "");
     this.buttons.hidden = !(keys && this.fleet.reader.acts);
     this.revert.disabled = !keys?.length;

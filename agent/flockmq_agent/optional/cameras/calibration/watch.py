@@ -40,8 +40,7 @@ class CameraWatch:
     def __init__(self, context: PartContext, name: str) -> None:
         self._world, self._device, self._name = context.world, context.config.device, name
         self._floor = context.config.floor or FloorConfig()
-        renames = self._floor.observers.get(name, ObserverConfig()).rename
-        self._renames = {kind_name(old): kind_name(new) for old, new in renames.items()}
+        self._renames = self._floor.observers.get(name, ObserverConfig()).renames
         self._progress = CalibrationProgress(
             name, "no calibration is running; start it again", is_over=True
         )

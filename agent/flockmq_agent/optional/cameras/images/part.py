@@ -23,6 +23,7 @@ import msgspec
 
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.config.device_config import HistoryConfig
+from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -89,6 +90,8 @@ class ImagesPart(Part):
         self._pending: dict[tuple[str, str], _PendingImage] = {}
         self._problem = ""
         self._live = LiveFrames()
+        self._moves = bool(context.config.floor and context.config.floor.pose_reading)
+        self._config_files = config_files(has_swarm_folder=bool(context.config.swarm))
         context.calls.serve(SERVICE, self._answer, binary=True)
 
     def runs(self) -> PartTasks:
@@ -147,6 +150,7 @@ class ImagesPart(Part):
         if last is not None and last.view.frame == view.frame:
             return last
         jpeg: bytes | None = await self._in_thread(_rendered_jpeg, render, side_max, bytes_max)
+        view = msgspec.structs.replace(view, moves=self._moves, config_files=self._config_files)
         return None if jpeg is None else LiveFrame(view, jpeg)
 
     async def _answer(self, request: Request) -> bytes:

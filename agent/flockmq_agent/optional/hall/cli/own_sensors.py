@@ -86,7 +86,7 @@ def check_own_sensors(
 
 
 def _detects(observer: ObserverConfig, kind: str) -> bool:
-    renames = {kind_name(old): kind_name(new) for old, new in observer.rename.items()}
+    renames = observer.renames
     return not observer.kinds or kind in (
         renames.get(name, name) for name in map(kind_name, observer.kinds)
     )

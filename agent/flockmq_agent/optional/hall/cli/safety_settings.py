@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_agent.cli.commands.doctor.finding import Finding
-from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.optional_names.commands import curve_warning
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.fleet.settings.hall_checks import outside_problems
-from flockmq_agent.inference.local import field_inputs
+from flockmq_agent.inference.local.floor_needs import floor_needs
 from flockmq_agent.optional.hall.cli.own_sensors import check_own_sensors
 from flockmq_agent.optional.hall.commands.settings import curve_of
 
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
 
 def check_safety_settings(config: Config) -> Iterator[Finding]:
     """Yield a warning for each safety setting that would suit a device, and that it lacks."""
-    floor, needs = config.floor, _floor_needs(config)
+    floor, needs = config.floor, floor_needs(config)
     moves = floor is not None and bool(floor.pose_reading)
     for command in config.command:
         yield from _check_command(command, drives_on_floor=moves and bool(needs or command.curve))
@@ -49,17 +48,6 @@ def check_safety_settings(config: Config) -> Iterator[Finding]:
                 read = {kind for need in around or inputs for kind in need.kinds or [""]}
                 yield from check_own_sensors(config, command, read or {""})
     yield from _check_hall(floor, Path(config.state))
-
-
-def _floor_needs(config: Config) -> Sequence[Need]:
-    """Return what the model's built-in inputs take from the floor."""
-    try:
-        floor = config.model and field_inputs.make(config.device, config.model.options).floor
-    except (
-        ConfigError
-    ):  # these are the user's own features, or the check of the features names the error
-        return ()
-    return floor.needs if floor else ()
 
 
 def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Iterator[Finding]:

@@ -30,7 +30,7 @@ def _video(tmp_path):
 
 
 @contextlib.asynccontextmanager
-async def fleet(tmp_path, access, **more):
+async def fleet(tmp_path, access, floor_table=None, **more):
     """Start a device with a camera and its neighbour, which collects all messages with a picture."""
     options = {"source": str(_video(tmp_path)), "model": str(DETECTOR), "frames_min": 1} | more
     if access:
@@ -43,6 +43,7 @@ async def fleet(tmp_path, access, **more):
         broker=BrokerConfig(port=0),
         http=HttpConfig(port=0, names=(PROXY,)),
         sensor=(sensor,),
+        floor=floor_table,
     )
     async with Device(here) as shop:
         there = Config(
