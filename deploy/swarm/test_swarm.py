@@ -13,7 +13,7 @@ def test_rock_that_a_neighbour_reports_slows_a_rover() -> None:
     async def story() -> None:
         async with LocalSwarm(Path(__file__).parent, devices=2) as swarm:
             await swarm.publish_model("1")
-            pose = await swarm.wait_for("r2", POSE, lambda pose: pose["speed_mps"] > 0.2)
+            pose = await swarm.wait_for("r2", POSE, lambda pose: pose["speed_mps"] > 0.1)
 
             x_m = pose["x_m"] + math.cos(pose["heading_rad"])  # one metre ahead of r2
             y_m = pose["y_m"] + math.sin(pose["heading_rad"])

@@ -21,6 +21,13 @@ def scene(*things):
     return picture
 
 
+def yard(*things):
+    """Return a `scene` with so much detail that a placed camera does not count as dark or covered."""
+    picture = scene(*things)
+    texture = np.random.default_rng(1).integers(60, 160, (SIDE // 4, SIDE // 4, 1), np.uint8)
+    return np.where(picture.any(axis=2, keepdims=True), picture, texture.repeat(4, 0).repeat(4, 1))
+
+
 def held(*events):
     """Return a step that waits until all events are set, after which the source is lost."""
 
@@ -91,12 +98,12 @@ class _Opened:
         self._source.closed += 1
 
 
-def film(path, pictures, frames_per_s=5):
-    """Write RGB pictures into a lossless video file."""
+def film(path, pictures, frames_per_s=5, codec="FFV1"):
+    """Write RGB pictures into a video file, which is lossless by default."""
     cv2 = pytest.importorskip("cv2")
     height, width = pictures[0].shape[:2]
     writer = cv2.VideoWriter(
-        str(path), cv2.VideoWriter.fourcc(*"FFV1"), frames_per_s, (width, height)
+        str(path), cv2.VideoWriter.fourcc(*codec), frames_per_s, (width, height)
     )
     for picture in pictures:
         writer.write(np.ascontiguousarray(picture[..., ::-1]))
