@@ -14,11 +14,15 @@ from msgspec.structs import replace
 from flockmq_agent.contract.payloads.command import TOPIC_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, Kind
 from flockmq_agent.contract.text.names import as_id
-from flockmq_agent.contract.typed_names import normal_text, read_name
-from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
+from flockmq_agent.core.config.tables.requires import (
+    RequiredNames,
+    required_names,
+    requires_problem,
+)
+from flockmq_agent.core.config.tables.types import ConfigTable
 from flockmq_agent.world.values.floor_values import FAR_M
 from flockmq_agent.world.values.paths import ValuePathError, parse_path
-from flockmq_broker.api.topics import TopicError, check_topic_name, is_id
+from flockmq_broker.api.topics import TopicError, check_topic_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -29,8 +33,6 @@ VALUE: Final = "{value}"
 """The placeholder for the number in a template."""
 DEVICE: Final = "{device}"
 """The placeholder for the device's id in topics, `requires`, and the payloads of a pause."""
-REQUIRED_MAX: Final = 64
-"""Maximum observers that one command requires. An estimate."""
 TEMPLATE_BYTES_MAX: Final = 900
 """With its number, a template fits into the fallback of a lease (flockmq_broker/mesh/wire/expiry.py)."""
 WATCHED_M_MAX: Final = 25
@@ -140,7 +142,7 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     age_max_ms: Annotated[int, Meta(ge=10, le=3_600_000)] = 1_000
     """How long a result holds after the oldest scan, pose or triggering reading behind it was made. It must exceed the
     time between two poses."""
-    requires: Annotated[tuple[str, ...], Meta(max_length=REQUIRED_MAX)] = ()
+    requires: RequiredNames = ()
     """Observers without which no result is used, wherever the robot is. `"camera-1"` needs scans of any observer of
     that device, in this frame. `"{device}/lidar"` needs that observer, or else a reading of that name. Heartbeats do
     not count, nor does a reading with a failed measurement, such as NaN, in any field. For the cameras of a hall, use
@@ -178,7 +180,7 @@ class ModelCommandConfig(ConfigTable, frozen=True):
             self,
             topic=self.topic.replace(DEVICE, device),
             input=self.input.replace(DEVICE, device) if isinstance(self.input, str) else self.input,
-            requires=tuple(normal_text(name).replace(DEVICE, device) for name in self.requires),
+            requires=required_names(self.requires, device),
             min=min(results, default=None) if self.min is None else self.min,
             max=max(results, default=None) if self.max is None else self.max,
             pause=self.pause and self.pause.for_device(device),
@@ -354,10 +356,8 @@ def _problems(command: ModelCommandConfig) -> Iterator[str]:
     if command.min is not None and command.max is not None and command.min > command.max:
         yield f"min is {command.min:g}, which is above max, {command.max:g}; swap them"
     yield from _template_problems(command.template)
-    for name in command.requires:
-        device, slash, sensor = name.partition("/")
-        if not is_id(device) or (slash and not read_name(sensor)):
-            yield f'`requires` has "{name[:80]}"; write "device" or "device/sensor", with a device name of {ID_WORDS}'
+    if problem := requires_problem(command.requires):
+        yield problem
 
 
 def _safety_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> Iterator[str]:

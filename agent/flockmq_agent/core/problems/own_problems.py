@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 NO_RESULT_S: Final = 20.0
 """Time for which a model may wait for an input, or give no result: enough for others to start. An estimate."""
+REQUIRED_S: Final = 5.0
+"""The same for a source in `requires`. It is shorter, since a rover stands meanwhile. An estimate."""
 ALONE_S: Final = 10.0
 """How long a missing connection is tolerated. The estimate is longer than a neighbour's restart, and shorter than the
 30 s after which Docker gives up by default."""
@@ -286,6 +288,12 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
             "model", f"model {report.follows}: no version is published", "",
             "create one with `flockmq model pack`, then use `flockmq model publish`", NOTE,
             about=report.follows, after_s=ALONE_S,
+        )  # fmt: skip
+    elif report.worker.lacks_required:
+        yield ProblemFinding(
+            "model", f"model {report.follows} gives no results", report.worker.problem,
+            'check that sensor, and its entry in `requires` of [model], such as "{device}/front"; results resume by '
+            "themselves", about="results", after_s=REQUIRED_S,
         )  # fmt: skip
     elif report.worker.problem:
         # Without readings, their sensor may just not have started yet.

@@ -124,6 +124,8 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     """Why the model currently gives no results; empty if no problem is known."""
     is_misconfigured: bool = False
     """Whether the settings cause `problem`, so that no reading can end it."""
+    lacks_required: bool = False
+    """Whether `problem` is about an observer or reading in `requires` of `[model]`."""
 
 
 class SensorState(msgspec.Struct, frozen=True):

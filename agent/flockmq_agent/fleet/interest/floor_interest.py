@@ -7,6 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.limits import SENSORS_MAX
+from flockmq_agent.core.config.tables.requires import required_names
 from flockmq_agent.core.parts.protocols import AnswersFloorQueries
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
 from flockmq_agent.fleet.interest.surroundings import Surroundings, TopicNeeds
@@ -34,7 +35,8 @@ class FloorInterest:
         site = context.local_device.site
         device = context.local_device.device
         commands = [command.for_device(device) for command in config.command]
-        self._surroundings = Surroundings(context.world, commands)
+        model_requires = required_names(config.model.requires, device) if config.model else ()
+        self._surroundings = Surroundings(context.world, commands, model_requires)
         self._topic_needs = TopicNeeds({}, set(), {})
         self._wants_twice = any(command.age_max_ms < ONCE_AGE_MS_MIN for command in commands)
         self._reports_prefix = f"flock/v1/{site}/tracks/"

@@ -83,11 +83,15 @@ class _Search(NamedTuple):
 class Surroundings:
     """The places of all observers, and the ground that one device reads."""
 
-    def __init__(self, world: World, commands: Sequence[ModelCommandConfig]) -> None:
+    def __init__(
+        self,
+        world: World,
+        commands: Sequence[ModelCommandConfig],
+        model_requires: Sequence[str] = (),
+    ) -> None:
         self._world = world
-        self._required = [
-            name.partition("/")[::2] for command in commands for name in command.requires
-        ]
+        names = [*model_requires, *(name for command in commands for name in command.requires)]
+        self._required = [name.partition("/")[::2] for name in names]
         self._watched = {
             Need("", Sector(command.watched.range_m), frozenset())
             for command in commands

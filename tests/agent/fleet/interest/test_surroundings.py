@@ -105,3 +105,8 @@ def test_samples_suffice_of_a_near_robot_without_a_body(has_body):
     report = world.floor_state.reports["other", POSE_REPORT]
     assert surroundings.is_outdated(report, POSE_REPORT) is has_body
     assert any("other" in each for each in surroundings.topic_needs(NOW_NS).distant) is not has_body
+
+
+def test_observer_that_the_model_requires_is_wanted_wherever_it_is():
+    needs = Surroundings(hall(), [], ["far/door"]).topic_needs(NOW_NS)
+    assert list(needs.needed) == [f"flock/v1/{SITE}/tracks/far/door"]

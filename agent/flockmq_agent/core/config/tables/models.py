@@ -8,6 +8,11 @@ from msgspec import Meta
 from flockmq_agent.contract.limits import DEADLINE_MS, STATE_AGE_MAX_MS
 from flockmq_agent.core.config.short_forms import SHORT_FORMS
 from flockmq_agent.core.config.tables.inputs import is_picture_table
+from flockmq_agent.core.config.tables.requires import (
+    RequiredNames,
+    required_names,
+    requires_problem,
+)
 from flockmq_agent.core.config.tables.sensors import Factory
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
 from flockmq_agent.core.optional_names import default_application
@@ -29,7 +34,7 @@ class ModelConfig(ConfigTable, frozen=True):
     Unwatched ground is not empty, so the model gives no result on the count of an unwatched zone, unless it also takes
     the zone's `watched`. Likewise, no obstacle gives `nearest` rows of zeros only while something lives that could
     report one: an observer, or an agent unless `[floor]` has `needs_scans`. A model that also takes a `watched` or a
-    grid runs without either.
+    grid runs without either. Any device's observer counts, however far away, so name a rover's own in `requires`.
 
     A model with inputs from the map runs five to ten times a second, and at once for a change on its ground. An encoder
     of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.
@@ -49,6 +54,11 @@ class ModelConfig(ConfigTable, frozen=True):
     """Maximum age of an input value, from this device or another; if one is older, the model gives no result. A
     function such as `min` leaves that value out instead. Up to a month is allowed, since a door may stay closed that
     long."""
+    requires: RequiredNames = ()
+    """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
+    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. A reading counts
+    for `state_age_max_ms`. A scan ends sooner if its report expires: after 2.5 s, or three periods of a slow
+    observer."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the inference runtime. More than the number of cores minus one slow everything down."""
     edge_tpu: Annotated[str, Meta(pattern=EDGE_TPU_PATTERN)] = "auto"
@@ -66,6 +76,11 @@ class ModelConfig(ConfigTable, frozen=True):
     program_readings: bool | None = None
     """Whether Python `features` also get the readings that programs publish in this device's name. By default they do
     only on a device without sensors and scans; any other device reports such a reading until this key is set."""
+
+    def problem(self, device: str) -> str:
+        """Check the rules that types cannot express. Return the first error, or an empty string."""
+        problem = requires_problem(required_names(self.requires, device))
+        return problem and f"[model]: {problem}"
 
     @property
     def takes_pictures(self) -> bool:

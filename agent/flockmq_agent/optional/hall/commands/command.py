@@ -18,11 +18,11 @@ from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import TEXT_CHARACTERS_MAX
 from flockmq_agent.core.optional_names.commands import VALUE
 from flockmq_agent.optional.hall.commands.lapses import Lapses
-from flockmq_agent.optional.hall.commands.requires import Requires
 from flockmq_agent.optional.hall.commands.settings import settings_of
 from flockmq_agent.optional.hall.decision.deadlines import OfGround, of_ground
 from flockmq_agent.optional.hall.decision.decide import CommandDecision, Memory, Result, decide
 from flockmq_agent.world.values.floor_basis import FloorBasis
+from flockmq_agent.world.values.required_sources import Requires
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -61,7 +61,9 @@ class Command:
     ) -> None:
         self.config, self._world, self._leased_topics = config, world, node.leased_topics
         self.settings = settings = settings_of(config, floor, world.device)
-        self._requires = Requires(config, floor.frame if floor else None, world)
+        self._requires = Requires(
+            config.requires, config.age_max_ms, floor.frame if floor else None, world
+        )
         world.floor_state.required.add(
             settings.age_ns,
             config.requires,

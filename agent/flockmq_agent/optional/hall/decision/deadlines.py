@@ -15,6 +15,7 @@ from flockmq_agent.world.floor.coverage import may_hide, may_see
 from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.walking import ways_from
+from flockmq_agent.world.values.deadline import LEASE_NS_MIN, Deadline
 from flockmq_agent.world.values.floor_basis import NEAR_M, oldest_scan
 from flockmq_agent.world.values.floor_values import NO_POSE
 
@@ -25,44 +26,11 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.ground import Ground, Need
     from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.floor_values import FloorMoment
+    from flockmq_agent.world.values.required_sources import NamedSources
 
-LEASE_NS_MIN: Final = 1_000_000
-"""A deadline has passed once less than the shortest lease is left."""
 BESIDE: Final = Sector(1.0, 180)
 """The ground on which a device may still touch somebody who has left a narrow sector."""
-
-
-class Deadline(NamedTuple):
-    """When some evidence is too old. The least of several is the earliest."""
-
-    at_ns: float
-    why: str
-    """The reason for the fallback from then on."""
-    evidence: str = ""
-    """What was measured, such as `the scan of camera-1`."""
-    measured_ns: float = -math.inf
-    is_remembered: bool = False
-    """Whether it is that of a lost object's place. The device's memory sets it, and not a lack of scans."""
-
-    @classmethod
-    def missing(cls, why: str) -> Deadline:
-        """Return the deadline of evidence that does not exist."""
-        return cls(-math.inf, why)
-
-    def has_passed(self, now_ns: int) -> bool:
-        """Return whether the evidence no longer holds."""
-        return self.at_ns - now_ns < LEASE_NS_MIN
-
-
 NEVER: Final = Deadline(math.inf, "")
-
-
-class NamedSources(NamedTuple):
-    """The observers and readings that a command requires by name, wherever the device is."""
-
-    deadlines: Sequence[Deadline] = ()
-    has_observer: bool = False
-    """Whether one is an observer. It then answers for the ground of inputs that nobody covers."""
 
 
 class OfGround(NamedTuple):

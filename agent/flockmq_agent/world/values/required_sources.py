@@ -8,14 +8,15 @@ measurement in any field renews nothing, since an entry does not say which of it
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.typed_names import id_for
-from flockmq_agent.optional.hall.decision.deadlines import Deadline, NamedSources
+from flockmq_agent.world.values.deadline import Deadline
 from flockmq_agent.world.view import complete_ns
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
+    from collections.abc import Sequence
+
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.floor_basis import FloorBasis
@@ -25,23 +26,32 @@ INTRODUCTION_NS: Final = 6_000_000_000
 camera's. A program sends none."""
 
 
+class NamedSources(NamedTuple):
+    """The observers and readings that a command or model requires by name, wherever the device is."""
+
+    deadlines: Sequence[Deadline] = ()
+    has_observer: bool = False
+    """Whether one is an observer. It then answers for the ground of inputs that nobody covers."""
+
+
 class Requires:
-    """The `requires` of one command.
+    """The `requires` of one command, or of the model.
 
     Args:
-        config: The command's table.
+        names: The entries, with the device's id in place of `{device}`.
+        age_ms: How long a scan or reading counts. No scan counts for longer than its objects stay on the map.
         frame: That of the device's `[floor]`. Without it, observers in any frame count.
         world: The device's world.
     """
 
-    def __init__(self, config: ModelCommandConfig, frame: str | None, world: World) -> None:
-        self._names, self._frame, self._world = config.requires, frame, world
-        self._age_ms, self._age_ns = config.age_max_ms, config.age_max_ms * 1_000_000
+    def __init__(self, names: Sequence[str], age_ms: int, frame: str | None, world: World) -> None:
+        self._names, self._frame, self._world = names, frame, world
+        self._age_ms, self._age_ns = age_ms, age_ms * 1_000_000
         self._scanning: set[str] = set()
         """The entries that have named an observer, in any frame. No reading satisfies them."""
         self._first_read_ns: dict[str, int] = {}
-        self._once_satisfied: set[str] = set()
-        """The entries that have been satisfied at some time."""
+        self._lifetimes_ms: dict[str, int] = {}
+        """For each entry that has been satisfied at some time: how long its last evidence counted."""
 
     def sources(self, basis: FloorBasis, now_ns: int) -> NamedSources:
         """Return the deadline of each entry."""
@@ -76,13 +86,14 @@ class Requires:
             if (published_ns := complete_ns(reading)) is not None:
                 at_ns, evidence = published_ns + self._age_ns, (f"the reading {name}", published_ns)
         if at_ns > now_ns:
-            self._once_satisfied.add(name)
+            ttl_ms = max((observer.report.ttl_ms for observer in usable), default=self._age_ms)
+            self._lifetimes_ms[name] = min(self._age_ms, ttl_ms)
         if name not in self._scanning and self._world.readings.failures.is_failing(
             (device, id_for(sensor))
         ):
             return Deadline(at_ns, f"the reading {name} has NaN or infinity", *evidence)
-        if name in self._once_satisfied:
-            return Deadline(at_ns, f"no scan has come from {name} for {self._age_ms} ms", *evidence)
+        if lifetime_ms := self._lifetimes_ms.get(name):
+            return Deadline(at_ns, f"no scan has come from {name} for {lifetime_ms} ms", *evidence)
         where = "" if self._frame is None else f' in the frame "{self._frame}"'
         return Deadline(
             at_ns, f"no recent scan{where} has come from {name} since the start", *evidence
