@@ -108,7 +108,8 @@ class Requires:
             return f"{device} has not listed its sensors yet" if is_early else ""
         if sensor in resources.cameras:
             return (
-                f"the camera {name} is not on the floor; calibrate it with floor in its [[sensor]]"
+                f"the camera {name} is not on the floor; calibrate it with floor in its [[sensor]], "
+                "or on a rover with height_m, tilt_deg and view_deg"
             )
         return ""
 
