@@ -17,19 +17,19 @@ import pytest
 
 from tests.release.clone import copy_clone
 from tests.support.paths import ROOT
-from tests.support.program import poll_until
+from tests.support.program import poll_until, started
 
 TOOL = ROOT / "tools" / "boot_board.sh"
 DEADLINE_S = 240
 REQUIREMENT = "pyserial"
 """A package for the agent that flockmq does not need."""
 FETCH = f"""set -e
-[ -e /usr/share/doc/python3-venv ] ||
-  {{ sudo apt-get update -qq; sudo apt-get install -qq --no-install-recommends python3-venv; }}
+[ -e /usr/share/doc/python3-gpiozero ] ||
+  {{ sudo apt-get update -qq; sudo apt-get install -qq --no-install-recommends python3-venv python3-gpiozero; }}
 [ -e fetcher ] || python3 -m venv fetcher
 (source <(sed '$d' flockmq/deploy/pi/install); constraints_for flockmq) >constraints.txt
 cmp -s constraints.txt fetcher/constraints.txt ||
-  fetcher/bin/pip download -q -d wheels -c constraints.txt ./flockmq hatchling {REQUIREMENT}
+  fetcher/bin/pip download -q -d wheels -c constraints.txt './flockmq[camera]' hatchling {REQUIREMENT}
 mv constraints.txt fetcher
 """
 OFFLINE = "[global]\nno-index = true\nfind-links = /home/pi/wheels\n"
@@ -106,7 +106,8 @@ class Board:
 
     def __init__(self, network, name, number):
         self.network, self.name, self.number = network, name, number
-        self.home = network.folder / name / "home/pi"
+        self.card = network.folder / name
+        self.home = self.card / "home/pi"
 
     def switch_on(self):
         self.network.tool("up", self.name, self.number)
@@ -118,6 +119,17 @@ class Board:
     def shell(self, line, *, fails=False):
         """Run a line in the clone."""
         return self.network.tool("run", self.name, f"cd flockmq && {line}", fails=fails)
+
+    def join(self, laptop, site, swarm):
+        """Create a fleet in the laptop's folder, and install this board with a swarm's folder in its home."""
+        create = f"flockmq fleet init --site {site} && flockmq fleet issue desk --role operator"
+        output_of(self.network.on_laptop(create), cwd=laptop)
+        invite = self.network.on_laptop(f"exec flockmq fleet invite {self.name}")
+        with started(invite, cwd=laptop) as inviting:
+            line = next(line for line in inviting.stdout if " --at " in line)
+            invitation = " ".join(line.split()[-3:])  # CODE --at ADDRESS
+            self.shell(f"sudo deploy/pi/install --plain --swarm ~/{swarm} --join {invitation}")
+            assert inviting.wait(DEADLINE_S) == 0
 
     def until_printed(self, line, text):
         poll_until(lambda: self.shell(line), lambda printed: text in printed, DEADLINE_S)

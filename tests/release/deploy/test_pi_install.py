@@ -44,7 +44,8 @@ def failed(result):
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("shellcheck") is None, reason="needs shellcheck: apt install")
 def test_installer_passes_shellcheck():
-    found = subprocess.run(["shellcheck", INSTALL], capture_output=True, text=True, check=False)
+    command = ["shellcheck", INSTALL, INSTALL.with_name("time-server")]
+    found = subprocess.run(command, capture_output=True, text=True, check=False)
     assert found.stdout == ""
 
 
@@ -221,15 +222,20 @@ def test_option_that_cannot_apply_is_explained(machine, arguments, reason):
 
 
 @pytest.mark.slow
-def test_wifi_power_saving_and_pauses_are_switched_off_once(machine, tmp_path):
+def test_wifi_and_the_wait_for_the_time_are_set_up_once(machine, tmp_path):
     (tmp_path / "net/wlan0/phy80211").mkdir(parents=True)
     done(machine.shell("mkdir -p /etc/NetworkManager/conf.d"))
     before, wheel = machine.files(), make_wheel(tmp_path, "1")
     assert "switching Wi-Fi power saving off" in done(machine.install(wheel))
-    assert "iw dev wlan0 set power_save off" in machine.calls()
+    enabling = {
+        f"systemctl enable --quiet --now --no-block flockmq-{unit}"
+        for unit in ("wifi.timer", "time.service")
+    }
+    assert {"iw dev wlan0 set power_save off", *enabling} <= set(machine.calls())
     assert "wifi.powersave=2" in done(machine.shell(f"cat {WIFI}; sed -i s/=2/=3/ {WIFI}"))
     done(machine.shell(f"rm {RETRIES}"))  # as on a board of release 0.11.0
     assert "power saving" not in done(machine.install(wheel))
+    assert enabling.isdisjoint(machine.calls())  # the user may have disabled them
     assert "[main]\nautoconnect-retries-default=0\n" in done(machine.shell(f"cat {RETRIES}"))
     assert "wifi.powersave=3" in done(machine.shell(f"cat {WIFI}"))
     done(machine.install("--remove", "--yes"))

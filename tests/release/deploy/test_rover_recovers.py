@@ -1,4 +1,4 @@
-"""A rover on a booted board works again by itself, after a bad update and after its agent has hung.
+"""A rover on a booted board works again by itself, after a bad update, after its agent has hung, and after a boot.
 
 The tests share one board, and each leaves it working. They judge that by the agent's commands for its pump.
 """
@@ -8,9 +8,8 @@ import shutil
 import pytest
 
 from tests.project.docs.pages import edit
-from tests.release.deploy.boards import DEADLINE_S, MARKS, board_network, output_of
+from tests.release.deploy.boards import MARKS, board_network, output_of
 from tests.support.paths import ROOT
-from tests.support.program import started
 
 pytestmark = MARKS
 
@@ -18,6 +17,7 @@ UPDATE = "sudo deploy/pi/install --swarm ~/sprayer --folder-only"
 LOG = "sudo journalctl -u flockmq-agent"
 MODEL = f"{ROOT}/deploy/swarm/drive-1.tflite --name dose --version 1 --task dose"
 KEY = "/var/lib/flockmq/identity/own.key"
+TIME_WAIT_S = 20
 
 
 def copy_folder(board):
@@ -35,13 +35,7 @@ def installed_board(tmp_path_factory):
     with board_network() as network:
         board = network.boot("apple", "bookworm")
         copy_folder(board)
-        create = "flockmq fleet init --site orchard && flockmq fleet issue desk --role operator"
-        output_of(network.on_laptop(create), cwd=laptop)
-        with started(network.on_laptop("exec flockmq fleet invite apple"), cwd=laptop) as inviting:
-            line = next(line for line in inviting.stdout if " --at " in line)
-            invitation = " ".join(line.split()[-3:])  # CODE --at ADDRESS
-            board.shell(f"sudo deploy/pi/install --plain --swarm ~/sprayer --join {invitation}")
-            assert inviting.wait(DEADLINE_S) == 0
+        board.join(laptop, "orchard", "sprayer")
         for line in (
             f"flockmq model pack {MODEL} -o dose",
             "flockmq model publish dose --host apple.local --identity identity-desk --wait-for 1",
@@ -141,3 +135,46 @@ def test_agent_of_an_earlier_installation_keeps_its_user_until_that_is_changed(b
     copy_folder(board)
     assert "--agent-user" not in board.shell(f"{UPDATE} --agent-user")
     assert user() == "flockmq-agent"
+
+
+def add_time_server(board):
+    """Add a stand-in that answers 8 s after it starts. A board shares this machine's clock, and must not set it."""
+    (board.card / "etc/systemd/system/time-server.service").write_text(
+        "[Service]\nExecStartPre=sleep 8\nExecStart=touch /run/synchronised\nRemainAfterExit=yes\n"
+        "[Install]\nWantedBy=multi-user.target\n"
+    )
+    program = board.card / "usr/local/bin/timedatectl"
+    program.write_text("#!/bin/sh\n[ -e /run/synchronised ] && echo yes || echo no\n")
+    program.chmod(0o755)
+
+
+def moment_s(board, unit, event="ExecMainStart"):
+    return int(board.shell(f"systemctl show --value -p {event}TimestampMonotonic {unit}")) / 1e6
+
+
+def reboot(board, *, has_time_server):
+    """Boot until the rover works, and return how long after the network its device was started."""
+    board.shell(f"sudo systemctl {'enable' if has_time_server else 'disable'} time-server")
+    board.switch_off()
+    board.switch_on()
+    until_spraying(board)
+    return moment_s(board, "flockmq") - moment_s(board, "network-online.target", "ActiveEnter")
+
+
+def test_only_a_boot_after_one_with_a_time_server_waits_for_it(board):
+    add_time_server(board)
+    board.shell("sudo rm -f /var/lib/flockmq/had-time-server")  # this machine may have one
+    assert reboot(board, has_time_server=False) < TIME_WAIT_S
+
+    board.shell("sudo systemctl start time-server")
+    board.until_printed("sudo ls /var/lib/flockmq", "had-time-server")
+    assert reboot(board, has_time_server=True) < TIME_WAIT_S
+    for unit in "flockmq", "flockmq-agent":
+        assert moment_s(board, unit) > moment_s(board, "time-server")
+
+    board.shell("sudo rm /run/synchronised; sudo systemctl restart flockmq flockmq-agent")
+    assert moment_s(board, "flockmq") - moment_s(board, "flockmq", "InactiveEnter") < TIME_WAIT_S
+
+    assert TIME_WAIT_S <= reboot(board, has_time_server=False) < 1.5 * TIME_WAIT_S
+    assert "no time server has answered" in board.shell("sudo journalctl -b -u flockmq-time")
+    assert reboot(board, has_time_server=False) < TIME_WAIT_S
