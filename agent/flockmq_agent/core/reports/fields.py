@@ -428,6 +428,8 @@ class DeviceReport(NodeReport, frozen=True):
     """The named sensors, by name."""
     overrides: dict[str, list[str]] = {}
     """By setting: the keys of device.toml that it overrides. Each camera has an entry."""
+    config_files: str = "device.toml"
+    """The files that apply wherever `overrides` names no key."""
     silent_readings: dict[str, SilentReading] = {}
     rules: dict[str, RuleStatus] = {}
     commands: list[CommandStatus] = []

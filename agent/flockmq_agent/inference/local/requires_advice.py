@@ -72,9 +72,7 @@ def _feeds(camera: SensorConfig, fields: field_inputs.ValueFields, config: Confi
 def _kinds_of(camera: SensorConfig, config: Config) -> set[str]:
     """Return the kinds that a camera reports, in the fleet's words; none if it reports all."""
     observer = config.floor.observers.get(camera.name) if config.floor else None
-    renamed = (
-        {kind_name(old): kind_name(new) for old, new in observer.rename.items()} if observer else {}
-    )
+    renamed = observer.renames if observer else {}
     listed = camera.options.get("kinds")
     kinds = [kind_name(str(kind)) for kind in listed] if isinstance(listed, list | tuple) else []
     return {renamed.get(kind, kind) for kind in kinds}

@@ -65,6 +65,43 @@ def test_error_names_the_swarms_file(board, shared):
         board(shared)
 
 
+def camera(name, **keys):
+    return f"[[sensor]]\nname = '{name}'\n" + "".join(f"{k} = {v!r}\n" for k, v in keys.items())
+
+
+def test_boards_sensor_overrides_keys_of_the_folders_sensor_with_its_name(board):
+    shared = camera("front", source=0, detector="detect", tilt_deg=0) + camera("rear", source=1)
+    config = board(shared, camera("front", tilt_deg=4) + camera("mast", source=2))
+    assert {sensor.name: sensor.options for sensor in config.sensors} == {
+        "front": {"source": 0, "detector": "detect", "tilt_deg": 4},
+        "mast": {"source": 2},
+        "rear": {"source": 1},
+    }
+
+
+@pytest.mark.parametrize(("shared", "own"), [(2, 1), (1, 2)])
+def test_sensor_that_one_file_has_twice_is_refused(board, shared, own):
+    with pytest.raises(ConfigError, match="front is configured twice"):
+        board(camera("front", source=0) * shared, camera("front", source=1) * own)
+
+
+def test_missing_files_of_a_camera_are_expected_in_the_folder(board, tmp_path):
+    (tmp_path / "own.txt").touch()
+    keys = {"film": "{device}.mp4", "model": "/swarm/typo.onnx", "labels": "own.txt"}
+    (sensor,) = board(camera("front", source="picamera", **keys)).sensors
+    assert sensor.options == {
+        "source": "picamera",
+        "film": str(tmp_path / "swarm/{device}.mp4"),
+        "model": str(tmp_path / "swarm/typo.onnx"),
+        "labels": str(tmp_path / "own.txt"),
+    }
+
+
+def test_own_factory_gets_its_placeholder_unchanged(board):
+    (sensor,) = board("[sensor]\nfactory = 'own:make'\noptions.film = '{device}.mp4'").sensors
+    assert sensor.options == {"film": "{device}.mp4"}
+
+
 def test_topics_and_payloads_stay_text_beside_files_of_the_same_name(board, tmp_path):
     for name in ("sounds", "alarm.wav"):
         (tmp_path / "swarm" / name).touch()
