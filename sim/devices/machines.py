@@ -48,6 +48,7 @@ class Machine:
         self.has_power = True
         self.wall_offset_ns = 0
         """By how much the wall clock is wrong."""
+        self.has_clock_battery = True
         self.steady_offset_ns = 0
         self.thread_s = THREAD_S
 

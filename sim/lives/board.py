@@ -126,6 +126,9 @@ class Board:
         if self.machine.has_power:
             return
         now = self._fleet.ledger.now
+        self.machine.has_clock_battery = (
+            self._fleet.has_real_time_clocks and self.clock_error_s >= 0
+        )
         if not self._fleet.has_real_time_clocks:
             await self._boot_with_saved_time()
         elif self.clock_error_s < 0:  # a clock without a battery has stood still

@@ -63,6 +63,10 @@ def _kernel(releases: Collection[Release]) -> Iterator[_Replacement]:
     def read_unless_measured(path: Path, *arguments: Any, **options: Any) -> str:
         if path.name == "boot_id":
             return f"{current().machine.name} {current().machine.steady_offset_ns}"
+        if path.name == "since_epoch":  # as on a Pi 5, which starts in 1970 without a battery
+            machine = current().machine
+            is_set = machine.has_clock_battery or not machine.wall_offset_ns
+            return str(int(time.time() if is_set else time.monotonic()))
         if str(path).startswith(("/proc/", "/sys/")):
             raise FileNotFoundError(path)
         return read_text(path, *arguments, **options)

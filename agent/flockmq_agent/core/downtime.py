@@ -10,14 +10,12 @@ A file must be rewritten after a step, since its wall time is of the old clock.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
+from flockmq_broker.api.node import Uptime, is_large_step, may_have_rebooted
 from flockmq_broker.api.runtime import machine_boot, uptime_ms
-
-STEP_MS: Final = 1_000
-"""The least change of the wall clock against the uptime that counts as a step. NTP slews smaller ones."""
 
 
 class SavedClock(msgspec.Struct, frozen=True):
@@ -61,7 +59,7 @@ class Downtime:
     def __init__(self, at_ms: int, saved: SavedClock, ran_until_ms: int = 0) -> None:
         self._at_ms, self._saved, self._ran_until_ms = at_ms, saved, ran_until_ms
         self._boot, self._started_ms = machine_boot(), uptime_ms()
-        self._is_same_boot = "" != self._boot == saved.boot and saved.uptime_ms <= self._started_ms
+        self._is_same_boot = self._is_of_this_boot(saved)
         self._first: _Estimate | None = None
         self._settled: _Estimate | None = None
 
@@ -76,7 +74,7 @@ class Downtime:
             self._first = self._settled = new
         elif new.elapsed_ms >= 0:
             new = min(self._first, new, key=lambda estimate: estimate.added_ms)
-            if abs(new.added_ms - old.added_ms) > STEP_MS:
+            if is_large_step(abs(new.added_ms - old.added_ms)):
                 self._settled = new
         return self._settled is not old
 
@@ -101,7 +99,11 @@ class Downtime:
     def has_stepped(self, at_ms: int, saved: SavedClock, now_ms: int) -> bool:
         """Return whether a file was written in this boot, and the wall clock has stepped since."""
         step_ms = (now_ms - at_ms) - (uptime_ms() - saved.uptime_ms)
-        return "" != self._boot == saved.boot and abs(step_ms) > STEP_MS
+        return self._is_of_this_boot(saved) and is_large_step(abs(step_ms))
+
+    def _is_of_this_boot(self, saved: SavedClock) -> bool:
+        then = Uptime(saved.boot, saved.uptime_ms)
+        return not may_have_rebooted(then, Uptime(self._boot, uptime_ms()))
 
     def _running_ms(self) -> int:
         return uptime_ms() - self._started_ms
@@ -114,12 +116,14 @@ class Downtime:
         if self._is_same_boot:
             elapsed_ms = self._started_ms - saved.uptime_ms
             cut_ms = start_ms - earliest_ms - elapsed_ms
-            cut_ms = cut_ms if 0 <= cut_ms < saved.cut_ms - STEP_MS else saved.cut_ms
+            cut_ms = (
+                cut_ms if cut_ms >= 0 and is_large_step(saved.cut_ms - cut_ms) else saved.cut_ms
+            )
             return _Estimate(elapsed_ms, saved.cut_ms - cut_ms, cut_ms, earliest_ms + elapsed_ms)
         at_ms, unstepped_ms = self._at_ms, earliest_ms + saved.cut_ms
-        if unstepped_ms <= start_ms < at_ms - STEP_MS:
+        if unstepped_ms <= start_ms and is_large_step(at_ms - start_ms):
             at_ms = unstepped_ms
-        if earliest_ms <= start_ms < at_ms - STEP_MS:
+        if earliest_ms <= start_ms and is_large_step(at_ms - start_ms):
             return _Estimate(
                 start_ms - earliest_ms, saved.cut_ms, start_ms - earliest_ms, earliest_ms
             )

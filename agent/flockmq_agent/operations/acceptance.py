@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from flockmq_agent.world.crdt.resets import Mark  # noqa: TC001 - msgspec reads the annotation
-from flockmq_broker.api.node import CLOCK_STEP_MS, wall_ms_of
+from flockmq_broker.api.node import CLOCK_STEP_MS, Uptime, is_step, may_have_rebooted, wall_ms_of
 
 BRIEF_WAIT_MS: Final = 20_000
 """The longest wait whose additions a counter's `set` may remove. It allows for two waits and a restart between them."""
@@ -78,13 +78,15 @@ class Acceptance:
     ) -> Acceptance:
         """Date an operation from the clocks at its acceptance and at present, and the lags of the neighbours."""
         elapsed_ms, waited_ms = now.fleet_ms - then.fleet_ms, now.uptime_ms - then.uptime_ms
-        has_rebooted = then.boot != now.boot or waited_ms < 0
+        has_rebooted = may_have_rebooted(
+            Uptime(then.boot, then.uptime_ms), Uptime(now.boot, now.uptime_ms)
+        )
         if has_rebooted:
             # A clock may resume a little before the acceptance. With a date in this boot, the operation's records
             # would later be redated by all the time without power.
             waited_ms = max(elapsed_ms, now.uptime_ms if then.boot and clock_may_lag else 0)
         # The mesh corrects no stamps after a smaller step either, so the device's own writes keep their order.
-        step_ms = elapsed_ms - waited_ms if abs(elapsed_ms - waited_ms) > CLOCK_STEP_MS else 0
+        step_ms = elapsed_ms - waited_ms if is_step(abs(elapsed_ms - waited_ms)) else 0
         at_ms = then.fleet_ms + step_ms
         is_measured = not (has_rebooted and clock_may_lag)
         is_recent = is_measured and waited_ms <= BRIEF_WAIT_MS

@@ -40,10 +40,12 @@ from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encod
 from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.events import CountEvent
+from flockmq_agent.core.problems.retained_problems import lost_writes
 from flockmq_agent.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.operations.applied_ids import AppliedIds
 from flockmq_agent.operations.counter_backlog import CounterBacklog
 from flockmq_agent.operations.earlier_devices import misreading_negative_resets
+from flockmq_agent.operations.early_resets import EarlyResets
 from flockmq_agent.operations.replaced_counts import all_writes, earlier_writes
 from flockmq_agent.operations.settled_counters import SettledCounters
 from flockmq_agent.operations.writer import StateWriter
@@ -133,6 +135,7 @@ class FleetCounters(StateWriter):
         """The counters whose contributions this device has deleted in this turn."""
         self._settled = SettledCounters(time.monotonic())
         self._backlog = CounterBacklog(CONTRIBUTIONS_MAX)
+        self._early_resets = EarlyResets(local_device.node, self._contributions)
 
     def listens(self) -> Listeners:
         return {"count": self._on_contribution, CountEvent: self._on_count}
@@ -186,6 +189,10 @@ class FleetCounters(StateWriter):
             clock = 0 if has_lost else accepted.at_ms << LOGICAL_BITS
         self._reset(name, total, clock, replaced)
         self._pending.pop(name, None)  # the new total includes it
+        own = self._own[counter]
+        self._early_resets.note(
+            name, total, clock, Mark(node.device, own.start, own.start, *own.sums)
+        )
 
     def _reset(self, name: str, total: int, clock: int, replaced: SeenWrites) -> None:
         if total < 0 and (older := misreading_negative_resets(self._world)):
@@ -203,8 +210,11 @@ class FleetCounters(StateWriter):
     def problems(self) -> Iterator[ProblemFinding]:
         if self._backlog.is_long(len(self._written())) and (problem := self._cleanup_problem()):
             yield problem
+        if self._early_resets.lost:
+            yield lost_writes(self._local_device.device, "counters", self._early_resets.lost)
 
     def check(self) -> None:
+        self._early_resets.review()
         world = self._world.snapshot()
         self._settled.review(world, time.monotonic())
         self._delete_replaced_contributions()

@@ -48,6 +48,7 @@ from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
 from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import is_large_step
 from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
@@ -60,8 +61,6 @@ _MS: Final = 1_000_000
 _QUOTA: Final = CLASS_QUOTAS["obstacle"]
 RENEWAL_MARGIN_MS: Final = 1_000
 """The least lifetime that is left when a deferred report is published: twice what a tree takes around a silent link."""
-CLOCK_STEP_MS: Final = 1_000
-"""A change of the wall clock between two checks that counts as a step. NTP slews it by at most 0.5 ms a second."""
 TOGETHER_MS: Final = 500
 """Deferred reports that are due within this time are published together, or with a move, and so share a packet."""
 
@@ -221,7 +220,7 @@ class ReportedObstacles(StateWriter):
         """Forget the obstacles that all worlds have forgotten, and publish due removals and repetitions."""
         now_ns = time.monotonic_ns()
         before_ms, self._offset_ms = self._offset_ms, self._local_device.now_ms() - now_ns // _MS
-        if self._offset_ms - before_ms > CLOCK_STEP_MS:
+        if is_large_step(self._offset_ms - before_ms):
             self._reported = {
                 key: reported._replace(must_repeat=True) for key, reported in self._reported.items()
             }

@@ -3,7 +3,7 @@
 A stamp is `wall_ms << 16 | logical`. Together with the origin it is unique.
 
 A device's current time is its wall clock, unless the wall clock *may lag*. It may lag if it shows a time that is known
-to have passed, or if it stood still while the machine was off, as on a Raspberry Pi without a battery, and is not
+to have passed, or if no real-time clock has kept it running during a reboot (`machine_time.py`), and it is not
 synchronised yet. In that case the current time is no earlier than the last stamp of the previous boot, and no earlier
 than the current time of any neighbour. A clock that does not lag never follows a neighbour, because the neighbour's
 clock may be the wrong one. Stamps in messages never move a clock. So a fleet without a time server keeps a common time
@@ -37,12 +37,12 @@ from flockmq_broker.mesh.limits import (
     CLOCK_BACK_MS,
     CLOCK_BOUND_MS,
     CLOCK_MAX,
-    CLOCK_OFF_MS,
     CLOCK_SAVED_MS,
     CLOCK_SET_MS,
     CLOCK_STEP_MS,
     MS,
 )
+from flockmq_broker.mesh.machine_time import Restart, is_step
 
 LOGICAL_BITS: Final = 16
 LARGE_MARK: Final = (1 << LOGICAL_BITS) - 1
@@ -158,7 +158,7 @@ class HybridClock:
         """
         offset_ms = min(max(wall_ms, 0), wall_ms_of(CLOCK_ADOPTED_MAX)) - now_ns // MS
         self._offset_ms += slept_ms
-        was_set = abs(offset_ms - self._wall_offset_ms - slept_ms) > CLOCK_STEP_MS
+        was_set = is_step(abs(offset_ms - self._wall_offset_ms - slept_ms))
         self._wall_offset_ms = offset_ms
         lagged = self.may_lag
         if wall_ms >= (self._earliest_ms if synchronised else max(self._earliest_ms, CLOCK_SET_MS)):
@@ -174,29 +174,26 @@ class HybridClock:
         behind_ms = self._set_offset(offset_ms, now_ns)
         return behind_ms if lagged else 0
 
-    def resume(
-        self, now_ns: int, *, rebooted: bool = False, has_new_boot: bool = False, slept_ms: int = 0
-    ) -> int:
+    def resume(self, now_ns: int, restart: Restart) -> int:
         """Resume the clock after a start, and return by how many ms it has stepped forward since the last stamp.
 
-        Call `set_wall_clock` first. `rebooted` says that the machine is known to have been restarted. The time for
-        which it was off counts as a step only if the clock may have lagged before, since the time is then unknown.
-        `slept_ms` is how long the machine was suspended meanwhile, which is not a step. `has_new_boot` says that the
-        kernel's boot id has changed. Without it, only a lower uptime shows that the stored offset is outdated.
+        Call `set_wall_clock` first. The time for which the machine was off counts as a step only if the clock may have
+        lagged before, since the time is then unknown. A suspension is not a step.
         """
+        if self._stored_offset and restart.disproves_lag:
+            self._stored_offset = self._stored_offset._replace(since=0)
         now_ms, bound_ms = now_ns // MS, wall_ms_of(self.bound)
         stored, wall_offset_ms = self._stored_offset, self._wall_offset_ms
         is_old, since = self.may_lag, 0
         uptime_ms = stored.uptime_ms(self.bound) if stored else 0
-        is_same_boot = not has_new_boot and now_ms >= uptime_ms - CLOCK_STEP_MS
+        is_same_boot = restart.continues_uptime(uptime_ms, now_ms)
         if stored and is_same_boot:
             # Only the process was restarted, not the machine. Any lag is detected when the clock is next set.
             known_offset_ms, since = stored.offset_ms, stored.since
             self.may_lag = is_old or since > 0
         else:
             known_offset_ms = max(bound_ms + BOUND_SLACK_MS - now_ms, wall_offset_ms)
-            # Monotonic time counts from power-on, so the offset is what the wall clock showed then.
-            self.may_lag = is_old or wall_offset_ms <= bound_ms + CLOCK_OFF_MS
+            self.may_lag = is_old or (bound_ms > 0 and not restart.clock_has_run)
         if is_old or (self.may_lag and self._resumes_own_time(known_offset_ms - wall_offset_ms)):
             self._offset_ms = self._offset_min_ms = known_offset_ms
         self._present = self.read(now_ns)
@@ -206,12 +203,12 @@ class HybridClock:
         elif 0 < self._last >= self._present:
             # Stamps just above the bound may already have been issued.
             self._last += BOUND_SLACK_MS << LOGICAL_BITS
-        if stored and is_same_boot and not rebooted:
-            step_ms = self._offset_ms - stored.offset_ms - slept_ms
+        if stored and is_same_boot and not restart.rebooted:
+            step_ms = self._offset_ms - stored.offset_ms - restart.slept_ms
         else:
             self.lagged_before = stored is not None and stored.since > 0
             step_ms = self._offset_ms - bound_ms if self.lagged_before else 0
-        return step_ms if step_ms > CLOCK_STEP_MS else 0
+        return step_ms if is_step(step_ms) else 0
 
     def _resumes_own_time(self, ahead_ms: int) -> bool:
         """Return whether a clock that may lag continues from its stored time, which is `ahead_ms` past the wall clock.
@@ -319,7 +316,7 @@ class HybridClock:
         if (
             stored is not None
             and stored.since == since
-            and abs(stored.offset_ms - self._offset_ms) <= CLOCK_STEP_MS
+            and not is_step(abs(stored.offset_ms - self._offset_ms))
         ):
             return None
         self._stored_offset = ClockOffset(self._offset_ms, since)
@@ -337,4 +334,4 @@ class HybridClock:
         behind_ms = offset_ms - self._offset_ms
         self._offset_ms, self._next_ms_ns = offset_ms, 0
         self._present = self.read(now_ns)
-        return behind_ms if behind_ms > CLOCK_STEP_MS else 0
+        return behind_ms if is_step(behind_ms) else 0

@@ -9,6 +9,7 @@ import msgspec
 
 from flockmq_broker.mesh.clock import ClockOffset  # noqa: TC001 - msgspec reads it, too
 from flockmq_broker.mesh.limits import COMPACTED_TOMBSTONES_MAX, LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq_broker.mesh.machine_time import Restart
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone  # noqa: TC001 - msgspec reads it, too
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry  # noqa: TC001 - msgspec reads them, too
 from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what is stored
@@ -143,11 +144,27 @@ class RecordsEnded(NamedTuple):
     topics: list[str]
 
 
+class LostWrite(NamedTuple):
+    """A retained value or deletion of this device that may have lost to an older write because of its early date."""
+
+    topic: str
+    head: bytes
+    """The beginning of the value."""
+    size_bytes: int
+
+
+class WritesLost(NamedTuple):
+    """Reports the writes that were newly found to be lost (`retained/early_writes.py`)."""
+
+    writes: list[LostWrite]
+
+
 Event = (
     DeliveryEvent
     | PreviewEvent
     | RecordsEnded
     | ValueReplaced
+    | WritesLost
     | Gap
     | Loss
     | ProtocolViolation
@@ -441,12 +458,7 @@ class RestoredState:
     """Whether the incarnation is persisted. False if the disk could not be written at boot."""
     retained_expiries: dict[str, int] = field(default_factory=dict)
     """By topic: the stamp at which the retained value expires. Releases up to 0.4.0 stored none."""
-    has_new_boot: bool = False
-    """Whether the kernel's boot id differs from a stored one."""
-    rebooted: bool = False
-    """Whether the machine, and not only the process, is known to have been restarted."""
-    slept_ms: int = 0
-    """How long the machine was suspended since the clock's offset was stored."""
+    restart: Restart = field(default_factory=Restart)
     skips: list[Skip] = field(default_factory=list)
     compacted: dict[int, bytes] = field(default_factory=dict)
     """The buckets of compacted tombstones, by number. The mesh takes the dictionary over."""

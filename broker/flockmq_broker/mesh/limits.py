@@ -561,10 +561,6 @@ REBUILD_MS: Final = 60_000
 CLOCK_SET_MS: Final = 1_767_225_600_000
 """1 January 2026. A clock that shows an earlier time has not been set, even if the kernel reports it as synchronised.
 """
-CLOCK_OFF_MS: Final = 30_000
-"""Minimum downtime of a reboot, by which a machine without a real-time clock is recognised. Such a machine boots with
-the time that it last saved, which is at most CLOCK_BOUND_MS plus one shutdown after the last stored stamp. An estimate,
-not measured."""
 CLOCK_SAVED_MS: Final = 24 * 3600 * 1000
 """A machine without a real-time clock saves the time each hour, so it may boot with a time before its last stamp. If
 the difference is larger than this, and the stamp came from the wall clock, that clock was ahead before the boot. An

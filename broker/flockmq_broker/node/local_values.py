@@ -15,7 +15,8 @@ import msgspec
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime import wall_clock
-from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.machine_time import is_step
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mesh.wire.expiry import expiry_ms
 from flockmq_broker.server.extension import Extension
@@ -109,7 +110,7 @@ class LocalValues(Extension):
         """Delete the values that have expired, and store the others again if the wall clock was set."""
         for topic, stored_ms in list(self._expires_ms.items()):
             is_gone = topic not in self._retained
-            if is_gone or abs(self._present_expiry_ms(topic) - stored_ms) > CLOCK_STEP_MS:
+            if is_gone or is_step(abs(self._present_expiry_ms(topic) - stored_ms)):
                 self.on_changed(topic)
         if not self._expires_ms:
             self._has_expiring.clear()

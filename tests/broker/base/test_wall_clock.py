@@ -25,3 +25,12 @@ async def test_suspension_is_reported_once(monkeypatch):
     task.cancel()
     assert mesh.slept_ms == [0, 9_000, 0]
     assert len(readings) == 3
+
+
+@pytest.mark.parametrize(("text", "time_ms"), [("17\n", 17_000), ("", None), (None, None)])
+def test_real_time_clock_is_read_if_the_kernel_has_one(tmp_path, monkeypatch, text, time_ms):
+    monkeypatch.setattr(wall_clock.sys, "platform", "linux")
+    monkeypatch.setattr(wall_clock, "_REAL_TIME_CLOCK", path := tmp_path / "since_epoch")
+    if text is not None:
+        path.write_text(text)
+    assert wall_clock.hardware_ms() == time_ms

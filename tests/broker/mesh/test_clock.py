@@ -20,6 +20,7 @@ from flockmq_broker.mesh.limits import (
     CLOCK_STEP_MS,
     MS,
 )
+from flockmq_broker.mesh.machine_time import Restart
 
 WALL_MS = 1_700_000_000_000
 HOUR_MS = 3_600_000
@@ -28,7 +29,7 @@ HOUR_MS = 3_600_000
 def new_clock(*, wall_ms=WALL_MS, synchronised=True, bound=0, stored_offset=None, now_ns=0):
     clock = HybridClock(bound, stored_offset)
     clock.set_wall_clock(wall_ms, now_ns, synchronised=False)
-    clock.resume(now_ns)
+    clock.resume(now_ns, Restart())
     clock.set_wall_clock(wall_ms, now_ns, synchronised=synchronised)
     return clock
 
@@ -141,7 +142,7 @@ def test_clock_offset_survives_restart_of_the_program():
     later_ns = (HOUR_MS + 10) * MS
     again = HybridClock(bound, stored_offset)
     again.set_wall_clock(WALL_MS + 3 * HOUR_MS, later_ns, synchronised=False)
-    again.resume(later_ns)
+    again.resume(later_ns, Restart())
     assert again.since == first
     assert (
         again.set_wall_clock(WALL_MS + 3 * HOUR_MS, later_ns, synchronised=True) == 2 * HOUR_MS - 10
@@ -184,10 +185,12 @@ def test_will_is_newer_than_the_value_that_it_replaces_and_older_than_the_next_m
     assert not is_will(LARGE_MARK)
 
 
-@pytest.mark.parametrize(("off_ms", "may_lag"), [(0, True), (24 * 3_600_000, False)])
-def test_clock_may_lag_after_a_reboot_if_it_has_not_run_while_the_machine_was_off(off_ms, may_lag):
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize("off_ms", [5_000, 300_000, 24 * HOUR_MS])
+def test_rebooted_clock_follows_a_neighbour_unless_it_is_known_to_have_run(off_ms, has_run):
     last_ms, uptime_ms = 1_800_000_000_000, 20_000
     clock = HybridClock(last_ms << LOGICAL_BITS, ClockOffset(last_ms - 3_600_000, 0))
     clock.set_wall_clock(last_ms + off_ms + uptime_ms, uptime_ms * MS, synchronised=False)
-    clock.resume(uptime_ms * MS, rebooted=True)
-    assert clock.may_lag == may_lag
+    clock.resume(uptime_ms * MS, Restart(rebooted=True, clock_has_run=has_run))
+    ahead = clock.read(uptime_ms * MS) + stamp(HOUR_MS)
+    assert clock.adopt(ahead, uptime_ms * MS) == (0 if has_run else HOUR_MS)

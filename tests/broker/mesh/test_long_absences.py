@@ -13,6 +13,7 @@ from msgspec import msgpack
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import TOMBSTONE_MS
+from flockmq_broker.mesh.machine_time import Restart
 from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.wire.control import Tombstones
@@ -487,7 +488,9 @@ def boot_two_days_behind():
     with patch.object(
         type(network.devices["a"].disk),
         "boot",
-        lambda _, *given: replace(disk_boot(*given), rebooted=True, has_new_boot=True),
+        lambda _, *given: replace(
+            disk_boot(*given), restart=Restart(rebooted=True, has_new_boot=True)
+        ),
     ):
         network.restart("a")
     network.publish("a", "status", b"up", qos=1, retained=True)

@@ -237,3 +237,17 @@ def test_step_does_not_change_the_delay_of_a_stored_will():
         name, False, {}, [StoredMessage(serial, keep_alive_s, flags, *content)], set()
     )
     assert postpone_expiries(stored, 90_000) == stored
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("has_battery", [False, True])
+async def test_later_time_after_a_reboot_is_trusted_only_with_a_battery(tmp_path, has_battery):
+    with machine_in(tmp_path) as machine:
+        await (await machine.start_with_messages()).stop()
+        machine.skew_s, machine.is_synchronised, machine.has_battery = 300, False, has_battery
+        machine.reboot()
+        for _ in range(2):
+            node = await machine.start()
+            node.publish_nowait("later", b"x", qos=1)
+            await node.stop()
+            assert node.clock_may_lag != has_battery

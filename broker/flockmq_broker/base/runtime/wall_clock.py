@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.runtime.libc import libc
 from flockmq_broker.mesh.limits import CLOCK_SET_MS
+from flockmq_broker.mesh.machine_time import MachineTime, Uptime
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,6 +27,7 @@ _READ_INTERVAL_S = 1.0
 """How often the wall clock is read; for hybrid clocks only milliseconds matter."""
 
 _SINCE_BOOT = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_REAL_TIME_CLOCK = Path("/sys/class/rtc/rtc0/since_epoch")
 _TIMEX_BYTES = 256
 """struct timex is 208 bytes on 64-bit Linux. An all-zero struct makes the call read-only."""
 _TIME_ERROR = 5
@@ -63,6 +66,22 @@ def uptime_ms() -> int:
 def suspended_ms() -> int:
     """Return how long the machine was suspended since it booted."""
     return (time.clock_gettime_ns(_SINCE_BOOT) - time.monotonic_ns()) // 1_000_000
+
+
+def hardware_ms() -> int | None:
+    """Return the time of the real-time clock from which Linux sets the system's clock; None if it has no valid time."""
+    if sys.platform != "linux":  # other systems run on laptops, whose clock is the real-time clock
+        return wall_ms()
+    try:
+        return int(_REAL_TIME_CLOCK.read_text()) * 1000
+    except (OSError, ValueError):
+        return None
+
+
+def machine_time() -> MachineTime:
+    """Read all clocks of the machine."""
+    uptime = Uptime(machine_boot(), uptime_ms())
+    return MachineTime(uptime, suspended_ms(), wall_ms(), is_synchronised(), hardware_ms())
 
 
 def set_wall_clock(mesh: Mesh, slept_ms: int = 0) -> None:

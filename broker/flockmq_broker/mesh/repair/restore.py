@@ -60,12 +60,7 @@ def restore(
     now_ns: int,
 ) -> None:
     """Fill a new mesh with the stored state, and resume its clock. `changes` begin its first commit."""
-    step_ms = state.clock.resume(
-        now_ns,
-        rebooted=restored.rebooted,
-        has_new_boot=restored.has_new_boot,
-        slept_ms=restored.slept_ms,
-    )
+    step_ms = state.clock.resume(now_ns, restored.restart)
     behind_ms = state.clock.ahead_ms(restored.clock_bound, now_ns)
     if behind_ms > CLOCK_BACK_MS and has_true_dates(restored):
         step_ms = -behind_ms  # the clock has booted before a time that has passed

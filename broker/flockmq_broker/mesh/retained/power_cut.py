@@ -29,7 +29,9 @@ def has_true_dates(restored: RestoredState) -> bool:
     """Return whether the machine has rebooted, and its clock was synchronised before that."""
     run = restored.clock_run  # each step and each boot changes its offset, in earlier releases too
     return (
-        restored.rebooted and run is not None and run.offset_ms == restored.synchronised_offset_ms
+        restored.restart.rebooted
+        and run is not None
+        and run.offset_ms == restored.synchronised_offset_ms
     )
 
 

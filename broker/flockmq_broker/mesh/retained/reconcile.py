@@ -445,6 +445,7 @@ class Reconciler:
             entry = state.retained.get(topic)
             if entry is not None and self._validator.is_deleted(topic, entry):
                 self._drop(topic, entry)
+                self._merger.early_writes.on_fetched(topic, "", tombstone[0])
                 for other in state.peers.values():
                     other.digest_due = True
 

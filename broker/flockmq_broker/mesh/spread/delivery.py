@@ -162,6 +162,8 @@ class BundleDelivery:
             current = [m for m in messages if not 0 < m.lifetime_ms <= age_ms]
             state.counters["expired"] += len(messages) - len(current)
         is_best_effort, is_late = not header.lane & RELIABLE, rebuild or stored.hops == RESENT
+        if state.clock.may_lag and not is_late:
+            self._merger.early_writes.on_heard(header.origin, header.clock, now_ns)
         current = [
             m
             for m in current

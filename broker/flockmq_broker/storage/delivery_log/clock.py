@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_broker.base.runtime import wall_clock
-from flockmq_broker.mesh.clock import wall_ms_of
-from flockmq_broker.mesh.limits import CLOCK_OFF_MS, CLOCK_SET_MS, CLOCK_STEP_MS
+from flockmq_broker.mesh.machine_time import is_step
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
@@ -60,41 +59,28 @@ class StoredClock(msgspec.Struct, array_like=True, frozen=True):
         return _system_offset_ms() - self.offset_ms
 
 
-def resume_clocks(values: dict[str, bytes], mesh: RestoredState) -> StoredClock | None:
-    """Note in the mesh's state what the machine did since the last process, and return the log's clock.
+def stored_clock(values: dict[str, bytes]) -> StoredClock | None:
+    """Return the clock among the log's values. Releases up to 0.4.0 stored none."""
+    try:
+        return msgspec.msgpack.decode(values.get(CLOCK, b""), type=StoredClock)
+    except ValueError:
+        return None
+
+
+def resumed_clock(stored: StoredClock | None, mesh: RestoredState) -> StoredClock | None:
+    """Return the clock with which the log continues.
 
     None means that the log takes the system clock, as after most reboots. If the clock may have lagged before a reboot,
     nobody knows for how long the machine was off. The log's clock then continues from the mesh's last stamp, so that
     this time counts as a step.
     """
-    try:
-        stored = msgspec.msgpack.decode(values.get(CLOCK, b""), type=StoredClock)
-    except ValueError:  # releases up to 0.4.0 stored none
-        stored = None
     run = mesh.clock_run
-    uptime_ms = run.uptime_ms(mesh.clock_bound) if run else 0
-    is_same_boot = stored and stored.boot and stored.boot == wall_clock.machine_boot()
-    if stored and is_same_boot and _running_ms() >= uptime_ms - CLOCK_STEP_MS:
-        # The mesh's offset includes the time for which the machine had been suspended, and the log's does not.
-        slept_before_ms = max(0, run.offset_ms - stored.offset_ms) if run else 0
-        mesh.slept_ms = max(0, wall_clock.suspended_ms() - slept_before_ms)
+    if not mesh.restart.rebooted:
         return stored
-    mesh.rebooted = True
-    mesh.has_new_boot = bool(stored and stored.boot and not is_same_boot)
-    if run and _has_run_while_off(wall_ms_of(mesh.clock_bound)):
-        run = mesh.clock_run = run._replace(since=0)
-    if stored is None or run is None or not run.since:
+    if stored is None or run is None or not run.since or mesh.restart.disproves_lag:
         return None
-    return StoredClock("", min(stored.offset_ms + uptime_ms, _system_offset_ms()), stored.first)
-
-
-def _has_run_while_off(last_ms: int) -> bool:
-    """Return whether the wall clock has advanced from a plausible time by itself, as only a real-time clock does.
-
-    Such a clock did not lag before the reboot either, although a quick earlier reboot may have made it seem so.
-    """
-    has_advanced = _system_offset_ms() > last_ms + CLOCK_OFF_MS
-    return last_ms >= CLOCK_SET_MS and has_advanced and not wall_clock.is_synchronised()
+    offset_ms = stored.offset_ms + run.uptime_ms(mesh.clock_bound)
+    return StoredClock("", min(offset_ms, _system_offset_ms()), stored.first)
 
 
 class LogClock:
@@ -131,7 +117,7 @@ class LogClock:
     def follow(self, end: int) -> int:
         """Apply any step of the system clock, also to the entries from `first` to `end`. Return the step in ms."""
         step_ms = _system_offset_ms() - self.offset_ms
-        if abs(step_ms) <= CLOCK_STEP_MS:
+        if not is_step(abs(step_ms)):
             return 0
         self.offset_ms += step_ms
         if step_ms > SUSPECT_MS:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS
+from flockmq_broker.mesh.machine_time import is_step
 from flockmq_broker.storage.delivery_log.losses import CursorKind
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ class EarlyExpiry:
         if state.last_serial is None or last_serial < state.last_serial:
             state.last_serial = last_serial
             self._mark_changed()
-        if step_ms < -CLOCK_STEP_MS:
+        if is_step(-step_ms):
             state.offset_ms += step_ms
             self._mark_changed()
 
@@ -140,7 +141,7 @@ class EarlyExpiry:
         state.offset_ms -= postponed_ms
         lost = {cursor: _take_above(counts, offset_ms) for cursor, counts in state.dropped.items()}
         self._mark_changed()
-        now_ms, was_ahead = self._clock.now_ms(), ahead_ms > CLOCK_STEP_MS
+        now_ms, was_ahead = self._clock.now_ms(), is_step(ahead_ms)
         return Correction(
             ahead_ms,
             postponed_ms,

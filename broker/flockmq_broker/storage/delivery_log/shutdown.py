@@ -24,7 +24,7 @@ class Shutdown(NamedTuple):
 
 def shutdown_of(mesh: RestoredState) -> Shutdown | None:
     """Return the stored times of the mesh; None unless the machine has rebooted since they were stored."""
-    if not mesh.rebooted or not mesh.clock_bound:
+    if not mesh.restart.rebooted or not mesh.clock_bound:
         return None
     own: Counter[int] = Counter()
     for bundle in {(bundle.lane, bundle.position): bundle for bundle in mesh.own}.values():

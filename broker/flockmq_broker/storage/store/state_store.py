@@ -43,9 +43,12 @@ from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
 from flockmq_broker.base.files.disk_faults import describe_disk_error, is_damage, is_disk_fault
 from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.wall_clock import machine_time
+from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import MeshChanges
+from flockmq_broker.mesh.machine_time import LastRun, Uptime, restart_between
 from flockmq_broker.mesh.retained.quotas import is_record_topic
-from flockmq_broker.storage.delivery_log.clock import resume_clocks
+from flockmq_broker.storage.delivery_log.clock import StoredClock, resumed_clock, stored_clock
 from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, SegmentFiles
 from flockmq_broker.storage.delivery_log.shutdown import shutdown_of
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
@@ -173,7 +176,9 @@ class Store:
             logger.error("%s; until that is fixed, nothing is acknowledged at QoS 1 and 2", error)
             restored, sessions = self._load_copy()
         self.sessions = iter(sessions)
-        clock = resume_clocks(self.log.values, restored)
+        stored = stored_clock(self.log.values)
+        restored.restart = restart_between(_last_run(restored, stored), machine_time())
+        clock = resumed_clock(stored, restored)
         self.log = self.log._replace(clock=clock, shutdown=shutdown_of(restored))
         return restored
 
@@ -632,3 +637,12 @@ def _copy_readable_part(path: Path, to: Path) -> None:
         if error.errno != errno.EIO:
             raise
         logger.error("%s cannot be read completely: %s", path, error.strerror)
+
+
+def _last_run(mesh: RestoredState, log: StoredClock | None) -> LastRun:
+    """Combine the stored clocks of the mesh and of the delivery log. Only the log stores the boot id."""
+    run = mesh.clock_run
+    uptime = Uptime(log.boot if log else "", run.uptime_ms(mesh.clock_bound) if run else 0)
+    # The mesh's offset includes the time for which the machine had been suspended, and the log's does not.
+    suspended_ms = max(0, run.offset_ms - log.offset_ms) if run and log else 0
+    return LastRun(uptime, wall_ms_of(mesh.clock_bound), suspended_ms)
