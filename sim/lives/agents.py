@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Container, Sequence
 
     from sim.devices.tcp import Endpoint
-    from sim.lives.history import Write
     from sim.lives.view import Key
+    from sim.lives.write import Write
 
 __all__ = ["AgentClient", "SetOperation", "SharedReport", "allowed_places", "allowed_presence"]
 

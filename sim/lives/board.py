@@ -7,7 +7,7 @@ import shutil
 import time
 from functools import cache
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol, TypeVar
 
 from sim.devices.disk import Disk
 from sim.devices.machines import UPTIME_NS, Process
@@ -20,14 +20,17 @@ from sim.lives.view import origins_reported_missing, written_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from contextlib import ExitStack
     from pathlib import Path
 
     from flockmq_agent.device import Device
+    from sim.devices.ledger import Ledger
     from sim.devices.machines import Machine
     from sim.devices.releases import Release
-    from sim.lives.fleet import Fleet
-    from sim.lives.history import Holdings, Write
+    from sim.devices.tcp import Network
+    from sim.lives.history import History
     from sim.lives.view import Key
+    from sim.lives.write import Holdings, Write
 
 __all__ = ["CLOCK_UNSTORED_S", "OLD_RELEASES", "UNSTORED_S", "Board", "Image"]
 
@@ -43,6 +46,8 @@ BOOT_S: Final = 0.3
 board reboots faster; an instant boot would put its clock ahead."""
 CLOCK_UNSTORED_S: Final = 10 + UNSTORED_S["power"]
 """How old the time on a device's disk can be after a power cut, since an idle device stores it every 10 s."""
+HEARD_S: Final = 6.0
+"""For how long a device can count as alive after it was last heard."""
 UNSAVED_S: Final = 1, 30, 60, 1_800
 """How old the saved time is when a board is switched off. systemd-timesyncd saves it each minute, and fake-hwclock each
 hour."""
@@ -57,6 +62,30 @@ class Image(NamedTuple):
     met_others_s: float
 
 
+class Surroundings(Protocol):
+    """What a board needs of its `Fleet`, which documents the attributes."""
+
+    folder: Path
+    tags: str
+    cleanup: ExitStack
+    ledger: Ledger
+    history: History
+    network: Network
+    next_number: Callable[[], int]
+    retired: dict[str, Write]
+    readers: list[tuple[str, OrderReader]]
+    has_rule: bool
+    has_real_time_clocks: bool
+    wrong_clocks: int
+
+    @property
+    def has_changed_key(self) -> bool:
+        """Whether the fleet's key has ever changed."""
+
+    def neighbours_of(self, board: Board) -> list[Board]:
+        """Return the boards that a board dials."""
+
+
 class Board:
     """One device of the fleet, across its starts, disks and releases."""
 
@@ -64,7 +93,9 @@ class Board:
     device: Device
     turnstile: Turnstile
 
-    def __init__(self, fleet: Fleet, machine: Machine, code: Release, *, is_leaf: bool) -> None:
+    def __init__(
+        self, fleet: Surroundings, machine: Machine, code: Release, *, is_leaf: bool
+    ) -> None:
         self.name, self.machine, self.is_leaf = machine.name, machine, is_leaf
         self.release = code
         self.disk = Disk(fleet.folder / self.name)
@@ -91,8 +122,8 @@ class Board:
         """Whether the board was off or cut off when the key changed, or has lost its state since."""
         self.dropped_keys: set[Key] = set()
         """What a defect of the present process drops."""
-        self.undated: list[Write] = []
-        """The writes of a clock that is behind, until the device learns the time."""
+        self.has_heard_time = False
+        """Whether the present process has been linked to a board with the right time."""
         self.can_notice_lag = True
         """Whether the device can tell that its clock is behind: it has booted so, and its disk has a later time."""
         self.clock = ClockRecord()
@@ -116,6 +147,12 @@ class Board:
     def clock_error_s(self) -> float:
         """By how much the wall clock is ahead."""
         return self.machine.wall_offset_ns / 1e9
+
+    def has_had_right_time(self) -> bool:
+        """Return whether the process has had the right time for so long that all who still hear it have got that."""
+        set_s = self.clock.correction.at_s if self.clock.correction else 0
+        right_s = self._fleet.ledger.now() - max(set_s, self.started_s)
+        return not self.clock_error_s and right_s > HEARD_S
 
     def wrong_time(self) -> WrongTime:
         """Return the present error of the clock, for its record."""
@@ -188,8 +225,7 @@ class Board:
         self._fleet.network.end_process(self.process)
         self.disk.leave(self.machine.random if how == "power" else None)
         self._ended_s, self.dropped_keys = self._fleet.ledger.now(), set()
-        if loses_power:
-            self._fleet.history.misdated.update(self.undated)
+        self.has_heard_time = False
         stored_s = max(self.started_s, self._ended_s - UNSTORED_S[how])
         self.holdings = {
             each: at_s
@@ -229,15 +265,6 @@ class Board:
             self.joined_s = min(self.joined_s, now_s)
         if self.has_old_release:
             self.ran_old_release_s = now_s
-        if heard := self.hears():
-            # The first link makes a date final, and that link may have been to a clock that lags too.
-            if any(
-                board.name in heard and board.clock_error_s < 0 for board in self._fleet.running
-            ):
-                history.misdated.update(self.undated)
-            self.undated = [
-                each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]
-            ]
         history.note_evictions(self.name, view := self.read(written_values))
         history.note_fetched_again(self.name, self.holdings, view, now_s)
         # Stored readings wait until the device has noticed the right time, so their absence shows no deletion.
@@ -298,9 +325,8 @@ class Board:
         self.met_others_s = self.lost_state_s if image is None else image.met_others_s
         self.reader = self._new_reader()
         self.can_notice_lag = False
-        self.has_missed_key_change |= self._fleet.office.key_changed_s > -inf
+        self.has_missed_key_change |= self._fleet.has_changed_key
         self._fleet.history.settled_alerts = {}
-        self._fleet.history.misdated.update(self.undated)
 
     def take_over(self, former: Board) -> None:
         """Continue with the state and the reader of a stopped board, as the same hardware under a new name."""
@@ -308,7 +334,6 @@ class Board:
         self.holdings = {each: at_s for each, at_s in former.holdings.items() if self._stores(each)}
         self.joined_s, self.met_others_s = former.joined_s, former.met_others_s
         self.reader = former.reader
-        self._fleet.history.misdated.update(former.undated)
 
     def _new_reader(self) -> OrderReader:
         reader = OrderReader(f"reader-{len(self._fleet.readers)}")

@@ -14,7 +14,7 @@ from sim.randomness import stream
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from sim.lives.checker import Finding
+    from sim.lives.finding import Finding
     from sim.lives.fleet import Fleet
 
 __all__ = ["LIMIT", "check"]
@@ -33,7 +33,7 @@ FETCH_OF_ABSENT_S: Final = 20.0
 
 async def check(fleet: Fleet, seed: int, name: str, kinds: Collection[str]) -> list[Finding]:
     """Return what stays wrong with these kinds of values, and count the limits that the fleet has met."""
-    if violations := [each for each in fleet.history.passing_findings if each.key.kind in kinds]:
+    if violations := [each for each in fleet.passing_findings if each.key.kind in kinds]:
         return violations
     ledger, random = fleet.ledger, stream(seed, name)
     ledger.tell(f"{name}: the network heals, clocks are set, and all start that are not shelved")
@@ -95,6 +95,7 @@ async def _settle(fleet: Fleet, kinds: Collection[str], *, is_final: bool) -> li
         elif not is_final:
             return []
         elif round(now_s - unwell_s) >= QUIET_S:
+            FleetChecker(fleet).count_loss_reports()
             for each, limit in findings:
                 ledger.tell(f"{LIMIT}{limit}: {each.key}: {each.text}")
                 ledger.counts[LIMIT + limit] = 1

@@ -6,16 +6,21 @@ import re
 from collections import defaultdict
 from itertools import product
 from math import inf
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from sim.devices.releases import PRESENT
 from sim.lives.agents import allowed_places, allowed_presence
+from sim.lives.finding import Finding
 from sim.lives.fleet import DAY_S
 from sim.lives.programs import is_open
 from sim.lives.view import (
+    STAMPED_KINDS,
     Key,
     alerts,
     disagreements,
+    is_named,
+    lost_write_reports,
+    name_in_reports,
     placed_obstacles,
     reading_ages_s,
     topic_of,
@@ -28,36 +33,17 @@ if TYPE_CHECKING:
 
     from sim.lives.board import Board
     from sim.lives.fleet import Fleet
-    from sim.lives.history import Write
+    from sim.lives.write import Write
 
-__all__ = ["AGE_ERROR_S", "Finding", "FleetChecker"]
+__all__ = ["AGE_ERROR_S", "FALSE_LOSS", "REPORTED_LOSS", "FleetChecker"]
 
 AGE_ERROR_S: Final = 3.0
 """By how much a reading's age may be wrong: the time that it may spend on its way."""
 AHEAD_S: Final = 70.0
 """How far in the future a stamp must be for the status to name its topic: a minute, and the time for a report."""
 CHARACTERS_SHOWN: Final = 110
-
-
-class Finding(NamedTuple):
-    """Something that is wrong at this moment."""
-
-    verdict: str
-    key: Key
-    boards: list[Board]
-    """The boards that show it."""
-    text: str
-    write: Write | None = None
-    """The write that these boards should show."""
-    shown: Write | None = None
-    """The write that they show instead."""
-    age_error_s: float = 0
-    """By how much a reading looks too old; negative if it looks too young."""
-
-    @property
-    def check(self) -> str:
-        """The name of the check that has failed, such as `count-lost`."""
-        return f"{self.key.kind}-{self.verdict}"
+REPORTED_LOSS: Final = "lost writes that were reported"
+FALSE_LOSS: Final = "false alarms of a lost write"
 
 
 class FleetChecker:
@@ -130,6 +116,22 @@ class FleetChecker:
                     shown = history.write_of(key, value)
                     yield Finding("overtaken", key, [board], text, write, shown)
 
+    def count_loss_reports(self) -> None:
+        """Count each write that its board reports as possibly lost. The alarm is false if a later write has won."""
+        history, counts = self._history, self._fleet.ledger.counts
+        for board, view in self._views.items():
+            named = set(re.split(r"[ ,:]+", " ".join(board.read(lost_write_reports))))
+            for key, writes in history.writes.items():
+                own = [write for write in writes if write.device == board.name]
+                if key.kind not in STAMPED_KINDS or name_in_reports(key) not in named or not own:
+                    continue
+                if own[-1] not in history.reported:
+                    history.reported.add(own[-1])
+                    shown = history.write_of(key, view.get(key))
+                    is_false = shown is not None and shown.order >= own[-1].order
+                    counts[name := FALSE_LOSS if is_false else REPORTED_LOSS] += 1
+                    self._fleet.ledger.tell(f"{name}: {key}: {own[-1]}")
+
     def _newest_held(self, key: Key) -> Write | None:
         """Return the newest write that the disk of a running device has."""
         writes = reversed(self._history.writes.get(key, []))
@@ -173,7 +175,7 @@ class FleetChecker:
         """Yield a finding if boards differ whose releases report that, and no status names the topic."""
         reporting = [side for side in sides if not all(each.has_old_release for each in side)]
         problems = [problem for each in self._alarms.values() for problem in each]
-        if len(reporting) > 1 and not _is_named(topic_of(key), problems):
+        if len(reporting) > 1 and not is_named(topic_of(key), problems):
             boards = [each for side in reporting for each in side]
             yield Finding("unreported", key, boards, f"no status names the difference: {shown}")
 
@@ -190,7 +192,7 @@ class FleetChecker:
             records = (each for each in self._views[board] if each.kind == "record")
             values = (each for each in self._history.writes if each.kind == "retained")
             for key in (*values, *records):
-                if self._needs_warning(board, key) and not _is_named(topic_of(key), problems):
+                if self._needs_warning(board, key) and not is_named(topic_of(key), problems):
                     text = f"the status of {board.name} omits the stamp from the future"
                     yield Finding("unreported", key, [board], text)
 
@@ -284,11 +286,6 @@ class FleetChecker:
                     yield Finding(
                         "lost", write.key, [board], f"{board.name} never got {write}", write
                     )
-
-
-def _is_named(topic: str, problems: list[str]) -> bool:
-    """Return whether a problem names a topic. A list that ends with "and 3 more" may include any."""
-    return any(topic in each or re.search(r" and \d+ more", each) for each in problems)
 
 
 def _number_up_to_date(boards: list[Board]) -> int:

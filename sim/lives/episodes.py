@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from sim.lives.board import Board
-    from sim.lives.history import Write
+    from sim.lives.write import Write
 
 __all__ = ["EPISODES", "MIXED_EPISODES", "Episode", "draw_episode"]
 

@@ -13,20 +13,28 @@ from typing import TYPE_CHECKING, Final
 
 from sim.lives.agents import SetOperation
 from sim.lives.board import CLOCK_UNSTORED_S
-from sim.lives.checker import Finding
+from sim.lives.finding import Finding
 from sim.lives.fleet import DAY_S
 from sim.lives.seasons import BREAKS_S, NIGHT_S, SeasonStep
 from sim.lives.steps import HELD_S
-from sim.lives.view import OBSTACLE_SPACING_M, SET_COUNTERS, SET_UNIT, Key, written_values
+from sim.lives.view import (
+    OBSTACLE_SPACING_M,
+    SET_COUNTERS,
+    SET_UNIT,
+    Key,
+    lost_write_reports,
+    name_in_reports,
+    written_values,
+)
 
 if TYPE_CHECKING:
     from sim.lives.board import Board
-    from sim.lives.history import Write
+    from sim.lives.write import Write
 
 __all__ = ["FIELD_DAYS", "FieldDay"]
 
-FIELD_DAYS: Final = "latecomer", "herald", "barn", "duel", "expiry", "shelf"
-"""Each is a method of `FieldDay`."""
+FIELD_DAYS: Final = "latecomer", "herald", "barn", "duel", "expiry", "shelf", "homecoming"
+"""Each is a method of `FieldDay`. The last one can only end a season, since a restart would forget its reports."""
 LATER_S: Final = 1.5
 """The pause that makes a write clearly the later one, since clocks within half a second count as equal."""
 LATER_AFTER_BOOT_S: Final = CLOCK_UNSTORED_S + LATER_S
@@ -176,6 +184,44 @@ class FieldDay(SeasonStep):
         await self._gather()
         self._expect_gone([walker])
 
+    async def _homecoming(self) -> None:
+        """The base has the time, and writes. Later a rover boots in the field, writes the same keys, and comes home.
+
+        If it was alone, its record and its retained value must win. Otherwise the next check demands their report, but
+        what its companion has simply replaced must not be reported.
+        """
+        fleet, (base, rover, companion, *_) = self._fleet, await self._cast()
+        await self._take_break(NIGHT_S)
+        await self._ntp(base)
+        await self._start(base)
+        redated = self._key("record", "rows/a"), self._key("retained", "spray")
+        keys = *redated, self._key("total", "stock/set")
+        for key in keys:
+            await self._write(base, key, deletes=key in redated and self._pick([True, False]))
+        await self._work_for(2 * HOUR_S)
+
+        self._cut_off(*(travellers := self._pick([[rover], *[[rover, companion]] * 3])))
+        for board in travellers:
+            await self._start(board)
+        await fleet.wait(STORED_S)
+        for key in keys:
+            await self._write(rover, key)
+        replaced = []
+        if companion in travellers:
+            for key in self._key("record", "jobs/dig"), self._key("total", "laps/set"):
+                replaced.append(await self._write(rover, key))
+                await fleet.wait(LATER_S)
+                await self._write(companion, key)
+        else:
+            fleet.history.ordered_keys.update(redated)
+        if self._pick([True, False]):
+            await self._ntp(rover)
+        await self._meet()
+        await fleet.wait(STORED_S)
+        for write in replaced:
+            if any(name_in_reports(write.key) in text for text in rover.read(lost_write_reports)):
+                self._find("false", write, rover, "reports an ordinary replacement")
+
     # Boards and time.
 
     async def _cast(self) -> list[Board]:
@@ -262,7 +308,7 @@ class FieldDay(SeasonStep):
 
     def _find(self, verdict: str, write: Write, board: Board, text: str) -> None:
         finding = Finding(verdict, write.key, [board], f"{board.name} {text}")
-        self._fleet.history.passing_findings.append(finding)
+        self._fleet.passing_findings.append(finding)
 
 
 def _operation_for(write: Write) -> tuple[str, bytes]:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from contextlib import ExitStack
 from itertools import count, permutations
-from math import isqrt
+from math import inf, isqrt
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from sim.devices.disk import folder_for_disks, simulated_disks
@@ -27,8 +27,9 @@ if TYPE_CHECKING:
     from sim.devices.disk import Disk
     from sim.devices.machines import MachineLoop
     from sim.devices.releases import Release
-    from sim.lives.history import Write
+    from sim.lives.finding import Finding
     from sim.lives.programs import OrderReader
+    from sim.lives.write import Write
 
 __all__ = ["DAY_S", "TEN_DAYS_S", "Fleet", "run_fleet"]
 
@@ -87,6 +88,8 @@ class Fleet:
         """Whether a right clock goes on while its board is off."""
         self.wrong_clocks = 0
         """How often a clock was set wrong."""
+        self.passing_findings: list[Finding] = []
+        """What was wrong for a moment during a step. The next check reports it, and no limit excuses it."""
         self._seed = seed
         self._disks: dict[str, Disk] = {}
         self._parts: dict[str, int] = {}
@@ -101,6 +104,11 @@ class Fleet:
     def running(self) -> list[Board]:
         """The boards that run."""
         return [each for each in self.boards if each.is_running]
+
+    @property
+    def has_changed_key(self) -> bool:
+        """Whether the fleet's key has ever changed."""
+        return self.office.key_changed_s > -inf
 
     def add(self, name: str, code: Release, *, is_leaf: bool) -> Board:
         """Add a board with a new identity, without starting it."""
@@ -166,9 +174,6 @@ class Fleet:
             await self.wait(CLOCK_READ_S)
             if board.clock.dated_boot and not error_s:
                 board.clock.corrected_boots.append(board.clock.dated_boot)
-        if board.machine.has_power and not board.is_running:
-            return  # its device corrects the stamps when it starts
-        board.undated = []
 
     async def set_clocks_right(self) -> None:
         """Synchronise all clocks."""
@@ -195,6 +200,11 @@ class Fleet:
             if now_s - board.met_s.get(name, 0) > TEN_DAYS_S:
                 board.reunited_s[name] = now_s
             board.met_s[name] = now_s
+        if board.clock_error_s < 0:
+            linked = board.hears().intersection(reached)
+            board.has_heard_time |= any(
+                other.name in linked and other.has_had_right_time() for other in self.running
+            )
         if reached:
             board.in_reach_s += seconds
             board.longest_absence_s = max(board.longest_absence_s, now_s - board.met_others_s)

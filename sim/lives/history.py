@@ -7,9 +7,8 @@ Of an order, a disk may keep only the fact that it exists. That suffices for oth
 from __future__ import annotations
 
 from collections import defaultdict
-from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING
 
 from sim.lives.small_tables import READINGS_MAX
 from sim.lives.view import SET_COUNTERS
@@ -17,53 +16,10 @@ from sim.lives.view import SET_COUNTERS
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert
     from sim.lives.agents import SetOperation, SharedReport
-    from sim.lives.checker import Finding
     from sim.lives.view import Key, View
+    from sim.lives.write import Holdings, Write
 
-__all__ = ["History", "Holdings", "Write"]
-
-EXPIRY_ERROR_S: Final = 3.0
-"""By how much the end of a lifetime may differ between devices: they check it once a second, and it travels."""
-
-
-@dataclass(frozen=True, slots=True)
-class Write:
-    """A value that a device has accepted."""
-
-    key: Key
-    value: int | None
-    """None for a deletion."""
-    order: int
-    """Of two writes the higher wins: the later one, or for signed documents the one with the higher counter."""
-    device: str
-    at_s: float
-    operator: str = ""
-    clock_error_s: float = 0
-    """By how much the device's clock was ahead."""
-    seen: frozenset[int] = frozenset()
-    """The `order` of the earlier writes that the device is known to have had; only for `STAMPED_KINDS`."""
-    ttl_s: float = inf
-    """The lifetime of a record or an obstacle."""
-
-    @property
-    def dated_s(self) -> float:
-        """When it was written, by the device's clock."""
-        return self.at_s + self.clock_error_s
-
-    def may_be_absent(self, now_s: float) -> bool:
-        """Return whether this is a deletion, or its lifetime may have ended."""
-        return self.value is None or now_s > self.at_s + self.ttl_s - EXPIRY_ERROR_S
-
-    def is_overdue(self, now_s: float) -> bool:
-        """Return whether its lifetime must have ended."""
-        return now_s > self.at_s + self.ttl_s + EXPIRY_ERROR_S
-
-    def __str__(self) -> str:
-        return f"{'the deletion' if self.value is None else self.value} from {self.device}"
-
-
-Holdings: TypeAlias = dict[Write, float]
-"""The writes that a disk has, each with the time since when. 0 stands for a write that was acknowledged as stored."""
+__all__ = ["History"]
 
 
 class History:
@@ -82,15 +38,13 @@ class History:
         """When more topics were deleted than a map holds tombstones, and what all disks and backups had then."""
         self.evicted: set[Write] = set()
         """The readings that their origin has dropped from a full table. The others then drop them too."""
-        self.misdated: set[Write] = set()
-        """The writes of a clock that was behind, and whose device could not correct their stamps."""
+        self.reported: set[Write] = set()
+        """The writes that a status has named as possibly lost."""
         self.ordered_keys: set[Key] = set()
         """The keys whose writers could know the order of their writes, so that no wrong clock excuses another."""
         self.settled_alerts: dict[Key, Alert] = {}
         """The alerts at the last check, unless a split or the loss of a disk has followed."""
         self.settled_s = 0.0
-        self.passing_findings: list[Finding] = []
-        """What was wrong for a moment during a step. The next check reports it, and no limit excuses it."""
 
     @property
     def has_obstacles(self) -> bool:

@@ -16,15 +16,23 @@ from sim.lives.board import UNSTORED_S
 from sim.lives.checker import AGE_ERROR_S
 from sim.lives.clocks import ClockRecord
 from sim.lives.fleet import TEN_DAYS_S
-from sim.lives.view import Key, status_incarnations, whole_view, written_values
+from sim.lives.view import (
+    Key,
+    is_named,
+    lost_write_reports,
+    name_in_reports,
+    status_incarnations,
+    whole_view,
+    written_values,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sim.lives.board import Board
-    from sim.lives.checker import Finding
+    from sim.lives.finding import Finding
     from sim.lives.fleet import Fleet
-    from sim.lives.history import Write
+    from sim.lives.write import Write
 
 __all__ = ["LATE_STATUS", "LIMITS", "limit_of"]
 
@@ -104,31 +112,57 @@ class _WriteCase(NamedTuple):
     # Retained values and wrong clocks. The checker asks separately that the status names a stamp from the future.
 
     def follows_clock_ahead(self) -> bool:
-        return self.write.clock_error_s >= 0 and self._lost_by_wrong_clock()
+        return self.write.clock_error_s >= 0 and bool(self._older_winners())
 
-    def is_misdated(self) -> bool:
-        return self.write.clock_error_s < 0 and self._lost_by_wrong_clock()
-
-    def _lost_by_wrong_clock(self) -> bool:
-        """Return whether all boards agree on an older write, which a wrong clock may have put above all later ones."""
-        history, running, key = self.fleet.history, self.fleet.running, self.write.key
-        if self.shown is None or self.boards != running or key in history.ordered_keys:
+    def has_early_date_and_report(self) -> bool:
+        write, origin = self.write, self._origin
+        if write.clock_error_s >= 0 or not origin.is_running or not self._older_winners():
             return False
-        held = {self.write}.union(*(history.surely_held(key, each.holdings) for each in running))
-        return any(
-            all(self._may_lose(each, winner) for each in held if each.order > winner.order)
-            for winner in history.writes[key][: self.write.order]
-            if winner.value == self.shown.value
+        return is_named(name_in_reports(write.key), origin.read(lost_write_reports))
+
+    def has_early_date_unnoticed(self) -> bool:
+        return self.write.clock_error_s < 0 and not all(
+            map(self._needs_report, self._older_winners())
         )
 
+    def _needs_report(self, winner: Write) -> bool:
+        """Return whether the process that wrote still runs, and can know that the winner is dated before its write."""
+        write, origin = self.write, self._origin
+        _, latest_s = self.fleet.history.stamp_bounds_s(winner)
+        return (
+            origin.is_running
+            and origin.started_s <= write.at_s
+            and origin.release.name == PRESENT
+            and write.can_notice_lag
+            and latest_s < write.at_s - STAMP_ERROR_S
+        )
+
+    def _older_winners(self) -> list[Write]:
+        """Return the older writes that all boards may be showing, if wrong clocks can put them above all later ones."""
+        history, running, key = self.fleet.history, self.fleet.running, self.write.key
+        if self.shown is None or self.boards != running or key in history.ordered_keys:
+            return []
+        held = {self.write}.union(*(history.surely_held(key, each.holdings) for each in running))
+        return [
+            winner
+            for winner in history.writes[key][: self.write.order]
+            if winner.value == self.shown.value
+            and all(self._may_lose(each, winner) for each in held if each.order > winner.order)
+        ]
+
     def _may_lose(self, write: Write, older: Write) -> bool:
-        """Return whether a write can have a lower stamp than an older one, which its device has not seen."""
+        """Apply the guide's promise: a write beats what its device had seen, and otherwise the later date wins.
+
+        A board with a lagging clock may date a write by that clock, until it has heard the right time.
+        """
         history = self.fleet.history
         _, latest_s = history.stamp_bounds_s(older)
-        if write in history.misdated:
-            stamp_s = write.dated_s - STAMP_ERROR_S
+        if write.clock_error_s >= 0:
+            stamp_s = write.at_s
+        elif write.can_notice_lag and write.has_heard_time:
+            stamp_s = write.at_s - UNCORRECTED_LAG_S
         else:
-            stamp_s = write.at_s - UNCORRECTED_LAG_S * (write.clock_error_s < 0)
+            stamp_s = write.dated_s - STAMP_ERROR_S
         return stamp_s < latest_s and older.order not in history.replaced_by(write)
 
     def is_outranked_by_lost_disk(self) -> bool:
@@ -436,9 +470,13 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
         _checks("retained record total", "lost back"),
         _WriteCase.follows_clock_ahead,
     ),
-    "a clock was behind, and its write kept that time": (
+    "a write has lost by its early date, and the status names it": (
         _checks("retained record total", "lost back"),
-        _WriteCase.is_misdated,
+        _WriteCase.has_early_date_and_report,
+    ),
+    "a write has lost by its early date, and its device has restarted or cannot tell": (
+        _checks("retained record total", "lost back"),
+        _WriteCase.has_early_date_unnoticed,
     ),
     "a lost disk's report of an obstacle has the higher version": (
         _checks("obstacle", "lost back overdue"),

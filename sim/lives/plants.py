@@ -16,6 +16,7 @@ from flockmq_agent.fleet.readings.part import ReadingsPart
 from flockmq_agent.operations.acceptance import Acceptance
 from flockmq_agent.operations.applied_ids import AppliedIds
 from flockmq_agent.operations.counters import FleetCounters
+from flockmq_agent.operations.early_resets import EarlyResets
 from flockmq_agent.operations.obstacles import ReportedObstacles
 from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.operations.sets import SharedSets
@@ -28,6 +29,7 @@ from flockmq_broker.mesh.limits import CLOCK_SAVED_MS
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
+from flockmq_broker.mesh.retained.early_writes import EarlyWrites
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.read_back import ReadBack
@@ -240,6 +242,14 @@ PLANTS: Final = {
     "linked-write-redated": PlantedBug(
         "a value is redated although its device had a link when it was written",
         "barn", MeshState, "is_alone", returns(value=True), seed=1,
+    ),
+    "lost-write-not-reported": PlantedBug(
+        "the status never names a value that has lost by its early date",
+        "homecoming", EarlyWrites, "lost_topics", returns(()), seed=1,
+    ),
+    "lost-total-not-reported": PlantedBug(
+        "the status never names a counter whose set has lost by its early date",
+        "homecoming", EarlyResets, "review", returns(None), seed=1,
     ),
     "fleet-time-not-resumed": PlantedBug(
         "a booting device drops the fleet's time if its system clock is over a day behind",

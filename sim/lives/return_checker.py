@@ -10,7 +10,7 @@ from collections import defaultdict
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from sim.lives.checker import Finding
+from sim.lives.finding import Finding
 from sim.lives.view import PREFIX, Key
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class ReturnChecker:
         self._compare(rover.read(self._picture), is_due=True)
         for (verdict, obstacle), text in self._findings.items():
             key = Key("obstacle", f"{self._truth.origin}/{obstacle}")
-            self._fleet.history.passing_findings.append(Finding(verdict, key, [rover], text))
+            self._fleet.passing_findings.append(Finding(verdict, key, [rover], text))
 
     def _picture(self, device: Device) -> Picture:
         """Return where a device shows this step's obstacles. The next check covers those of earlier steps."""

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from sim.lives.checker import FleetChecker
 from sim.lives.fleet import DAY_S
 from sim.lives.state_steps import StateStep
+from sim.lives.steps import CHECK
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ WORK: Final = (
     "withdraw", "contest",
 )  # fmt: skip
 FIELD_DAYS_IN_SEASON: Final = 3
+LAST_DAY_SHARE: Final = 0.5
 NIGHT_S: Final = 14 * 3_600
 BREAKS_S: Final = 300, NIGHT_S, NIGHT_S, 3 * DAY_S
 """For how long a swarm is off: to change its batteries, for a night, or for a weekend."""
@@ -47,12 +49,17 @@ def is_season(seed: int) -> bool:
     return seed % 4 == 1
 
 
-def draw_season(seed: int, field_days: Sequence[str]) -> list[str]:
-    """Return the names of a season's steps: some of the scripted days, with random events and work between them."""
+def draw_season(seed: int, field_days: Sequence[str], last_day: str) -> list[str]:
+    """Return the names of a season's steps: some of the scripted days, with random events and work between them.
+
+    Some end with `last_day`. A check precedes it, since its reboots would excuse missing reports.
+    """
     random, kinds = stream(seed, "season"), ["morning"]
     for day in random.sample(field_days, FIELD_DAYS_IN_SEASON):
         kinds += [day, *random.choices(WORK, k=3)]
         kinds += [random.choice(EVENTS), *random.choices(WORK, k=3)]
+    if random.random() < LAST_DAY_SHARE:
+        kinds += [CHECK, last_day]
     return [f"{kind}.{number}" for number, kind in enumerate(kinds, 1)]
 
 
@@ -92,6 +99,7 @@ class SeasonStep(StateStep):
 
     async def _take_break(self, seconds: float) -> None:
         """Switch all boards off, and let time pass."""
+        FleetChecker(self._fleet).count_loss_reports()
         for board in self._fleet.running:
             await self._switch_off(board)
         self._tell(f"all are off for {seconds} s")
@@ -117,7 +125,9 @@ class SeasonStep(StateStep):
             while not fleet.all_hear_each_other():
                 await fleet.wait(0.5)
         await fleet.wait(EXCHANGE_S)
-        fleet.history.passing_findings += FleetChecker(fleet).overtaken_writes()
+        checker = FleetChecker(fleet)
+        fleet.passing_findings += checker.overtaken_writes()
+        checker.count_loss_reports()
 
     def _shuffled(self) -> list[Board]:
         return self._random.sample(self._fleet.boards, len(self._fleet.boards))

@@ -18,8 +18,8 @@ from sim.randomness import stream
 
 if TYPE_CHECKING:
     from sim.lives.board import Board
-    from sim.lives.history import Write
     from sim.lives.view import View
+    from sim.lives.write import Write
 
 __all__ = ["SHIFT", "Shift", "with_shift"]
 

@@ -97,7 +97,7 @@ def steps_of(options: Options) -> list[str]:
     """Return the names of a life's steps."""
     draws_season = options.releases == PRESENT and is_season(options.seed)
     if options.faults == "season" or (options.faults == "swarm" and draws_season):
-        return draw_season(options.seed, FIELD_DAYS)
+        return draw_season(options.seed, FIELD_DAYS[:-1], FIELD_DAYS[-1])
     if options.faults == "swarm":
         steps = [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
         if options.releases == PRESENT:

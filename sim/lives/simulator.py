@@ -6,6 +6,7 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from sim.lives.check import LIMIT
+from sim.lives.checker import FALSE_LOSS, REPORTED_LOSS
 from sim.lives.episodes import EPISODES
 from sim.lives.field_days import FIELD_DAYS
 from sim.lives.fleet import DAY_S
@@ -67,6 +68,7 @@ def _summary(counts: Mapping[str, int]) -> Iterator[str]:
     yield f"{counts.get('days', 0)} days; lives that met each stated limit:"
     for name in LIMITS:
         yield f"{counts.get(LIMIT + name, 0):9}  {name}"
+    yield "; ".join(f"{name}: {counts.get(name, 0)}" for name in (REPORTED_LOSS, FALSE_LOSS))
 
 
 def _as_json(result: Result, wall: dict[str, Any]) -> dict[str, Any]:

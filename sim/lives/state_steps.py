@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
     from sim.lives.board import Board
     from sim.lives.fleet import Fleet
-    from sim.lives.history import Write
     from sim.lives.view import View
+    from sim.lives.write import Write
 
 __all__ = ["STATE_OPERATIONS", "StateStep", "keys_in", "with_state_operations"]
 

@@ -18,7 +18,6 @@ from flockmq_agent.contract.payloads.hall import hall_setting
 from sim.devices.releases import PRESENT, Release
 from sim.lives.agents import SetOperation
 from sim.lives.board import UNSTORED_S
-from sim.lives.history import Write
 from sim.lives.programs import ORDERS, is_open
 from sim.lives.view import (
     AGENT_BASE,
@@ -30,6 +29,7 @@ from sim.lives.view import (
     topic_of,
     written_values,
 )
+from sim.lives.write import Write
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -559,13 +559,10 @@ class Step:
                 board.clock_error_s,
                 self._seen(board, key),
                 ttl_s,
+                board.can_notice_lag,
+                board.has_heard_time,
             )
         )
-        # The time of a counter's `set` stands in its payload, so no device corrects it.
-        if board.clock_error_s < 0 and board.can_notice_lag and key.kind != "total":
-            board.undated.append(writes[-1])
-        elif board.clock_error_s < 0:
-            self._fleet.history.misdated.add(writes[-1])
         signed = f", by {operator} with counter {counter}" if operator else ""
         lifetime = f", for {ttl_s} s" if ttl_s < inf else ""
         self._tell(f"{key} = {value} at {board.name}{signed}{lifetime}")

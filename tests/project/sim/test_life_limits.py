@@ -14,9 +14,9 @@ from sim.lives import checker, limits
 from sim.lives.agents import SharedReport
 from sim.lives.clocks import WrongTime
 from sim.lives.fleet import DAY_S, run_fleet
-from sim.lives.history import Write
 from sim.lives.small_tables import READINGS_MAX
 from sim.lives.view import Key
+from sim.lives.write import Write
 
 pytestmark = pytest.mark.interpreted
 
@@ -49,6 +49,7 @@ class Scene:
             "alerts": self.alerts,
             "placed_obstacles": self.placed,
             "value_warnings": self.warnings,
+            "lost_write_reports": self.warnings,
             "status_incarnations": self.starts,
             "disagreements": [f"they differ on {DOOR.name} and 9 more"] * self._differ(),
         }[reader.__name__]
@@ -57,10 +58,10 @@ class Scene:
         first, *others = (self.views[each] for each in self.fleet.running)
         return any(each != first for each in others)
 
-    def write(self, board, key, value, *, ago_s, error_s=0, seen=(), ttl_s=inf):
+    def write(self, board, key, value, *, ago_s, error_s=0, seen=(), ttl_s=inf, **facts):
         writes, orders = self.history.writes[key], frozenset(each.order for each in seen)
         write = Write(
-            key, value, len(writes), board.name, NOW_S - ago_s, "", error_s, orders, ttl_s
+            key, value, len(writes), board.name, NOW_S - ago_s, "", error_s, orders, ttl_s, **facts
         )
         writes.append(write)
         board.holdings[write] = 0
@@ -177,16 +178,18 @@ def test_no_clock_excuses_a_value_that_was_replaced_over_several_hops(s):
     s.show(first := s.write(s.a, CELL, 1, ago_s=1_000, error_s=600))
     second = s.write(s.b, CELL, 2, ago_s=900, seen=[first])
     del s.b.holdings[second]  # its disk is lost
-    s.history.misdated.add(s.write(s.c, CELL, 3, ago_s=800, error_s=-DAY_S))
+    s.c.started_s = NOW_S
+    s.write(s.c, CELL, 3, ago_s=800, error_s=-DAY_S)
     assert not s.violations(), "a concurrent write may lose"
-    s.history.misdated.add(s.write(s.c, CELL, None, ago_s=700, error_s=-DAY_S, seen=[second]))
+    s.write(s.c, CELL, None, ago_s=700, error_s=-DAY_S, seen=[second])
     assert s.violations() == {"record-back", "record-overtaken"}
 
 
 @scene
 def test_no_clock_excuses_the_earlier_write_if_the_writers_could_know_the_order(s):
     s.show(s.write(s.a, CELL, 1, ago_s=100))
-    s.history.misdated.add(s.write(s.b, CELL, 2, ago_s=90, error_s=-DAY_S))
+    s.b.started_s = NOW_S
+    s.write(s.b, CELL, 2, ago_s=90, error_s=-DAY_S)
     assert not s.violations()
     s.history.ordered_keys.add(CELL)
     assert s.violations() == {"record-lost"}
@@ -251,27 +254,42 @@ def test_deletion_with_a_stamp_from_the_future_is_named_for_a_day(s):
 
 @scene
 def test_misdated_write_loses_only_against_writes_within_its_lag(s):
+    s.b.started_s = NOW_S
     s.show(s.write(s.a, MODE, 1, ago_s=1_000))
-    s.history.misdated.add(s.write(s.b, MODE, 2, ago_s=410, error_s=-600))
+    s.write(s.b, MODE, 2, ago_s=410, error_s=-600)
     assert not s.violations()
-    s.history.misdated.add(s.write(s.b, MODE, 3, ago_s=390, error_s=-600))
+    s.write(s.b, MODE, 3, ago_s=390, error_s=-600)
     assert s.violations() == {"retained-lost"}
 
 
 @scene
 def test_misdated_write_does_not_hide_the_loss_of_another(s):
+    s.b.started_s = NOW_S
     s.show(s.write(s.a, MODE, 1, ago_s=100))
     s.write(s.c, MODE, 2, ago_s=90)
-    s.history.misdated.add(s.write(s.b, MODE, 3, ago_s=80, error_s=-600))
+    s.write(s.b, MODE, 3, ago_s=80, error_s=-600)
     assert s.violations() == {"retained-lost"}
 
 
 @scene
-def test_corrected_write_loses_only_against_writes_within_half_a_second(s):
+def test_loss_by_an_early_date_needs_a_report_until_the_writer_restarts(s):
     s.show(s.write(s.a, MODE, 1, ago_s=100))
-    s.write(s.b, MODE, 2, ago_s=99.6, error_s=-600)
+    s.write(s.b, MODE, 2, ago_s=90, error_s=-600)
+    s.warnings.append("an older write may have replaced a newer one on kept/other")
+    assert s.violations() == {"retained-lost"}
+    s.warnings.append(f"an older write may have replaced a newer one on {MODE.name}")
     assert not s.violations()
-    s.write(s.b, MODE, 3, ago_s=99.4, error_s=-600)
+    s.warnings.clear()
+    s.b.started_s = NOW_S - 80
+    assert not s.violations()
+
+
+@scene
+def test_board_that_has_heard_the_time_loses_only_against_writes_within_half_a_second(s):
+    s.show(s.write(s.a, MODE, 1, ago_s=100))
+    s.write(s.b, MODE, 2, ago_s=99.6, error_s=-600, has_heard_time=True)
+    assert not s.violations()
+    s.write(s.b, MODE, 3, ago_s=99.4, error_s=-600, has_heard_time=True)
     assert s.violations() == {"retained-lost"}
 
 

@@ -56,6 +56,6 @@ def test_buoy_of_an_earlier_step_does_not_turn_the_old_picture_into_ghosts():
         for places in OLD, PRESENT:
             await show_at_rover("cart", places["cart"])
         checker.close()
-        assert [finding.text for finding in fleet.history.passing_findings] == []
+        assert [finding.text for finding in fleet.passing_findings] == []
 
     run_fleet(story, 1, [release(PRESENT_RELEASE)], tags="")
