@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.mesh.wire.bundle import Header
-    from flockmq_broker.server.ingress import Pipe
 
 __all__ = ["DishonestDevice"]
 
@@ -115,9 +114,9 @@ class DishonestDevice(NodeRole):
     def _record_bundles(self) -> None:
         """Keep the bundles that pass through."""
         links = self.node.links
-        receive = links.link_frame
+        receive = links._receive
 
-        def record(name: str, pipe: Pipe, data: bytes) -> None:
+        def record(name: str, data: bytes) -> None:
             try:
                 for kind, record in frame.decode_frame(data):
                     sort, bundle = (
@@ -131,9 +130,9 @@ class DishonestDevice(NodeRole):
                             self._bundles.append((header, head, body))
             except InvalidFrameError:
                 pass
-            receive(name, pipe, data)
+            receive(name, data)
 
-        links.link_frame = record  # type: ignore[assignment]  # sees the frames before the mesh does
+        links._receive = record  # type: ignore[assignment]  # sees the frames before the mesh does
 
     def _misuse_bundles(self) -> None:
         """Replay, alter and forge in turn, each in its own frame."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
 from collections import Counter
@@ -11,6 +12,9 @@ from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import decode_body
 from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.packing import unpack
+
+with contextlib.suppress(ImportError):  # releases up to 0.12.0 deflate no frames
+    from flockmq_broker.server.links.deflation import Inflater
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
@@ -53,14 +57,20 @@ class PacketLog:
     def __init__(self) -> None:
         self.is_on = False
         self.packets: list[Packet] = []
+        self._inflaters: dict[tuple[str, bool], Inflater] = {}
 
     def note_frame(self, peer: str, data: bytes, *, is_in: bool) -> None:
         """Note a frame. Its purpose is that of its largest bundle, or else of its largest record."""
+        size = len(data) + FRAME_BYTES
+        if data[0] != frame.VERSION:  # also while the log is off, since later frames refer to it
+            if (peer, is_in) not in self._inflaters:
+                self._inflaters[peer, is_in] = Inflater()
+            data = self._inflaters[peer, is_in].inflate(data)
         if self.is_on:
             records = sorted(frame.decode_frame(data), key=lambda record: -len(record[1]))
             bundle = next(filter(None, (bundle_of(*each) for each in records)), None)
             purpose = _purpose(*bundle) if bundle else _RECORDS.get(records[0][0], "control")
-            self._note(peer, len(data) + FRAME_BYTES, purpose, is_in=is_in, is_tcp=True)
+            self._note(peer, size, purpose, is_in=is_in, is_tcp=True)
 
     def note_datagram(self, size: int, *, is_in: bool) -> None:
         """Note a datagram."""

@@ -9,6 +9,7 @@ import pytest
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.padding import ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, start
+from tests.broker.server.links.histories import OBSTACLE, ROCK
 from tests.support.releases import RELEASES, environment, old_broker
 from tests.support.waiting import DEADLINE_S, until
 
@@ -140,6 +141,30 @@ def test_state_with_a_large_value_serves_the_release_and_is_whole_afterwards(rel
     with old_broker(release, tmp_path / "old") as (_, port):
         asyncio.run(meet(Old(port)))
     asyncio.run(restore())
+
+
+@pytest.mark.slow
+async def test_obstacles_cross_the_release_between_two_deflated_links(release, tmp_path):
+    with old_broker(release, tmp_path / "old") as (_, port):
+        b, c = [await start(name, tmp_path, [Old(port)]) for name in "bc"]
+        a, d = await start("a", tmp_path, [b]), await start("d", tmp_path, [c])
+        nodes, received, lost = (a, b, c, d), Listener(d), []
+        try:
+            await until(lambda: [len(established(each)) for each in nodes] == [1, 2, 2, 1], "links")
+            await until(
+                lambda: not any(each.statistics().mesh.joining for each in nodes), "a fleet"
+            )
+            for node in nodes:
+                node.watch_links(lambda peer, up: up or lost.append(peer))
+            for count in range(1, 41):  # more than the bad frames that would close the link
+                await a.publish(OBSTACLE, ROCK)
+                await until(lambda n=count: received.payloads(OBSTACLE) == [ROCK] * n, "an event")
+            assert lost == []
+            from_a, to_old = b.statistics().mesh.peers
+            assert from_a.bytes_in < 0.7 * to_old.bytes_out
+        finally:
+            for node in nodes:
+                await node.stop()
 
 
 @pytest.mark.slow

@@ -77,6 +77,28 @@ class Neighbours:
             peer.frame_builder.frames_sent += 1
             peer.frame_builder.bytes_sent += frame_bytes
 
+    def accepts_deflated(self, name: str) -> bool:
+        """Return whether a neighbour's hello has allowed deflated frames."""
+        peer = self._state.peers.get(name)
+        return peer is not None and peer.hello is not None and peer.hello.inflates
+
+    def on_deflated(self, name: str, saved_bytes: int) -> None:
+        """Deduct what deflation has saved from the bytes sent to a neighbour."""
+        self._state.peers[name].frame_builder.bytes_sent -= saved_bytes
+
+    def on_inflated(self, name: str, saved_bytes: int) -> None:
+        """Deduct what deflation has saved from the bytes received from a neighbour."""
+        peer = self._state.peers[name]
+        if not peer.closing:  # otherwise the frame is not counted
+            peer.bytes_in -= saved_bytes
+
+    def on_inflation_failed(self, name: str, reason: str, now_ns: int) -> None:
+        """Report a frame that does not inflate, and close its link, since later frames depend on that one."""
+        peer = self._state.peers[name]
+        if not peer.closing:
+            self._state.report_bad_frame(peer, reason, now_ns)
+            self._state.close_link(peer, reason)
+
     def mark_hub_link(self, name: str) -> None:
         """Note that a link runs through a hub, which delays it, and does not prove who the neighbour is."""
         self._state.peers[name].exchange.is_direct = False

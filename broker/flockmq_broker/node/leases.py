@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.mesh.clock import wall_ms_of
-from flockmq_broker.mesh.interest.sampler import PAUSE_MS
+from flockmq_broker.mesh.interest.sampler import LEASE_PAUSE_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import Lease, read_lease, with_expiry, with_lease
@@ -326,7 +326,9 @@ class Leases:
         return ownership.is_live(_now_ms()) and self._is_unread(ownership.holder, topic)
 
     def _await_next(self, topic: str, state: _LeaseState) -> None:
-        self._set_timer(topic, state, min(_now_ms() + PAUSE_MS, state.ownership.silent_from_ms))
+        self._set_timer(
+            topic, state, min(_now_ms() + LEASE_PAUSE_MS, state.ownership.silent_from_ms)
+        )
 
     def _on_timer(self, topic: str, state: _LeaseState) -> None:
         due_ms = max(state.ends_ms, state.timer_ms)

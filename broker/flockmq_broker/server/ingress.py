@@ -130,7 +130,7 @@ class Ingress(Protocol):
     def defer_initial(self, topic_filter: str, then: Callable[[bool], None]) -> bool:
         """Return whether a new subscription must wait for its initial value, because only a sample is known.
 
-        If so, `then` is called within half a second, with whether a newer message has come. If none has, the sample is
+        If so, `then` is called within 0.75 s, with whether a newer message has come. If none has, the sample is
         the current value.
         """
 

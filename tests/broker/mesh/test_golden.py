@@ -39,6 +39,7 @@ FIELDS = {
         "previews",
         "is_program",
         "former_lags_ms",
+        "inflates",
     ),
     32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
     2: ("stamp", "spent_bytes", "granted_bytes"),

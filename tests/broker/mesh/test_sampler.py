@@ -10,9 +10,9 @@ from flockmq_broker.mesh.limits import MS
 pytestmark = pytest.mark.interpreted
 
 
-def samples(sampler, times_ms, topic="t", lifetime_ms=2_500):
+def samples(sampler, times_ms, topic="t", lifetime_ms=2_500, properties=b""):
     """Publish at these times, and return those at which the message was a sample."""
-    message = SimpleNamespace(topic=topic, lifetime_ms=lifetime_ms)
+    message = SimpleNamespace(topic=topic, lifetime_ms=lifetime_ms, properties=properties)
     return [each for each in times_ms if not sampler.may_skip(6, message, each * MS)]
 
 
@@ -27,7 +27,7 @@ def sampling(interval_ms=1_000):
     [
         (1_000, range(0, 2_000, 90), 2_500, [0, 810, 1_620]),
         (0, range(0, 300, 100), 2_500, [0, 100, 200]),
-        (9_000, [0, 490, 1_000], 2_500, [0, 1_000]),
+        (9_000, [0, 740, 1_500], 2_500, [0, 1_500]),
         (9_000, [0, 190, 400], 400, [0, 400]),
     ],
     ids=["interval", "no interval", "pause", "half the lifetime"],
@@ -38,7 +38,7 @@ def test_message_is_a_sample_if_one_is_due_or_the_topic_has_paused(
     assert samples(sampling(interval_ms), times_ms, lifetime_ms=lifetime_ms) == expected
 
 
-@pytest.mark.parametrize(("times_ms", "due_ms"), [([0, 100], 600), ([0, 400, 700], 1_000)])
+@pytest.mark.parametrize(("times_ms", "due_ms"), [([0, 100], 850), ([0, 400, 700], 1_000)])
 def test_last_skipped_message_is_repeated_once_after_a_pause_or_the_interval(times_ms, due_ms):
     sampler = sampling()
     samples(sampler, times_ms)
@@ -53,6 +53,12 @@ def test_shorter_interval_makes_the_next_message_a_sample(interval_ms, expected)
     samples(sampler, [0, 100])
     sampler.set_interval("t", interval_ms)
     assert samples(sampler, [200, 300]) == expected
+
+
+def test_pose_twice_a_second_is_sampled_but_such_a_command_is_not():
+    times_ms = [*range(0, 2_500, 505)]
+    assert samples(sampling(2_000), times_ms) == [0, 2_020]
+    assert samples(sampling(2_000), times_ms, properties=b"lease") == times_ms
 
 
 def test_topics_beyond_the_limit_are_sent_in_full():

@@ -236,7 +236,7 @@ async def test_sampled_lease_falls_back_soon_after_it_gets_a_reader():
         await asyncio.sleep(0.7)
         assert payloads(got) == [b"go"]
         is_unread = False
-        await asyncio.sleep(leases.PAUSE_MS / 1_000)
+        await asyncio.sleep(0.5)
         assert payloads(got) == [b"go", b"stop"]
 
 

@@ -112,6 +112,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     """Whether the sender is a program that links only to the receiver. Releases up to 0.11.0 do not say."""
     former_lags_ms: Annotated[list[Count], msgspec.Meta(max_length=FORMER_CLOCKS_MAX)] = []
     """How far the clocks that the sender has just left are behind `clock`. Releases up to 0.11.0 send none."""
+    inflates: bool = False
+    """Whether the sender accepts deflated frames on this link. Releases up to 0.12.0 do not."""
 
 
 class Attachment(msgspec.Struct, array_like=True, frozen=True):

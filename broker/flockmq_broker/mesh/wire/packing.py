@@ -73,18 +73,28 @@ def unpack(data: bytes) -> tuple[int, bytes]:
         remaining_ms, hops, head_bytes = BUNDLE_FIELDS.unpack_from(data)
         at = BUNDLE_FIELDS.size + head_bytes
         head, behind = data[BUNDLE_FIELDS.size : at], data[at]
-        body_bytes = read_body_bytes(head)
+        body = unpack_body(head, data[at + 1 :])
     except (struct.error, IndexError):
         raise InvalidFrameError("packed bundle truncated") from None
-    if not 0 < body_bytes <= PACKED_BODY_BYTES_MAX:
-        raise InvalidFrameError(f"packed bundle with a body of {body_bytes} bytes")
-    try:
-        body: bytes = lz4.block.decompress(
-            memoryview(data)[at + 1 :], uncompressed_size=body_bytes, dict=DICTIONARY + head
-        )
-    except lz4.block.LZ4BlockError as error:
-        raise InvalidFrameError(f"packed bundle is damaged: {error}") from None
     if behind:
         head = head[:-behind] + sha256(body).digest() + head[-behind:]
     fields = BUNDLE_FIELDS.pack(remaining_ms, hops, len(head))
     return UNICAST if is_unicast(head) else BUNDLE, b"".join((fields, head, body))
+
+
+def unpack_body(head: bytes, block: bytes) -> bytes:
+    """Restore a bundle's body from the header and the LZ4 block of its PACKED record.
+
+    Raises:
+        InvalidFrameError: The block is damaged, or the body is too long.
+    """
+    body_bytes = read_body_bytes(head)
+    if not 0 < body_bytes <= PACKED_BODY_BYTES_MAX:
+        raise InvalidFrameError(f"packed bundle with a body of {body_bytes} bytes")
+    try:
+        body: bytes = lz4.block.decompress(
+            block, uncompressed_size=body_bytes, dict=DICTIONARY + head
+        )
+    except lz4.block.LZ4BlockError as error:
+        raise InvalidFrameError(f"packed bundle is damaged: {error}") from None
+    return body

@@ -392,7 +392,7 @@ class CheckingMesh:
     def cancel_name_search(self, name, boot):
         pass
 
-    def link_up(self, name, now_ns, constant_rate_bytes):
+    def link_up(self, name, now_ns, constant_rate_bytes, *, inflates):
         self.up.add(name)
 
     def receive(self, name, frame, now_ns):
