@@ -302,7 +302,7 @@ class Device(Startable):
         await self._operate("count", name, "add", {"amount": amount})
 
     async def set_count(self, name: str, total: int) -> None:
-        """Give a counter this total. The fleet's newest call wins, and additions that none had seen count on top."""
+        """Give a counter this total. The latest-dated call wins, and additions that none had seen count on top."""
         await self._operate("count", name, "set", total)
 
     async def add_to_set(self, name: str, element: str) -> None:
@@ -316,7 +316,7 @@ class Device(Startable):
     async def put_record(
         self, table: str, key: str, record: object = None, *, ttl_s: float | None = None
     ) -> None:
-        """Put a record into a fleet-wide table. The newest write of a key wins.
+        """Put a record into a fleet-wide table. The write with the later date wins.
 
         Args:
             table: The table's name.

@@ -49,6 +49,8 @@ FOUND_BY = {
     "waiting-undoes-later": "record-lost",
     "shared-value-redated": "record-overtaken",
     "linked-write-redated": "record-overtaken",
+    "lost-write-not-reported": "retained-lost",
+    "lost-total-not-reported": "total-lost",
     "fleet-time-not-resumed": "obstacle-overdue",
     "overdue-obstacle-stays": "obstacle-overdue",
     "no-previews": "obstacle-ghost",
