@@ -34,6 +34,12 @@ FEATURES: Final = (
         },
         parts=(
             OptionalPart(
+                "detectors",
+                "detection.part:DetectorsPart",
+                after="inference",
+                is_needed=lambda context: context.runs_detectors,
+            ),
+            OptionalPart(
                 "pictures",
                 "images.part:ImagesPart",
                 after="hourly",

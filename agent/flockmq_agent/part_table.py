@@ -36,7 +36,8 @@ class _PartSpec(NamedTuple):
 
 def has_inference(context: PartContext) -> bool:
     """Return whether a device runs a model, or uses those of other devices."""
-    return context.config.model is not None or context.config.uses_offloading
+    config = context.config
+    return config.model is not None or config.uses_offloading or context.runs_detectors
 
 
 def _may_read_results(context: PartContext) -> bool:
@@ -97,7 +98,7 @@ _ESSENTIAL_PARTS: Final = (
     _PartSpec(
         "inference",
         "inference:InferencePart",
-        lambda context: context.config.model and not context.config.uses_offloading,
+        lambda context: has_inference(context) and not context.config.uses_offloading,
     ),
     _PartSpec("readers", "inference.consumer_check:ConsumerCheckPart", _may_read_results),
     _PartSpec("rules", "rules:RulesPart", lambda context: context.config.rule),

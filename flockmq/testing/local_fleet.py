@@ -27,6 +27,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.config.device_config import Config, DiscoveryConfig, TopologyConfig, load
+from flockmq_agent.core.config.short_forms import SHORT_FORMS
 from flockmq_agent.core.program_api.arguments import check_name
 from flockmq_broker.api.errors import NotStarted, StoreFailed
 from flockmq_broker.api.node import LINKS_MAX, START, Durability
@@ -35,6 +36,7 @@ from flockmq_broker.api.runtime import Startable, start_task
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 
+    from flockmq_agent.core.config.tables.sensors import SensorConfig
     from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.program_api.messages import Will
     from flockmq_agent.device import Device
@@ -364,7 +366,7 @@ def _local(config: Config, state: Path) -> Config:
 
 def _without_identity(config: Config) -> Config:
     """Return a configuration without `[tls]`, and without the settings that need it."""
-    http = config.http
+    http, sensor = config.http, config.sensor
     if http is not None and not is_loopback(http.host):
         http = replace(http, host="127.0.0.1", port=0, grpc_port=http.grpc_port and 0)
     return replace(
@@ -373,7 +375,17 @@ def _without_identity(config: Config) -> Config:
         http=http and replace(http, operator=None),
         model=config.model and replace(config.model, unsigned=True),
         share=config.share and replace(config.share, unsigned=True),
+        sensor=tuple(map(_accepting_unsigned, sensor))
+        if isinstance(sensor, tuple)
+        else sensor and _accepting_unsigned(sensor),
     )
+
+
+def _accepting_unsigned(sensor: SensorConfig) -> SensorConfig:
+    """Return a sensor that accepts unsigned versions of its detector, if it is a camera with one."""
+    if sensor.factory != SHORT_FORMS["sensor"]["source"] or "detector" not in sensor.options:
+        return sensor
+    return replace(sensor, options=sensor.options | {"unsigned": True})
 
 
 def _groups(pairs: Iterable[tuple[str, str]]) -> list[set[str]]:

@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
     from pathlib import Path
 
+    from flockmq_agent.contract.payloads.resources import ModelUse
     from flockmq_agent.core.optional_names.fleet_models import FleetModels
     from flockmq_agent.core.problems.finding import ProblemFinding
 
@@ -53,6 +54,14 @@ class FindsProblems(Protocol):
 
     def find_problems(self) -> Iterable[ProblemFinding]:
         """Return the present problems. Called about once a second."""
+
+
+@runtime_checkable
+class HasDetector(Protocol):
+    """A camera whose detector the live page names. Optional."""
+
+    def describe_detector(self) -> ModelUse:
+        """Return the detector's name, and where it runs."""
 
 
 @runtime_checkable

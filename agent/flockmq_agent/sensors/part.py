@@ -40,6 +40,7 @@ from flockmq_agent.sensors.capabilities import (
     CountsObjects,
     DynamicFieldSensor,
     FindsProblems,
+    HasDetector,
 )
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import (
@@ -315,7 +316,13 @@ class SensorsPart(Part, ReadsClientTopics):
         cameras = tuple(
             sensor.counting_reading() for sensor in sensors if isinstance(sensor, CountsObjects)
         )
-        return msgspec.structs.replace(resources, sensors=states, cameras=cameras)
+        detectors = [
+            sensor.describe_detector() for sensor in sensors if isinstance(sensor, HasDetector)
+        ]
+        models = {model.name: model for model in (*detectors, *resources.other_models)}
+        return msgspec.structs.replace(
+            resources, sensors=states, cameras=cameras, other_models=tuple(models.values())
+        )
 
     def report(self, report: dict[str, Any]) -> None:
         """Add the sensors' states. The key `sensor` is for the unnamed sensor, if it has anything to report."""

@@ -88,7 +88,9 @@ class Running:
             )
 
         before = status() and status().manifest
-        await self.device.publish_model(payload(draft, next(self._counters), site="home"))
+        await self.device.node.publish(
+            f"flock/v1/home/model/{draft.name}", payload(draft, next(self._counters), site="home")
+        )
         await until(
             lambda: (
                 status() and status().manifest != before and status().state in {"active", "failed"}

@@ -1,6 +1,6 @@
 """`Resources`: the payload with a device's resource usage and the models that it serves to other devices."""
 
-from typing import Annotated
+from typing import Annotated, Final, Self
 
 import msgspec
 from msgspec import Meta
@@ -29,6 +29,27 @@ from flockmq_agent.contract.payloads.base import (
 from flockmq_agent.contract.payloads.command import COMMANDS_MAX, CommandStatus
 from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
 from flockmq_agent.contract.typed_names import TypedName
+
+MODEL_NAME_CHARACTERS_MAX: Final = 64
+"""Maximum length of a model's name, or of its file's. The names of Coral's detector files have about 50."""
+
+
+class ModelUse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """A model that a device uses beside that of `[model]`: a camera's detector, or a shared model."""
+
+    name: Annotated[str, Meta(max_length=MODEL_NAME_CHARACTERS_MAX)]
+    """The published model's name, or the name of its file."""
+    runtime: Annotated[str, Meta(max_length=RUNTIME_CHARACTERS_MAX)] = ""
+    """The runtime that runs it on this device; empty if none does."""
+    helper: Id | None = None
+    """The device that has answered last, if the model is offloaded."""
+    ms: DurationMs | None = None
+    """For a detector: the time from the last examined frame to its result."""
+
+    @classmethod
+    def of(cls, name: str, runtime: str) -> Self:
+        """Return the use of a model on this device, with texts that are short enough to be published."""
+        return cls(name[:MODEL_NAME_CHARACTERS_MAX], runtime[-RUNTIME_CHARACTERS_MAX:])
 
 
 class Offer(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -121,3 +142,5 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The names of the agents whose ids in `agents` are derived."""
     reads_ages: bool = False
     """Whether the device reads the ages of obstacles, so that other devices must not defer reports."""
+    other_models: Annotated[tuple[ModelUse, ...], Meta(max_length=SENSORS_MAX + SERVED_MAX)] = ()
+    """The detectors of the device's cameras, and the models that it serves."""

@@ -36,6 +36,13 @@ class PartContext(NamedTuple):
     """Gives access to the parts created earlier, and dispatches events."""
 
     @property
+    def runs_detectors(self) -> bool:
+        """Whether this device runs a published detector for a camera. With offloading, cameras ask helpers instead."""
+        return not self.config.uses_offloading and any(
+            getattr(sensor, "published_detector", None) for sensor in self.sensors.values()
+        )
+
+    @property
     def has_images(self) -> bool:
         """Whether a sensor offers images that may be shown."""
         return bool(images_of(self.sensors))

@@ -73,6 +73,10 @@ class DeviceProblems:
         self._retired = ((self._retired | retired) & announced) - self._fleet
         fields = _without_devices(fields, self._retired)
         own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
+        of_parts = tuple(of_parts)
+        # A sensor that names its own fault knows the remedy better than its state can tell.
+        explained_sensors = {finding.key for finding in of_parts if finding.kind == "sensor"}
+        own = (finding for finding in own if finding.key not in explained_sensors)
         own_findings = *own, *overload_problems(fields, load), *of_parts
         named = [self._localise(finding) for finding in own_findings]
         named = self._lost_agents.fold(named, fields.worker, now_ns / 1e9)

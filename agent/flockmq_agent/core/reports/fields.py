@@ -64,6 +64,8 @@ class ModelState(msgspec.Struct, frozen=True):
     errors: dict[str, float] = {}
     """Mean error of the forecasts of each version."""
     sha256: str | None = None
+    processor: str = ""
+    """What runs the version, such as `CPU` or `Edge TPU`; empty if none runs."""
 
 
 class LearningState(msgspec.Struct, frozen=True):
@@ -207,6 +209,7 @@ class ServedModelStatus(msgspec.Struct, frozen=True):
     waiting: int = 0
     served: int = 0
     refused: dict[str, int] = {}
+    processor: str = ""
 
 
 class PowerStatus(msgspec.Struct, frozen=True):
@@ -436,6 +439,8 @@ class DeviceReport(NodeReport, frozen=True):
     hourly: HourlyStatus | None = None
     follows: str | None = None
     """The model whose versions the device tracks and rolls out, if any."""
+    detectors: list[str] = []
+    """The published detectors that the device runs for its own cameras."""
     model_inputs: list[str] = []
     """The keys of `[model.inputs]`."""
     models: dict[str, ModelState] = {}
@@ -443,7 +448,7 @@ class DeviceReport(NodeReport, frozen=True):
     runtime: str | None = None
     edge_tpu: str | None = None
     edge_tpus: dict[str, str] | UnsetType = UNSET
-    """By accelerator in use: the model that runs on it. Only a device with `[model]`, `[share]` or `[ask]` says."""
+    """By accelerator in use: the model that runs on it. Only a device that uses published models says."""
     worker: WorkerStatus = WorkerStatus()
     learning: LearningState | None = None
     together: OffloadingStatus | None = None

@@ -55,6 +55,7 @@ class _Report(msgspec.Struct):
     device: str
     follows: str | None = None
     shares: tuple[str, ...] = ()
+    detectors: tuple[str, ...] = ()
     model_inputs: tuple[str, ...] = ()
 
 
@@ -89,7 +90,7 @@ async def fetch_retained(access: FleetAccess, filters: Sequence[str]) -> FleetSn
 def _snapshot(report: _Report, values: dict[str, bytes]) -> FleetSnapshot:
     own = {at: payload for at, payload in values.items() if not is_of_other_site(at, report.site)}
     others = tuple((at, payload) for at, payload in values.items() if at not in own)
-    follows = frozenset(filter(None, (report.follows, *report.shares)))
+    follows = frozenset(filter(None, (report.follows, *report.shares, *report.detectors)))
     inputs = {report.follows: report.model_inputs} if report.follows else {}
     return FleetSnapshot(report.site, report.device, own, follows, others, inputs)
 

@@ -233,6 +233,11 @@ class FleetView:
             record["silent"] = silent
         if resources.serves:
             record["serves"] = [offer.name for offer in resources.serves]
+        if resources.other_models:
+            record["others"] = [
+                [model.name, model.runtime, model.helper, model.ms]
+                for model in resources.other_models
+            ]
         ahead_ms = resources.at_ms - self._clock_ms - heard.heard_ns / 1e6
         if abs(ahead_ms) > CLOCK_OFF_MS:
             record["ahead"] = round(ahead_ms / 1000)

@@ -76,9 +76,12 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Width and height of the model's input images, if its file leaves them open. A YOLO with a 16:9 camera is faster
     with `[640, 360]`. DETR needs `[1066, 800]`, or `[1333, 750]` for 16:9; RT-DETR and D-FINE take `[640, 640]`."""
     detector: Annotated[str, Meta(pattern=ID_PATTERN)] | None = None
-    """Name of a detection model that other devices share; it needs `[ask]`, and frames leave the device. If none
-    answers within half of `deadline_ms`, `model` runs, which needs the same classes, format and size. Without it, the
-    frame counts as failed."""
+    """Name of a published detection model, in place of `model`. This device runs its current version, whose package
+    overrides `format`, `labels` and `size`. With `[ask]` or `[share]`, the devices that share it run it instead, and
+    frames leave the device. If none answers within half of `deadline_ms`, `model` then runs, which needs the same
+    classes, format and size. Without it, the frame counts as failed."""
+    unsigned: bool = False
+    """Like `unsigned` in `[model]`, for the `detector` of a device without that table."""
     edge_tpu_model: str = ""
     """The file of `model` that is compiled for an Edge TPU; empty: no Edge TPU is used. It is tried against `model`,
     and is not used if their results differ by more than rounding explains."""
@@ -185,7 +188,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     chosen = read_with_lens(options, "docs/reference/keys.md#camera")
     if not chosen.model and chosen.detector is None:
         raise SensorError(
-            "[sensor]: set model to a file, or detector to a model that other devices share; "
+            "[sensor]: set model to a file, or detector to the name of a published model; "
             "see docs/reference/keys.md#camera"
         )
     _check_measures(options)

@@ -75,6 +75,8 @@ class Scene:
         self.newest: FrameBoxes | None = None
         self.objects: list[Track] = []
         """The confirmed objects, including lost ones: these stay obstacles until they are gone, but do not count."""
+        self.always_counts = False
+        """Whether to count kinds whatever the options say, since each version of the detector has its own format."""
         self.name = ""
         """The name of the sensor in device.toml; empty if it has none."""
 
@@ -168,7 +170,7 @@ class Scene:
     def _counts_kinds(self) -> bool:
         """Whether to publish the reading that counts kinds. Settings from earlier releases do not gain it."""
         options = self._options
-        return bool(
+        return self.always_counts or bool(
             self.name
             or options.zones
             or options.lines

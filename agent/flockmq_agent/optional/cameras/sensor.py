@@ -31,6 +31,7 @@ from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.text.typed_values import exists
 from flockmq_agent.core.config.pretending import is_pretending
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.loop import Decision, InferenceLoop
@@ -38,7 +39,7 @@ from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
 from flockmq_agent.optional.cameras.capture.source import SourceKind, for_device, source_of
-from flockmq_agent.optional.cameras.detection.letterbox import Masks
+from flockmq_agent.optional.cameras.detection.letterbox import Masks, refitted
 from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
 from flockmq_agent.optional.cameras.detection.remote_detector import SharedDetector
 from flockmq_agent.optional.cameras.frame_rate import FrameRate
@@ -57,8 +58,8 @@ from flockmq_broker.api.runtime import start_task
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 
+    from flockmq_agent.contract.payloads.resources import ModelUse
     from flockmq_agent.core.interfaces.backend import InputArray
-    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.optional.cameras.best_images import CameraImages
     from flockmq_agent.optional.cameras.capture.libraries import Open
     from flockmq_agent.optional.cameras.detection.detections import Detection
@@ -73,6 +74,8 @@ __all__ = ["CameraSensor", "Options", "make"]
 BLIND_S: Final = 30.0
 """Time without a model result after which the camera counts as `away`. A model that starts or changes needs some
 seconds. An estimate."""
+NO_DETECTOR_S: Final = 3.0
+"""How long a camera may wait for its model before that is a problem. A stored version starts sooner. An estimate."""
 STALL_FRAMES: Final = 3
 """A slow camera has stalled after this many of its intervals, since it may lose two frames in a row."""
 
@@ -142,13 +145,9 @@ class CameraSensor:
         """Whether the next frame is overdue. A late result of the model then restores no coverage."""
         self._stall: asyncio.TimerHandle | None = None
         self._rate = FrameRate(options.frames_per_s)
-        self._loop: InferenceLoop[Frame] = InferenceLoop(
-            self._detector,
-            self._fill,
-            self._decided,
-            on_failure=lambda _: self._gate.reset(),
-            limits=LoopLimits(deadline_ms=options.deadline_ms),
-        )
+        self._loop = self._new_loop()
+        self._latency_ms: float | None = None
+        """The time from the last examined frame to its result."""
         self._capture: Capture | None = None
         self._detections: list[Detection] = []
         """The model's last result."""
@@ -165,6 +164,15 @@ class CameraSensor:
         """When the model last produced a result."""
         self._decided_or_ended = asyncio.Event()
         _CAMERAS.add(self)
+
+    def _new_loop(self) -> InferenceLoop[Frame]:
+        return InferenceLoop(
+            self._detector,
+            self._fill,
+            self._decided,
+            on_failure=lambda _: self._gate.reset(),
+            limits=LoopLimits(deadline_ms=self._options.deadline_ms),
+        )
 
     async def observations(self) -> AsyncIterator[Observation]:
         """Yield an observation for each processed frame, without end."""
@@ -187,6 +195,26 @@ class CameraSensor:
     def model(self) -> DetectionModel:
         """The detection model in use."""
         return self._detector.model
+
+    @property
+    def options(self) -> Options:
+        """The options in force."""
+        return self._options
+
+    @property
+    def published_detector(self) -> str | None:
+        """The name of the published model that this camera needs, unless it has a file."""
+        return None if self._options.model else self._options.detector
+
+    def use_published(self, detector: Detector) -> None:
+        """Run the published model on this device, instead of offloading it. Call this before `observations`."""
+        self._detector = detector
+        self._loop = self._new_loop()
+        self._scene.always_counts = True
+
+    def describe_detector(self) -> ModelUse:
+        """See `HasDetector.describe_detector`."""
+        return replace(self._detector.describe_use(), ms=self._latency_ms)
 
     async def check_model(self) -> None:
         """See `ChecksModel.check_model`."""
@@ -245,11 +273,26 @@ class CameraSensor:
     def find_problems(self) -> Iterator[ProblemFinding]:
         """See `FindsProblems.find_problems`."""
         yield from self._detector.problems()
+        yield from self._missing_results()
         if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
             yield slow
         is_delivering = self._capture and self._capture.statistics().state == "delivering"
         if is_delivering and (blind := self._sight.problem(self._scene.name or UNNAMED)):
             yield blind
+
+    def _missing_results(self) -> Iterator[ProblemFinding]:
+        """Yield a problem if the camera reports nothing, and its detector is the cause rather than its source."""
+        name = self._scene.name or UNNAMED
+        if why := self._detector.problem:
+            what, do = f"{name} has no detector", self._detector.remedy
+            yield ProblemFinding("sensor", what, why, do, about=name, after_s=NO_DETECTOR_S)
+        elif self._capture and self._capture.statistics().state == "delivering":
+            report = self.report()
+            if report.state == "away":
+                do = "its frames arrive, so check its detector, and the devices that run it"
+                yield ProblemFinding(
+                    "sensor", f"{name} is silent", report.last_problem, do, about=name
+                )
 
     def count_results(self) -> int:
         """See `CountsResults.count_results`."""
@@ -298,6 +341,7 @@ class CameraSensor:
                 self._options.frames_per_s,
                 self._take,
             )
+            self._capture.size = self._detector.frame_size
             deciding = asyncio.create_task(self._loop.run())
             deciding.add_done_callback(lambda _: self._decided_or_ended.set())
             self._capture.start()
@@ -355,19 +399,23 @@ class CameraSensor:
         self._decided_or_ended.set()
 
     def _fill(self, frame: Frame, into: InputArray) -> InputAge:
-        self._detector.model.fill(frame.picture, into)
+        size = self._detector.frame_size
+        if self._capture is not None:
+            self._capture.size = size
+        self._detector.model.fill(refitted(frame, size).picture, into)
         return InputAge(frame.captured_ns, state_age_ns=0)
 
     def _decided(self, decision: Decision[Frame]) -> None:
         frame = decision.reading
         self._decided_s = time.monotonic()
+        self._latency_ms = round(decision.latency_ns / 1e6, 1)
         self._rate.note_result(frame.captured_ns, time.monotonic_ns())
         if frame is self._awaited:
             self._awaited = None
         self._detections = self._detector.model.read(
             decision.outputs,
             decision.model.input.shape,
-            frame,
+            refitted(frame, self._detector.frame_size),
             WEAK_FRACTION * self._options.score_min,
         )
         self._observe(frame)

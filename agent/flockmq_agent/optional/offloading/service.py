@@ -16,7 +16,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.payloads.resources import ModelUse
 from flockmq_agent.core.interfaces.features import KnowsDoubt
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.fields import (
     OffloadedModelStatus,
     OffloadingStatus,
@@ -66,7 +69,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.features import Features, InputOrigin
     from flockmq_agent.core.optional_names.offloading import AskConfig, ShareConfig
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.models.manager import DeviceModels
@@ -117,6 +119,9 @@ class OffloadManager:
         self._main = main
         self._main_name = config.model.name if config.model is not None else ""
         self._ask = config.ask
+        self._has_detector = any(
+            {"source", "detector"} <= sensor.options.keys() for sensor in config.sensors
+        )
         self._client: OffloadingClient | None = None
         """The offloading client of the device's own model."""
         self._clients: list[FailoverClient] = []
@@ -156,6 +161,13 @@ class OffloadManager:
         """Yield what is wrong with helpers, and with the inputs and the results of last stages."""
         yield from (miss.problem for miss in self.runner.lasting_misses())
         yield from stage_problems(self._config, self._manifest())
+        if self._has_detector and self._ask is None:
+            yield ProblemFinding(
+                "model", "a camera's frames may leave this device",
+                "with [share], its detector runs on whichever device shares it",
+                "add [ask] to device.toml if you want that, or remove [share] to run the detector only here", NOTE,
+                about="detector/share",
+            )  # fmt: skip
         if self._consultant is not None:
             yield from self._consultant.problems()
         if self._stage_inputs is not None:
@@ -219,7 +231,10 @@ class OffloadManager:
         return self._client
 
     def add_offers(self, resources: Resources) -> Resources:
-        """Return the device's resource report with its offers added."""
+        """Return the device's resource report with its offers, and the runtimes of the served models."""
+        others = (served for served in self._served if served.name != self._main_name)
+        uses = tuple(ModelUse.of(served.name, served.runtime) for served in others)
+        resources = msgspec.structs.replace(resources, other_models=uses)
         offers = tuple(offer for served in self._served if (offer := served.offer()) is not None)
         if not offers:
             return resources
@@ -238,7 +253,7 @@ class OffloadManager:
         """Return the offloading status: served models, requested models, remote workers and privacy budget."""
         own_ms = self._client.own_ms if self._client is not None else 0.0
         targets = [OffloadTarget(name, name, dtype=self._dtype(name)) for name in self.models.asked]
-        if self._ask is not None:
+        if self._ask is not None and self._wants_help_with_own_model(self._ask):
             active = self._active(self._main)
             manifest = active.manifest if active is not None else None
             targets += offload_targets(self._ask, manifest, own_ms)
@@ -248,6 +263,7 @@ class OffloadManager:
                     version=served.manifest.version if served.manifest is not None else None,
                     why_not=served.why_not,
                     runtime=served.runtime,
+                    processor=served.processor,
                     waiting=served.waiting,
                     served=served.served,
                     refused={str(why): times for why, times in served.refused.items()},
@@ -261,6 +277,12 @@ class OffloadManager:
         )
 
     # Internal.
+
+    def _wants_help_with_own_model(self, ask: AskConfig) -> bool:
+        """Return False if `[ask]` is evidently there for other models, such as a camera's detector."""
+        has_plan = ask.stages or ask.voters > 1 or ask.teacher or ask.experts
+        has_other_use = self._has_detector or self.models.asked.keys() - {self._main_name}
+        return bool(has_plan or not has_other_use or self._ranked(self._main_name))
 
     def _pass_on(self, answer: TeacherAnswer) -> None:
         self.on_teacher_answer(answer)

@@ -36,6 +36,26 @@ def test_page_repeats_neither_names_nor_problems_and_has_no_negative_zero(tmp_pa
 
 
 @pytest.mark.slow
+def test_each_model_has_its_own_version_processor_and_time(tmp_path):
+    program = """
+    const { modelsOf } = await import("./panels.js");
+    const models = [{ name: "detect", running: "2" }, { name: "drive", running: "1" }];
+    const others = [
+      ["detect", "libedgetpu.so.1 in ai_edge_litert", null, 15], ["door.onnx", "onnxruntime", null, 90],
+      ["far", "", "gateway", 40],
+    ];
+    const shown = modelsOf({ models, others, runtime: "ai_edge_litert", decision: 1 });
+    print(shown.map(({ title, runsOn, ms }) => [title, runsOn, ms]));
+    """
+    assert run_script(tmp_path, BROWSER + program) == [
+        ["drive 1", "CPU, LiteRT", 1],
+        ["detect 2", "Edge TPU", 15],
+        ["door.onnx", "CPU, ONNX Runtime", 90],
+        ["far", "gateway", 40],
+    ]
+
+
+@pytest.mark.slow
 def test_readings_have_the_digits_that_a_person_wants(tmp_path):
     cases = [
         ("x_m", -4.752367, "m", "-4.75 m"),

@@ -9,7 +9,7 @@ from flockmq_agent.core.interfaces.backend import Backend, TensorInfo
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
-from flockmq_agent.inference.engine.tensors.image_input import ImageBackend, Pixels
+from flockmq_agent.inference.engine.tensors.image_input import ImageBackend, PixelConverter, Pixels
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
 
@@ -54,6 +54,14 @@ def test_each_pixel_value_maps_to_the_nearest_integer_without_overflow(dtype):
     assert steps.max() > bounds.max
     assert seeing.seen.dtype == dtype
     np.testing.assert_array_equal(seeing.seen.ravel(), np.clip(steps, bounds.min, bounds.max))
+
+
+@pytest.mark.parametrize("shape", [(1, 2, 2, 3), (1, 3, 2, 2)])
+def test_channels_of_a_quantised_model_may_have_their_own_scaling(shape):
+    converter = PixelConverter(TensorInfo(shape, "uint8", 0.5, 100), Pixels((10, 20, 30), (2,)))
+    values = converter.convert(np.full(shape, 20, np.uint8))
+    assert values.dtype == np.uint8
+    assert (np.moveaxis(values, shape.index(3), -1) == (110, 100, 90)).all()
 
 
 async def test_client_for_pictures_accepts_only_uint8():

@@ -101,6 +101,9 @@ class Follower:
         self.status = self.active = self.compared = None
         self.refused, self.last_refused, self.stopped_by = {}, "", ""
 
+    def report(self):
+        return None
+
     def follow(self, _client, _name, *, describe_mismatch, describe_silenced, inputs, main):
         assert main
         self.inputs = inputs

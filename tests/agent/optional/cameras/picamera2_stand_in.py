@@ -101,6 +101,9 @@ class _Picamera2:
         assert self._config
         self._started = True
 
+    def stop(self):
+        self._started = False
+
     def capture_request(self, wait=None):
         assert self._started
         assert self._free.acquire(timeout=5), "all buffers are with the program"

@@ -61,7 +61,7 @@ async def test_status_names_the_detector_that_has_the_edge_tpu(workbench, tpu, c
     async with device(workbench, tpu) as pi:
         assert not await pi.publish(draft)
         has_it = "Edge TPU USB 2-1: runs the detector detector.tflite"
-        status = await status_with(workbench, pi, has_it, "this model has no Edge TPU: ")
+        status = await status_with(workbench, pi, has_it, "m has no Edge TPU: ")
     assert "no Edge TPU in use" not in status and "instead of the Edge TPU" not in status
 
 
@@ -90,3 +90,34 @@ async def test_compiled_file_of_another_detector_is_not_used(workbench, tpu, mon
         )
         await until(lambda: pi.device.report()["sensor"]["counters"]["decided"], "a detection")
     assert "Edge TPU USB 2-1: runs" not in status
+
+
+@pytest.mark.parametrize("is_detector_first", [True, False])
+async def test_published_detector_gets_the_edge_tpu_whichever_comes_first(
+    workbench, tpu, is_detector_first
+):
+    driver = doubling(workbench, compiled=True)
+    detector = workbench.version(
+        DETECTOR.read_bytes(),
+        f"{workbench.folder}/compiled.tflite --format ssd --name detect",
+        ["person", "car"],
+    )
+    first, second = (detector, driver) if is_detector_first else (driver, detector)
+    async with workbench.device(
+        f'{MODEL}inputs.x = "sensor/pi/s/x"\nedge_tpu_library = "{tpu.library}"\n'
+        '[sensor]\nsource = "film.avi"\ndetector = "detect"\nrest_ms = 0\n'
+    ) as pi:
+        assert not await pi.publish(first)
+        await status_with(workbench, pi, f"version {first.version} on the Edge TPU")
+        assert not await pi.publish(second)
+        await status_with(
+            workbench,
+            pi,
+            "model detect: version 2 on the Edge TPU",
+            "model m: version 1 on the CPU",
+            "m has no Edge TPU: the detector detect has priority",
+        )
+        camera = pi.device._context.sensors[""]
+        before = camera.count_results()
+        await until(lambda: camera.count_results() > before + 1, "a frame on the Edge TPU")
+        assert [each.kind for each in camera.newest_boxes().detections] == ["person"]

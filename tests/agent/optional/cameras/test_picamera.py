@@ -9,8 +9,10 @@ import pytest
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.optional.cameras.capture import reader as capture
-from flockmq_agent.optional.cameras.capture.reader import SourceLost
+from flockmq_agent.optional.cameras.capture.reader import FrameSize, SourceLost
+from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
 from flockmq_agent.optional.cameras.capture.source import source_of
+from flockmq_agent.optional.cameras.detection.formats import ImageFit
 from flockmq_agent.optional.cameras.sensor import make
 from tests.agent.optional.cameras.lot import OBSTACLE, looking
 from tests.agent.optional.cameras.picamera2_stand_in import SENSOR, WHOLE
@@ -50,6 +52,20 @@ def test_pictures_have_the_size_of_the_model(bench, size):
         picture = source.picture()
         assert picture.shape == (size[1], size[0], 3)
         assert tuple(picture[size[1] * 3 // 8, size[0] // 8]) == RED
+
+
+@pytest.mark.parametrize(("degrees", "stream"), [(0, (160, 96)), (90, (96, 160))])
+def test_open_camera_changes_to_the_size_of_another_model(bench, degrees, stream):
+    with contextlib.closing(
+        RotatedSource(lambda *size: opened("picamera", *size), degrees, 64, 64)
+    ) as source:
+        (camera,) = bench.opened
+        assert source.grab()
+        source.resize(FrameSize(160, 96, ImageFit.STRETCHED))
+        assert source.grab()
+        assert source.picture().shape == (96, 160, 3)
+        assert bench.opened == [camera]
+        assert camera.camera_configuration()["main"]["size"] == stream
 
 
 def test_crop_fills_the_frame(bench):

@@ -84,6 +84,7 @@ def test_unsigned_versions_of_others_models_do_not_open_the_own_one():
         _trust=None,
         _documents=SimpleNamespace(history=None),
         _moment=None,
+        unsigned_models=set(),
     )
     unsigned = [InferencePart._rules(device, name, "")._unsigned for name in ("own", "other")]
     assert unsigned == [False, True]

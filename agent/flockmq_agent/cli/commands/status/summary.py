@@ -341,7 +341,11 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
     if report.runtime:
         console.print(_worker_line(report.runtime, report.worker))
         if report.edge_tpu:
-            what = "this model has no Edge TPU" if report.edge_tpus else "no Edge TPU in use"
+            what = (
+                f"{escaped(report.follows or '')} has no Edge TPU"
+                if report.edge_tpus
+                else "no Edge TPU in use"
+            )
             console.print(f"{what}: {escaped(report.edge_tpu)}")
     for accelerator, model in (report.edge_tpus or {}).items():
         console.print(f"Edge TPU {escaped(accelerator)}: runs {escaped(model)}")
@@ -383,6 +387,8 @@ def _render_models(report: DeviceReport, console: Console) -> None:
         if model.about not in {None, model.version}:
             state = f"and version {escaped(model.about or '')} {state_phrase(state)}"
         reason = f", {escaped(model.reason)}" if model.reason else ""
+        if model.processor:
+            version += f" on the {escaped(model.processor)}"
         console.print(f"model {escaped(name)}: version {version}, {state}{reason}")
         if model.errors:
             errors = [
@@ -440,6 +446,7 @@ def _render_offloading(together: OffloadingStatus, console: Console) -> None:
         elif served.version is not None:
             console.print(
                 f"shares {escaped(name)}: version {escaped(served.version)}, {served.waiting} waiting"
+                + (f", on the {escaped(served.processor)}" if served.processor else "")
                 + (f", refused{_counters(served.refused)}" if served.refused else "")
             )
     for device, answers in together.helped.items():

@@ -7,11 +7,26 @@ const ROWS_MAX = 250;
 const RECENT_S = 60; // for how long an inference's duration is shown, as in the table of devices
 const STEPS = { runs: ["up", "runs it"], waits: ["unheard", "waits for it"], failed: ["lost", "does not run it"] };
 
-/** Return what a device's model runs on. */
-export function runsOn({ runtime = "", accelerators = [] }) {
-  const known = { ai_edge_litert: "LiteRT", tflite_runtime: "TFLite Runtime", onnxruntime: "ONNX Runtime" };
-  const all = [...new Set([runtime, ...accelerators])].filter(Boolean).join(", ");
-  return all.replace(/\S*edgetpu[^\s,]*/g, "Edge TPU").replace(/\w+/g, (word) => known[word] ?? word);
+/** Return the processor and the library that the name of a runtime stands for. */
+function processorOf(runtime) {
+  if (runtime.includes("edgetpu")) return "Edge TPU";
+  const known = { ai_edge_litert: "CPU, LiteRT", tflite_runtime: "CPU, TFLite Runtime", onnxruntime: "CPU, ONNX Runtime" };
+  return known[runtime] ?? runtime.replace("onnxruntime on a GPU", "GPU, ONNX Runtime");
+}
+
+/** Return each model of a device as `{title, status, runsOn, ms}`, that of `[model]` first. A file has no status. */
+export function modelsOf({ models, others = [], runtime = "", accelerators = [], decision }) {
+  const titleOf = ({ name, running }) => `${name} ${running ?? "–"}`;
+  // Up to release 0.12.0, a device does not say which of its models uses an accelerator.
+  const runsOn = [...new Set([processorOf(runtime), ...(others.length ? [] : accelerators)])].filter(Boolean).join(", ");
+  const own = models.filter(({ name }) => !others.some(([other]) => other === name));
+  return [
+    ...own.map((status) => ({ title: titleOf(status), status, runsOn, ms: decision })),
+    ...others.map(([name, itsRuntime, helper, ms]) => {
+      const status = models.find((model) => model.name === name);
+      return { title: status ? titleOf(status) : name, status, runsOn: helper ?? processorOf(itsRuntime), ms: ms ?? (own.length ? null : decision) };
+    }),
+  ];
 }
 
 /** Return what a device does, in a few words. */
@@ -41,13 +56,13 @@ export class Devices {
         row.dataset.state = device.state;
         row.querySelector("svg").replaceWith(sign(device.state, STATES[device.state]));
       }
-      const model = device.models[0];
+      const lines = (textOf) => modelsOf(device).map((model) => textOf(model) || "–").join("\n");
       const isUp = device.state === "up";
       const values = [
         isUp ? device.silent?.map((name) => `${name} is silent`).join(", ") ?? role(device) : stateOf(device),
-        model ? `${model.name} ${model.running ?? "–"}` : "",
-        runsOn(device),
-        isUp && device.decision != null ? duration(device.decision) : "",
+        lines(({ title }) => title),
+        lines(({ runsOn }) => runsOn),
+        isUp ? lines(({ ms }) => ms != null && duration(ms)) : "",
         isUp && device.cpu != null ? `${device.cpu} %` : "",
         isUp && device.mb ? `${whole(device.mb)} MB` : "",
         isUp ? String(device.links) : "",
@@ -60,7 +75,7 @@ export class Devices {
 
   make({ name }) {
     const choose = h("button", { class: "plain", text: name, onclick: () => this.onChoose(name) });
-    const cells = ["", "", "", "number", "number", "number", "number", "result"].map((kind) => h("td", { class: kind }));
+    const cells = ["", "lines", "lines", "number lines", "number", "number", "number", "result"].map((kind) => h("td", { class: kind }));
     return h("tr", {}, h("th", { scope: "row" }, sign("up"), choose), ...cells);
   }
 }

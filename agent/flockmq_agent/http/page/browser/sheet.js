@@ -3,7 +3,7 @@
 import { ago, duration, fill, h, rounded, span, whole } from "./dom.js";
 import { ask } from "./feed.js";
 import { History } from "./history.js";
-import { role, runsOn, stateOf } from "./panels.js";
+import { modelsOf, role, stateOf } from "./panels.js";
 import { nameOf, textOf } from "./readings.js";
 import { zoneForm } from "./saving.js";
 
@@ -48,8 +48,11 @@ export class Sheet {
     const isSelf = device.name === this.fleet.reader.device;
     const ahead = device.ahead;
     const off = ahead && `${span(Math.abs(ahead) * 1000)} ${ahead > 0 ? "ahead" : "behind"}; messages are still in order`;
-    const models = device.models.map(({ name, running, state, reason }) =>
-      `${name} ${running ?? "(none)"}, ${state}${reason ? `: ${reason}` : ""}`);
+    const models = modelsOf(device).flatMap(({ title, status, runsOn, ms }) => [
+      ["Model", status ? `${status.name} ${status.running ?? "(none)"}, ${status.state}${status.reason ? `: ${status.reason}` : ""}` : title],
+      ["Runs on", runsOn],
+      ["Inference", ms != null && duration(ms)],
+    ]);
     const facts = [
       ["State", `${stateOf(device)}${isSelf ? "; this page comes from it" : ""}${device.state === "up" ? "" : "; what follows is its last known state"}`],
       ["Does", role(device)],
@@ -59,11 +62,9 @@ export class Sheet {
       ]),
       ["Sensors", Object.entries(device.sensors ?? {}).map(([name, state]) => `${name}: ${state === "away" ? "silent" : state}`).join(", ")],
       ["flockmq", device.release],
-      ["Model", models.join("; ")],
+      ...models,
       ["Forecast error", device.models.flatMap(forecastErrors).join("; ")],
-      ["Runs on", runsOn(device)],
       ["Helps with", device.serves?.join(", ")],
-      ["Inference", device.decision != null && duration(device.decision)],
       ["Processor", device.cpu != null && `${device.cpu} % of a core${device.celsius != null ? `, ${device.celsius} °C` : ""}`],
       ["Memory", device.mb && `${whole(device.mb)} MB`],
       ["Event loop", device.lag != null && `${device.lag} ms late at most`],

@@ -153,7 +153,7 @@ class EdgeTpuRunner:
         if self._yields and is_named and self._preference.priority is TpuPriority.CAMERA:
             remedy = (
                 "remove edge_tpu from [model], so that the camera's detector gets the Coral; if that model is to keep "
-                "the Coral, remove edge_tpu_model from [sensor]"
+                "the Coral, remove edge_tpu_model from [sensor], or publish the detector without its compiled file"
             )
         elif not self._yields and (self._preference.device or self._has_had_one):
             remedy = (

@@ -54,7 +54,7 @@ KINDS: Final = (Kind.TFLITE, Kind.ONNX)
 """For programs of release 0.9.0: the kinds that run on any CPU, in order of preference."""
 UNSIGNED_ADVICE: Final = (
     "this fleet has no identities, so manifests cannot be signed; create identities (docs/guide/security.md), or set "
-    "unsigned = true in [model] to accept manifests from anyone"
+    "unsigned = true in [model], or beside a camera's detector, to accept manifests from anyone"
 )
 
 

@@ -40,7 +40,7 @@ from flockmq_agent.optional.cameras.detection.resampling import with_rows
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop
-    from flockmq_agent.optional.cameras.capture.reader import Picture
+    from flockmq_agent.optional.cameras.capture.reader import FrameSize, Picture
     from flockmq_agent.optional.cameras.capture.source import Source
 
 OPEN_MS: Final = 20_000
@@ -166,6 +166,10 @@ class OpenCvSource:
             self.whole = shrunk(taken, self._whole_side)
         self._buffer = None if self.whole is taken else taken
         return prepared(cropped(taken, self._crop), self._input_size, self._placing)
+
+    def resize(self, size: FrameSize) -> None:
+        """See `Opened.resize`."""
+        self._input_size, self._placing = (size.height, size.width), size.placing
 
     def close(self) -> None:
         """Close the source."""

@@ -24,7 +24,7 @@ from flockmq_agent.optional.cameras.detection.letterbox import fitted, resized
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop
-    from flockmq_agent.optional.cameras.capture.reader import Picture
+    from flockmq_agent.optional.cameras.capture.reader import FrameSize, Picture
     from flockmq_agent.optional.cameras.capture.source import Source
 
 SILENT_S: Final = 5.0
@@ -134,6 +134,15 @@ class PiCameraSource:
         # OpenCV would copy all of that reversed view, so the colours are swapped after the frame has shrunk.
         swapped = region_at_size(frame, self._input_size, self._crop, self._placing)
         return np.ascontiguousarray(swapped[..., ::-1])
+
+    def resize(self, size: FrameSize) -> None:
+        """See `Opened.resize`. The camera scales the frames itself, so it pauses for a few of them."""
+        wanted = (size.height, size.width), size.placing
+        if wanted != (self._input_size, self._placing):
+            self._input_size, self._placing = wanted
+            self._release()
+            self._camera.stop()
+            self._start()
 
     def close(self) -> None:
         """Close the camera."""

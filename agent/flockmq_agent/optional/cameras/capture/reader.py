@@ -31,6 +31,8 @@ from flockmq_broker.api.runtime import get_logger, start_task
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq_agent.optional.cameras.detection.formats import ImageFit
+
 logger = get_logger(__name__)
 
 Picture: TypeAlias = npt.NDArray[np.uint8]
@@ -60,6 +62,14 @@ class SourceLost(Exception):
     """A source cannot be opened or delivers no more frames. The message gives the reason and contains no secret."""
 
 
+class FrameSize(NamedTuple):
+    """The input of a model, and how frames are fitted into it."""
+
+    width: int
+    height: int
+    placing: ImageFit
+
+
 class Opened(Protocol):
     """An open source."""
 
@@ -78,6 +88,9 @@ class Opened(Protocol):
 
     def picture(self) -> Picture | None:
         """Return the grabbed frame; None if it is damaged."""
+
+    def resize(self, size: FrameSize) -> None:
+        """Fit frames to another model from the next `grab` on, without closing the source."""
 
     def close(self) -> None:
         """Close the source."""
@@ -99,6 +112,8 @@ class Frame(NamedTuple):
     """False for a frame of a recording."""
     is_stamped: bool = False
     """Whether it has a timestamp, as the frames of a video stream do."""
+    size: FrameSize | None = None
+    """What `Capture.size` was when it was taken."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +161,8 @@ class Capture:
         *,
         hang_s: float = HANG_S,
     ) -> None:
+        self.size: FrameSize | None = None
+        """Set this to get frames of another size than the source was opened with."""
         self._name = name
         self._open_source = open_source
         self._gap_ns = int(1e9 / frames_per_s)
@@ -328,9 +345,13 @@ class _CaptureThread(threading.Thread):
         self._capture.opened()
         before_ns: int | None = None
         grabbed, lag = 0, StreamLag()
+        size: FrameSize | None = None
         try:
             while not self.ended.is_set():
                 self.waits_since_ns = began_ns = time.monotonic_ns()
+                if (wanted := self._capture.size) is not None and wanted != size:
+                    size = wanted
+                    source.resize(size)
                 if not source.grab():
                     break
                 grabbed += 1
@@ -352,7 +373,7 @@ class _CaptureThread(threading.Thread):
                     else:
                         self._delivered = True
                         timing = lag.lag_ns, not source.period_s, source.stamp_ns is not None
-                        frame = Frame(picture, now_ns, source.aspect, source.whole, *timing)
+                        frame = Frame(picture, now_ns, source.aspect, source.whole, *timing, size)
                         self._capture.offer(self, frame)
                 self.waits_since_ns = None
                 self._keep_pace(source.period_s, began_ns)

@@ -9,7 +9,7 @@ import numpy as np
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.optional.cameras.capture.reader import Opened, Picture
+    from flockmq_agent.optional.cameras.capture.reader import FrameSize, Opened, Picture
 
 
 def rotated(picture: Picture, degrees: int) -> Picture:
@@ -56,6 +56,11 @@ class RotatedSource:
         self.aspect = 1 / source.aspect if self._is_sideways else source.aspect
         self.whole = None if source.whole is None else rotated(source.whole, self._degrees)
         return np.ascontiguousarray(rotated(picture, self._degrees))
+
+    def resize(self, size: FrameSize) -> None:
+        """See `Opened.resize`."""
+        turned = size._replace(width=size.height, height=size.width)
+        self._source.resize(turned if self._is_sideways else size)
 
     def close(self) -> None:
         """See `Opened.close`."""

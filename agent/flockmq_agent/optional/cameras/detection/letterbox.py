@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     import numpy.typing as npt
 
     from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.optional.cameras.capture.reader import Frame, FrameSize
     from flockmq_agent.optional.cameras.geometry.polygons import Point
 
     Picture = npt.NDArray[np.uint8]
@@ -55,6 +56,15 @@ def resized(picture: Picture, size: Size) -> Picture:
     rows = np.arange(height) * picture.shape[0] // height
     columns = np.arange(width) * picture.shape[1] // width
     return picture[np.ix_(rows, columns)]
+
+
+def refitted(frame: Frame, size: FrameSize | None) -> Frame:
+    """Return a frame with the proportions that a model wants, if it was taken for another version of the model."""
+    if size is None or size == frame.size:
+        return frame
+    original = (size.height, round(size.height * frame.aspect))
+    sides = fitted(original, (size.height, size.width), size.placing)
+    return frame._replace(picture=resized(frame.picture, sides))
 
 
 def place(picture: Picture, placing: ImageFit, into: Picture) -> None:

@@ -1,10 +1,15 @@
-"""The `Detector` protocol, and the detector that runs a local model. `remote_detector.py` offloads instead."""
+"""The `Detector` protocol, and the detector that runs a model file.
+
+`published_detector.py` runs a published model instead, and `remote_detector.py` offloads.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.payloads.resources import ModelUse
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.optional.cameras.detection.formats import Format
@@ -18,9 +23,14 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
+    from flockmq_agent.optional.cameras.capture.reader import FrameSize
     from flockmq_agent.optional.cameras.options import Options
 
 M = TypeVar("M")
+
+PUBLISH_REMEDY: Final = (
+    "publish the detector with `flockmq swarm publish` or `flockmq model publish`"
+)
 
 
 class Detector(Protocol):
@@ -29,11 +39,18 @@ class Detector(Protocol):
     model: DetectionModel
     """Describes the model that is in use, or was used last."""
     local: LocalModel | None
-    """Runs the model on this device; None if only other devices do."""
+    """Runs the file of `model`; None if the camera has none."""
+    frame_size: FrameSize | None = None
+    """The frames that `model` wants, if the camera is to follow its changes."""
 
     @property
     def problem(self) -> str:
         """Why there is no model yet; empty if there is one."""
+
+    @property
+    def remedy(self) -> str:
+        """What to do about `problem`."""
+        return "run `flockmq doctor`, and see the device's log"
 
     def problems(self) -> Iterable[ProblemFinding]:
         """Return what is wrong although there is a model."""
@@ -61,6 +78,9 @@ class Detector(Protocol):
 
     def runs_on(self) -> str:
         """Return where the model last ran, for `flockmq status`."""
+
+    def describe_use(self) -> ModelUse:
+        """Return the model's name and where it runs, for other devices."""
 
 
 class LocalDetector(Detector):
@@ -111,6 +131,10 @@ class LocalDetector(Detector):
     def runs_on(self) -> str:
         """Return the runtime, and why it is not an Edge TPU."""
         return self.runner.runs_on()
+
+    def describe_use(self) -> ModelUse:
+        """See `Detector.describe_use`."""
+        return ModelUse.of(Path(self._file).name, self.runner.runtime)
 
     def _fit(self, info: ModelInfo) -> tuple[int, int]:
         """Return the height and width of the model's input. Raises SensorError."""

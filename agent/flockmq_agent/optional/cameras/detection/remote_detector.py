@@ -16,6 +16,7 @@ import numpy as np
 
 from flockmq_agent.contract.errors import NoAnswer, SensorError
 from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.payloads.resources import ModelUse
 from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, NoModel
@@ -24,7 +25,7 @@ from flockmq_agent.inference.engine.tensors.picture_tensor import picture_as_inp
 from flockmq_agent.inference.models.label_files.label_notations import Labels
 from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.optional.cameras.detection.formats import JOINED, Format
-from flockmq_agent.optional.cameras.detection.local_detector import Detector
+from flockmq_agent.optional.cameras.detection.local_detector import PUBLISH_REMEDY, Detector
 from flockmq_agent.optional.cameras.detection.model import ClassSelection, DetectionModel
 from flockmq_agent.optional.offloading.fleet_models import packed_input
 from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
@@ -91,12 +92,19 @@ class SharedDetector(Detector):
         """`_shared` describes the published version; `model` describes the model that is in use."""
         self._fit = lru_cache(maxsize=VERSIONS_MAX)(self._describe_version)
         self._ran_on = ""
+        self._helper: str | None = None
+        """The device that has answered last."""
         self._problem = ""
 
     @property
     def problem(self) -> str:
         """See `Detector.problem`."""
         return self._problem
+
+    @property
+    def remedy(self) -> str:
+        """See `Detector.remedy`."""
+        return PUBLISH_REMEDY
 
     def problems(self) -> Iterator[ProblemFinding]:
         """See `Detector.problems`."""
@@ -114,7 +122,8 @@ class SharedDetector(Detector):
         """See `Detector.start`."""
         if self.models is None:
             raise SensorError(
-                f"detector in [sensor]: other devices run {self._name}, so add [ask] to device.toml"
+                f"[sensor] has both model and detector; remove model to run the published {self._name} on this device, "
+                "or add [ask] to device.toml so that other devices run it"
             )
         if self._own is not None:
             # Other devices can answer while this device lacks a runtime or memory.
@@ -170,6 +179,12 @@ class SharedDetector(Detector):
         """Return the device or local runtime that answered last."""
         return self._ran_on
 
+    def describe_use(self) -> ModelUse:
+        """See `Detector.describe_use`."""
+        if self._own is not None and self.model is self._own.model:
+            return self._own.describe_use()
+        return ModelUse(self._name, helper=self._helper)
+
     async def _infer_shared(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
         """Run one inference on the shared model. Raises InvokeFailed, NoModel, and whatever `fill` raises."""
         assert self.models is not None, "start() checked it"
@@ -189,7 +204,7 @@ class SharedDetector(Detector):
         except NoAnswer as error:
             raise InvokeFailed(str(error)) from None
         self.model = self._fit(answered).model
-        self._ran_on = device
+        self._ran_on = self._helper = device
         return filled[-1], InferenceResult(output, 0, _info(manifest, answered))
 
     def _current(self) -> Manifest:

@@ -175,11 +175,12 @@ class LocalModel:
 
     def runs_on(self) -> str:
         """Return the runtime, and why it is not an Edge TPU."""
-        in_use = self._client.in_use
-        if in_use is None:
-            return ""
-        why_not = self._client.reason if self._options.edge_tpu_model else ""
-        return f"{in_use.runtime}, no Edge TPU: {why_not}" if why_not else in_use.runtime
+        return self._client.describe_runtime(expects_edge_tpu=bool(self._options.edge_tpu_model))
+
+    @property
+    def runtime(self) -> str:
+        """The name of the runtime; empty if the model does not run."""
+        return self._client.describe_runtime()
 
     async def _load(self, late_tries: int) -> ModelInfo:
         """Load the model. Raises SensorError, InferenceError."""

@@ -7,7 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from flockmq_agent.optional.cameras.capture.reader import Frame
+    from flockmq_agent.optional.cameras.capture.reader import Frame, FrameSize
 
 BUFFERS: Final = 4
 """Recent pictures that do not count as new. A hung driver may cycle through its buffers, of which four are usual."""
@@ -24,11 +24,21 @@ class Repeats:
     def __init__(self) -> None:
         self._checksums: deque[int] = deque(maxlen=BUFFERS)
         self._changed_ns = 0
+        self._size: FrameSize | None = None
+        self._is_repeating = False
+        self._doubtful = 0
+        """How many more frames may be old pictures in a new size."""
 
     def pause_ms(self, frame: Frame) -> float:
         """Note a frame, and return the time since the last new picture. A recording may repeat any."""
         checksum = zlib.crc32(frame.picture[::4].tobytes())
-        if checksum not in self._checksums or not frame.is_live:
+        if frame.size != self._size and self._is_repeating:
+            self._doubtful = BUFFERS
+        is_known = checksum in self._checksums
+        if not is_known:
             self._checksums.append(checksum)
+        self._is_repeating = frame.is_live and (is_known or self._doubtful > 0)
+        self._size, self._doubtful = frame.size, max(self._doubtful - 1, 0)
+        if not self._is_repeating:
             self._changed_ns = frame.captured_ns
         return (frame.captured_ns - self._changed_ns) / 1e6

@@ -161,6 +161,11 @@ class ServedModel:
         return info.runtime if info is not None else ""
 
     @property
+    def processor(self) -> str:
+        """See `FailoverClient.processor`."""
+        return self._client.processor
+
+    @property
     def streams(self) -> bool:
         """Whether the running version keeps its state between requests."""
         info = self._client.in_use
