@@ -17,7 +17,7 @@ BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
 BENCHMARKS := swarm rovers heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
   tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
-  path reading names
+  path reading names detectors
 # The README quotes these, so they run three times.
 HEADLINES := swarm rovers memory
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.

@@ -43,6 +43,7 @@ NAMES: Final = (
     "attacks",
     "infer",
     "cameras",
+    "detectors",
     "lenses",
     "models",
     "together",

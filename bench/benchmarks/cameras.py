@@ -13,9 +13,8 @@ from statistics import median
 from typing import TYPE_CHECKING, Final
 
 import aiomqtt
-import cv2
-import numpy as np
 
+from bench.cameras.film import write_film
 from bench.common.memory import memory_of
 from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.procfs import family
@@ -30,7 +29,6 @@ __all__ = ["run"]
 
 SIZE: Final = (1920, 1080)
 FPS: Final = 15
-FRAMES: Final = 45
 DELIVER_S: Final = 60.0
 SAMPLES: Final = 21
 _CONFIG: Final = """\
@@ -56,7 +54,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     found = {}
     async with Processes(timed=False) as processes:
         film, model = processes.path / "door.mp4", processes.path / "detector.onnx"
-        _make_film(film)
+        write_film(film, SIZE, FPS)
         model.write_bytes(detector_file())
         for cameras in in_parts((1, 4)):
             found[cameras], workers = await _measure(processes, cameras, film, model, quick=quick)
@@ -99,16 +97,3 @@ async def _wait_for_readings(port: int, cameras: int) -> None:
                     return
     except TimeoutError:
         raise BenchFailed(f"{len(heard)} of {cameras} cameras deliver") from None
-
-
-def _make_film(path: Path) -> None:
-    """Write a video of a square that moves over noise."""
-    writer = cv2.VideoWriter(str(path), cv2.VideoWriter.fourcc(*"mp4v"), FPS, SIZE)
-    width, height = SIZE
-    noise = np.random.default_rng(1).integers(0, 256, (height // 8, width // 8, 3), np.uint8)
-    background = cv2.resize(noise, SIZE)
-    for number in range(FRAMES):
-        frame = background.copy()
-        frame[400:600, 20 * number : 20 * number + 200] = 255
-        writer.write(frame)
-    writer.release()

@@ -1,8 +1,8 @@
 """The targets of the benchmarks.
 
-Those of `radio`, `warehouse`, `board`, `swarm`, `rovers` and `amqtt`, and the times of `models`, are goals. All
-others guard a property against regressions: nothing is lost, a cost is bounded, or one load does not disturb another.
-A benchmark prints each target beside its figure.
+Those of `radio`, `warehouse`, `board`, `swarm`, `rovers`, `amqtt` and `detectors`, and the times of `models`, are
+goals. All others guard a property against regressions: nothing is lost, a cost is bounded, or one load does not
+disturb another. A benchmark prints each target beside its figure.
 Plain speed is guarded only as a ratio to a peer. `--against` shows whether a change has cost any.
 """
 
@@ -119,6 +119,12 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "four_over_one": RatioTarget(
             "memory of a device with four cameras and one model over that with one camera", 1.5
         ),
+    },
+    "detectors": {
+        "time_over_file": RatioTarget(
+            "CPU time for a frame: a published detector over `model = FILE`", 1.1
+        ),
+        "memory_over_file": RatioTarget("the same for the device's memory", 1.15),
     },
     "models": {
         "new_version_ms": RatioTarget("time until five devices run a new version of 4 MB", 1_500),
