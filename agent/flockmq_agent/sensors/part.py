@@ -41,6 +41,7 @@ from flockmq_agent.sensors.capabilities import (
     DynamicFieldSensor,
     FindsProblems,
     HasDetector,
+    MayBeUnplaced,
 )
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import (
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.sensors.floor.scans import ScanSensor
+    from flockmq_agent.sensors.floor.unplaced_cameras import UnplacedCameras
     from flockmq_broker.api.topics import Delivered
 
 SILENCE_CHECK_S: Final = 5.0
@@ -119,6 +121,7 @@ class SensorsPart(Part, ReadsClientTopics):
         if keep_s := max((sensor.keep_s for sensor in context.config.sensors), default=0):
             ReadingsLog(context.node, context.calls, keep_s)
         self._install_cameras()
+        self._unplaced = self._watch_unplaced_cameras()
         if (shared := context.parts.find(HasFleetModels)) is not None:
             for sensor in context.sensors.values():
                 if isinstance(sensor, AsksOthers):
@@ -150,6 +153,8 @@ class SensorsPart(Part, ReadsClientTopics):
         for publisher in self._sensors.values():
             yield from publisher.problems()
         yield from self._program_readings.problems()
+        if self._unplaced is not None:
+            yield from self._unplaced.problems()
         why, times = self._refused_scan
         if times:
             why, _, do = why.rpartition("; ")
@@ -170,6 +175,15 @@ class SensorsPart(Part, ReadsClientTopics):
                 self._parts.require(OverridesConfig).follow(
                     camera_setting(name), sensor.override_options
                 )
+
+    def _watch_unplaced_cameras(self) -> UnplacedCameras | None:
+        sensors = self._context.sensors.items()
+        cameras = {name: sensor for name, sensor in sensors if isinstance(sensor, MayBeUnplaced)}
+        if not (cameras and self._context.config.model):
+            return None
+        from flockmq_agent.sensors.floor.unplaced_cameras import UnplacedCameras  # noqa: PLC0415 - it loads the model's inputs
+
+        return UnplacedCameras(cameras, self._context.config)
 
     def _publishing(self, name: str, sensor: Sensor) -> PublishingSensor:
         others = partial(self._in_sight_of_others, name)

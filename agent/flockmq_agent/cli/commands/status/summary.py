@@ -371,7 +371,7 @@ def _render_overrides(report: DeviceReport, console: Console) -> None:
     for name, keys in report.overrides.items():
         saved = f"the setting {name} for {', '.join(keys)}; otherwise " if keys else ""
         subject = name.removeprefix("flockmq-").replace("-", " ", 1)
-        console.print(escaped(f"in force for {subject}: {saved}device.toml"))
+        console.print(escaped(f"in force for {subject}: {saved}{report.config_files}"))
 
 
 def _render_hourly(hourly: HourlyStatus, console: Console) -> None:
