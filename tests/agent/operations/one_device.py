@@ -60,7 +60,7 @@ class OneDevice:
             read_back=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
             retained_value=self._retained.get, watch_events=lambda _: None, delays_clients=False,
             clock=lambda: clock(next(_CLOCKS)), has_neighbours=lambda: False, take_dated_events=dict,
-            committed=self._committed, effects_stored=self._committed,
+            committed=self._committed, effects_stored=self._committed, clock_may_lag=False,
             serve_operations=lambda serve: setattr(self, "_serve", serve),
         )  # fmt: skip
         local_device = SimpleNamespace(

@@ -21,6 +21,7 @@ class CounterView:
             incarnation=7,
             read_back=ReadBack(),
             clock=lambda: clock(self.at),
+            clock_may_lag=False,
             retained_value=lambda _: None,
             has_neighbours=lambda: True,
         )

@@ -58,7 +58,7 @@ class Device:
 
     def start(self):
         self.node = SimpleNamespace(
-            device=self.device, incarnation=next(self._history.times), read_back=ReadBack(),
+            device=self.device, incarnation=next(self._history.times), read_back=ReadBack(), clock_may_lag=False,
             clock=lambda: clock(next(self._history.times)), retained_value=self._retained, has_neighbours=lambda: False,
         )  # fmt: skip
         self.world = World(SITE, self.device)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import math
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 LEASE_NS_MIN: Final = 1_000_000
 """A deadline has passed once less than the shortest lease is left."""
@@ -29,3 +32,11 @@ class Deadline(NamedTuple):
     def has_passed(self, now_ns: int) -> bool:
         """Return whether the evidence no longer holds."""
         return self.at_ns - now_ns < LEASE_NS_MIN
+
+
+class NamedSources(NamedTuple):
+    """The observers and readings that a command or model requires by name, wherever the device is."""
+
+    deadlines: Sequence[Deadline] = ()
+    has_observer: bool = False
+    """Whether one is an observer. It then answers for the ground of inputs that nobody covers."""

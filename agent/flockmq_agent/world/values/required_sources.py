@@ -8,10 +8,10 @@ measurement in any field renews nothing, since an entry does not say which of it
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.typed_names import id_for
-from flockmq_agent.world.values.deadline import Deadline
+from flockmq_agent.world.values.deadline import Deadline, NamedSources
 from flockmq_agent.world.view import complete_ns
 
 if TYPE_CHECKING:
@@ -24,14 +24,6 @@ if TYPE_CHECKING:
 INTRODUCTION_NS: Final = 6_000_000_000
 """How long a required reading waits for its device's `Resources`, which come every 5 s and tell whether it is a
 camera's. A program sends none."""
-
-
-class NamedSources(NamedTuple):
-    """The observers and readings that a command or model requires by name, wherever the device is."""
-
-    deadlines: Sequence[Deadline] = ()
-    has_observer: bool = False
-    """Whether one is an observer. It then answers for the ground of inputs that nobody covers."""
 
 
 class Requires:

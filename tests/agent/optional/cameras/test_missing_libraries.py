@@ -13,6 +13,7 @@ from flockmq_agent.optional.cameras.capture.source import SourceKind
     ("place", "kind", "remedy"),
     [
         ("laptop", SourceKind.DEVICE, "; pip install opencv-python-headless"),
+        ("laptop", SourceKind.PI_CAMERA, "; apt install python3-picamera2"),
         ("container", SourceKind.FILE, "docker compose up -d --build"),
         ("board", SourceKind.DEVICE, "sudo deploy/pi/install '.[camera]'"),
         ("board", SourceKind.PI_CAMERA, "sudo deploy/pi/install --camera"),

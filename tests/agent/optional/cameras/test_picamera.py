@@ -135,7 +135,7 @@ def test_missing_picamera2_is_explained(monkeypatch):
     monkeypatch.delitem(
         sys.modules, "flockmq_agent.optional.cameras.capture.picamera", raising=False
     )
-    with pytest.raises(SensorError, match=r"apt install python3-picamera2") as error:
+    with pytest.raises(SensorError, match="needs picamera2, which is not installed") as error:
         make("lot-1", {"source": "picamera", "model": str(DETECTOR)})
     assert "\n" not in str(error.value)
 

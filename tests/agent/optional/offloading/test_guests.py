@@ -35,7 +35,7 @@ from tests.support.waiting import until
     ],
 )
 async def test_extreme_input_of_others_does_not_roll_a_version_back(guests, error, failures):
-    async def infer_filled(fill, stream):
+    async def infer_filled(fill, stream, pixels_for):
         raise error
 
     client, counted = FailoverClient(foreign_inputs=guests), []
@@ -106,9 +106,11 @@ def test_stage_whose_name_is_too_long_is_explained():
     ],
 )
 def test_other_devices_can_read_the_offers_of_a_device_with_an_accelerator(runtime, accelerators):
-    served = SimpleNamespace(runtime=runtime, offer=lambda: Offer("0" * 64, "m", "1", 1.0, 0))
+    served = SimpleNamespace(
+        name="m", runtime=runtime, offer=lambda: Offer("0" * 64, "m", "1", 1.0, 0)
+    )
     plain = Resources(cpu_percent=0, rss_mb=0, loop_lag_ms=0, temperature_c=None, at_ms=0)
-    offered = OffloadManager.add_offers(SimpleNamespace(_served=[served]), plain)
+    offered = OffloadManager.add_offers(SimpleNamespace(_served=[served], _main_name="m"), plain)
     read = msgspec.json.decode(msgspec.json.encode(offered), type=Resources)
     assert read.serves == (served.offer(),)
     assert read.accelerators == accelerators

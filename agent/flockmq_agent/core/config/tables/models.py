@@ -54,11 +54,6 @@ class ModelConfig(ConfigTable, frozen=True):
     """Maximum age of an input value, from this device or another; if one is older, the model gives no result. A
     function such as `min` leaves that value out instead. Up to a month is allowed, since a door may stay closed that
     long."""
-    requires: RequiredNames = ()
-    """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
-    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. A reading counts
-    for `state_age_max_ms`. A scan ends sooner if its report expires: after 2.5 s, or three periods of a slow
-    observer."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the inference runtime. More than the number of cores minus one slow everything down."""
     edge_tpu: Annotated[str, Meta(pattern=EDGE_TPU_PATTERN)] = "auto"
@@ -76,6 +71,11 @@ class ModelConfig(ConfigTable, frozen=True):
     program_readings: bool | None = None
     """Whether Python `features` also get the readings that programs publish in this device's name. By default they do
     only on a device without sensors and scans; any other device reports such a reading until this key is set."""
+    requires: RequiredNames = ()
+    """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
+    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. A reading counts
+    for `state_age_max_ms`. A scan ends sooner if its report expires: after 2.5 s, or three periods of a slow
+    observer."""
 
     def problem(self, device: str) -> str:
         """Check the rules that types cannot express. Return the first error, or an empty string."""

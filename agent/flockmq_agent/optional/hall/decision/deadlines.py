@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
     from flockmq_agent.optional.hall.decision.settings import Settings, Watched
     from flockmq_agent.world.floor.ground import Ground, Need
+    from flockmq_agent.world.values.deadline import NamedSources
     from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.floor_values import FloorMoment
-    from flockmq_agent.world.values.required_sources import NamedSources
 
 BESIDE: Final = Sector(1.0, 180)
 """The ground on which a device may still touch somebody who has left a narrow sector."""

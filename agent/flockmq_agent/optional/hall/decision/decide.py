@@ -19,8 +19,8 @@ from flockmq_agent.world.values.deadline import Deadline
 if TYPE_CHECKING:
     from flockmq_agent.optional.hall.decision.deadlines import OfGround
     from flockmq_agent.optional.hall.decision.settings import Settings
+    from flockmq_agent.world.values.deadline import NamedSources
     from flockmq_agent.world.values.floor_basis import FloorBasis
-    from flockmq_agent.world.values.required_sources import NamedSources
 
 START_NS_MAX: Final = 5_000_000_000
 """Longest wait for observers after a start, however long evidence holds: twice the usual lifetime of a report."""

@@ -6,10 +6,9 @@ from flockmq_agent.contract.payloads.floor import Unplaced
 from flockmq_agent.optional.hall.decision.deadlines import of_ground
 from flockmq_agent.optional.hall.decision.settings import Settings
 from flockmq_agent.world.floor.ground import Need, Sector
-from flockmq_agent.world.values.deadline import Deadline
+from flockmq_agent.world.values.deadline import Deadline, NamedSources
 from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.floor_values import NO_POSE
-from flockmq_agent.world.values.required_sources import NamedSources
 from tests.agent.optional.hall.commands.drives import CRAWL, FULL, NEAR, Drive, area
 from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor.reports import floor_of
