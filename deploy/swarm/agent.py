@@ -1,58 +1,63 @@
 """A rover's agent. It reports what the rover sees, and drives at the speed that the model gives.
 
 `agent.py r1 1901` connects to the rover's device at that port, `agent.py r1` at the socket that Compose shares, and
-`agent.py` at port 1883. The motors and sensors are in hardware.py.
+`agent.py` at port 1883. A board's motors and sensors are in real_hardware.py, and the pretended ones in hardware.py.
 """
 
 import asyncio
+import contextlib
 import json
-import signal
+import os
 import socket
 import sys
 import time
+from importlib.util import find_spec
 
 import aiomqtt
-from hardware import Rover
+from rover_control import Control
+
+if os.environ.get("FLOCKMQ_PRETEND") == "1" or not find_spec("real_hardware"):
+    from hardware import Rover
+else:
+    from real_hardware import Rover
 
 MODEL = "drive"  # the name in rover.toml
 STEP_S = 0.5  # the time between two reports
-RESULT_S = 1.5  # the rover stops if the model gives no result for this long
+RESULT_S = 1.5  # the rover stops if the model's next result, or a sensor's read, takes this long
 DEVICE = "local/flockmq/device"
 REFUSED = "local/flockmq/refused"
+to_json = json.JSONEncoder(default=lambda value: value.tolist()).encode  # takes numpy's types too
 
 
-async def step(mqtt: aiomqtt.Client, rover: Rover, readings: str) -> None:
+async def step(mqtt: aiomqtt.Client, control: Control, readings: str) -> None:
     """Tell the device that the agent is alive, and what the rover's sensors measure."""
-    await mqtt.publish("local/flockmq/agent/driver/heartbeat")
-    await mqtt.publish(f"{readings}/pose", json.dumps(rover.pose()))
-    for name, (x_m, y_m) in rover.visible_rocks().items():
-        rock = json.dumps({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 60, "shared": True})
+    if not control.hangs():
+        await mqtt.publish("local/flockmq/agent/driver/heartbeat")
+    await mqtt.publish(f"{readings}/pose", to_json(await control.read(control.rover.pose)))
+    for name, (x_m, y_m) in (await control.read(control.rover.visible_rocks)).items():
+        rock = to_json({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 60, "shared": True})
         await mqtt.publish(f"local/flockmq/obstacle/{name}/report", rock)
-        sighting = json.dumps({"amount": 1, "id": name})  # a repeated id counts once
-        await mqtt.publish("local/flockmq/count/sightings/add", sighting, qos=1)
+        sighting = to_json({"amount": 1, "id": str(name)})  # a repeated id counts once
+        await mqtt.publish("local/flockmq/count/sightings/add", sighting)  # QoS 1 awaits the disk
 
 
-async def keep_reporting(mqtt: aiomqtt.Client, rover: Rover, readings: str) -> None:
-    """Report at a steady rate. If a sensor hangs, the heartbeats cease too, so the fleet notices."""
+async def keep_reporting(mqtt: aiomqtt.Client, control: Control, readings: str) -> None:
+    """Report at a steady rate. If the hardware hangs, the heartbeats cease, so the fleet notices."""
     while True:
-        await step(mqtt, rover, readings)
+        await step(mqtt, control, readings)
         await asyncio.sleep(STEP_S)
 
 
-async def follow_model(mqtt: aiomqtt.Client, rover: Rover) -> None:
-    """Apply each result as it arrives, and stop the rover when the results cease."""
-    loop = asyncio.get_running_loop()
-    watchdog = loop.call_later(RESULT_S, rover.stop)
+async def follow_model(mqtt: aiomqtt.Client, control: Control) -> None:
+    """Pass on each result as it arrives. The motors get only the newest one."""
     async for message in mqtt.messages:
         if message.topic.matches(REFUSED):  # aiomqtt raises no error for a refused operation
             print("refused:", message.payload.decode())
         elif not message.retain:  # a retained result may be old
-            rover.drive(json.loads(message.payload)["outputs"]["speed"][0][0])
-            watchdog.cancel()
-            watchdog = loop.call_later(RESULT_S, rover.stop)
+            control.drive(json.loads(message.payload)["outputs"]["speed"][0][0])
 
 
-async def drive(rover: Rover, arguments: list[str]) -> None:
+async def drive(control: Control, arguments: list[str]) -> None:
     """Ask the device for its name and site, and drive until the connection is lost."""
     async with client(*arguments) as mqtt:
         await mqtt.subscribe(DEVICE)
@@ -63,7 +68,18 @@ async def drive(rover: Rover, arguments: list[str]) -> None:
         await mqtt.subscribe(f"flock/v1/{site}/inference/{name}/{MODEL}")
         print(f"this is {name} of site {site}")
         readings = f"flock/v1/{site}/sensor/{name}"
-        await asyncio.gather(follow_model(mqtt, rover), keep_reporting(mqtt, rover, readings))
+        await asyncio.gather(follow_model(mqtt, control), keep_reporting(mqtt, control, readings))
+
+
+def keep_driving(control: Control, arguments: list[str]) -> None:
+    """Drive, and connect again whenever the device has restarted."""
+    while True:
+        try:
+            asyncio.run(drive(control, arguments))
+        except aiomqtt.MqttError as error:
+            control.stop()
+            time.sleep(1)
+            print(f"waiting for the device: {error}")
 
 
 def client(name: str = "", port: str = "") -> aiomqtt.Client:
@@ -78,23 +94,11 @@ def client(name: str = "", port: str = "") -> aiomqtt.Client:
 
 
 def main(arguments: list[str]) -> None:
-    """Drive, and connect again whenever the device has restarted. However a drive ends, the rover stops."""
-    # Unlike asyncio's own handler of Ctrl-C, this one also interrupts a call that blocks.
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: sys.exit())
-    rover = Rover(arguments[0] if arguments else socket.gethostname())
-    try:
-        rover.stop()  # the previous agent may have been killed at full speed
-        while True:
-            try:
-                asyncio.run(drive(rover, arguments))
-            except aiomqtt.MqttError as error:
-                rover.stop()
-                print(f"waiting for the device: {error}")
-                time.sleep(1)
-    finally:
-        rover.stop()
+    """Start the hardware, and drive. However the agent ends, `control.run` stops the rover."""
+    control = Control(Rover(arguments[0] if arguments else socket.gethostname()), RESULT_S)
+    control.run(keep_driving, control, arguments)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    with contextlib.suppress(KeyboardInterrupt):  # Ctrl-C while the hardware starts
+        main(sys.argv[1:])

@@ -26,8 +26,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 FILES: Final = (
-    "README.md", AGENT, "hardware.py", REQUIREMENTS, SETTINGS, "drive-1.tflite", "drive-2.tflite", CASES,
-    "test_swarm.py", "pytest.ini", COMPOSE, "Dockerfile", ".dockerignore", ".env",
+    "README.md", AGENT, "rover_control.py", "hardware.py", REQUIREMENTS, "requirements-board.txt", SETTINGS,
+    "drive-1.tflite", "drive-2.tflite", CASES, "test_swarm.py", "pytest.ini", COMPOSE, "Dockerfile",
+    ".dockerignore", ".env",
 )  # fmt: skip
 """The template's files. They are named one by one, since running it leaves others in its folder."""
 _SOURCE: Final = Path(__file__).resolve().parents[4]
