@@ -1,4 +1,4 @@
-"""The Compose sections of docs/guide/swarm.md, with a copy of the clone, and an agent that has a requirement.
+"""The Compose sections of docs/guide/swarm.md, with a copy of the clone, requirements, and real motors for boards.
 
 The test changes only the ports and the project's name, and ends the endless subscriptions. Where the reader waits or
 looks at a page, it waits for what the text promises.
@@ -12,6 +12,7 @@ import urllib.request
 
 import pytest
 
+from tests.project.docs.guide.real_hardware import add_real_hardware
 from tests.project.docs.pages import append, commands, edit
 from tests.release.clone import copy_clone
 from tests.release.docker.fleet import COMMAND_S, remains_of, until, why_docker_is_unusable
@@ -122,6 +123,8 @@ def reader(tmp_path, monkeypatch):
     edit(reader.folder / ".env", str(ROOT), str(tmp_path))
     append(reader.folder / "requirements.txt", "pyserial==3.5")
     append(reader.folder / "hardware.py", "import serial")
+    add_real_hardware(reader.folder)
+    append(reader.folder / "requirements-board.txt", "./only-on-boards.whl")
     reader.shell(start, timeout_s=BUILD_S)
     reader.typed += [enter, start]
     with DockerCompose(reader.folder, wait=False):

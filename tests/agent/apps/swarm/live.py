@@ -1,14 +1,19 @@
-"""Runs `flockmq demo swarm` without faults, and `flockmq swarm run`."""
+"""Runs `flockmq demo swarm` without faults, `flockmq swarm run`, and a folder's agent alone."""
 
+import asyncio
 import contextlib
+import json
 import os
 import subprocess
+import sys
 
 import psutil
 
+from flockmq.testing import until
 from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
 from tests.support.ports import free_ports
 from tests.support.program import running
+from tests.support.waiting import DEADLINE_S
 
 
 @contextlib.contextmanager
@@ -47,6 +52,57 @@ def own_swarm(folder, *options):
     environment = os.environ | {"TMPDIR": str(folder.parent)}
     with running(*arguments, cwd=folder.parent, env=environment) as process:
         yield Terminal(process, port)
+
+
+class RunningAgent:
+    """A folder's agent at the device `r1` of a `LocalFleet`. The test plays the model."""
+
+    def __init__(self, folder, device, env=None, stdout=None, launcher=()):
+        self._device = device
+        self._log = folder / "agent.log"
+        self._read_chars = 0
+        command = [*launcher, sys.executable, "-uB", "agent.py", "r1", str(device.port)]
+        with self._log.open("w") as log:
+            self.process = subprocess.Popen(
+                command,
+                cwd=folder,
+                env=env,
+                stdin=subprocess.DEVNULL,
+                stdout=stdout or log,
+                stderr=log,
+            )
+
+    async def __aenter__(self):
+        return self
+
+    async def __aexit__(self, *_):
+        self.process.kill()
+        self.process.wait()
+        print(self.output)  # noqa: T201 - pytest shows it if the test fails
+
+    @property
+    def output(self):
+        return self._log.read_text()
+
+    async def read(self, text):
+        """Wait for a text after that of the previous call."""
+        await until(lambda: text in self.output[self._read_chars :], text, timeout=DEADLINE_S)
+        self._read_chars = self.output.index(text, self._read_chars) + len(text)
+
+    async def give(self, speed):
+        result = json.dumps({"outputs": {"speed": [[speed]]}})
+        await self._device.node.publish("flock/v1/home/inference/r1/drive", result.encode())
+
+    async def drive_until(self, speed, text):
+        """Give ten results a second, as a model does, until a text appears."""
+        reading = asyncio.create_task(self.read(text))
+        while not reading.done():
+            await self.give(speed)
+            await asyncio.wait([reading], timeout=0.1)
+        await reading
+
+    async def status(self):
+        return await asyncio.to_thread(self.process.wait, DEADLINE_S)
 
 
 def is_alive(process):

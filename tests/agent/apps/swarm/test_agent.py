@@ -1,24 +1,33 @@
-"""The agent of deploy/swarm, at a device with any name and site."""
+"""The agent of deploy/swarm, at a device with any name and site, and with slow or failing hardware."""
 
 import asyncio
+import contextlib
 import json
+import os
+import pty
+import re
+import runpy
 import shutil
 import signal
 import subprocess
 import sys
-from pathlib import Path
+import termios
+import time
 
 import pytest
 
 from flockmq.testing import LocalFleet
-from tests.project.docs.pages import edit
+from tests.agent.apps.swarm.live import RunningAgent
+from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import flockmq, run_cli, running, started
 from tests.support.waiting import DEADLINE_S
 
+slow = pytest.mark.slow
 
-@pytest.mark.slow
+
+@slow
 def test_agent_asks_for_name_and_site_and_prints_refusals(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     port = free_ports(1)
@@ -40,60 +49,285 @@ def test_importing_the_agent_does_not_start_it():
 
 
 HARDWARE = """
-import signal, time
+import os, time
+
+def call(method, argument=""):
+    '''Note the start and end of a call. It waits while there is a file hold-METHOD, and fails with fail-METHOD.'''
+    os.write(2, f"{method}({argument}) begins\\n".encode())
+    if os.path.exists(f"hold-{method}"):
+        os.write(2, f"{method} is held\\n".encode())
+    while os.path.exists(f"hold-{method}"):
+        time.sleep(0.01)
+    os.write(2, f"{method}({argument}) ends\\n".encode())
+    if os.path.exists(f"fail-{method}"):
+        raise TimeoutError(f"{method} is unplugged")
 
 class Rover:
-    def __init__(self, name): self.speed = 0
-    def pose(self): return {"x_m": 0, "y_m": 0}
-    def visible_rocks(self): return {}
-    def stop(self):
-        if self.speed == 4:  # the agent is ended together with its device
-            self.speed = 1
-            signal.raise_signal(signal.SIGINT)
-        self.drive(0)
-    def drive(self, speed):
-        if speed != self.speed:
-            self.speed = speed
-            print("speed", speed)
-        if speed == 2:
-            time.sleep(3600)
-        if speed == 3:
-            raise OSError("the motor is gone")
+    def __init__(self, name): call("start")
+    def drive(self, speed): call("drive", speed)
+    def stop(self): call("stop")
+    def pose(self): return call("pose") or {"x_m": 0, "y_m": 0}
+    def visible_rocks(self): return call("visible_rocks") or {}
+"""
+SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
+DEFAULT_SIGNALS = "env", "--default-signal"
+"""Starts an agent that inherits no ignored signal from the test."""
+
+
+@pytest.fixture
+def folder(tmp_path):
+    """The template with a rover on a stand, and an agent that does not stop for lack of results."""
+    folder = shutil.copytree(ROOT / "deploy/swarm", tmp_path / "swarm")
+    (folder / "hardware.py").write_text(HARDWARE)
+    edit(folder / "agent.py", "RESULT_S = 1.5", "RESULT_S = 3600")
+    return folder
+
+
+@pytest.fixture
+async def fleet():
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "r1"})
+        yield fleet
+
+
+@contextlib.asynccontextmanager
+async def driving(folder, fleet, launcher=DEFAULT_SIGNALS, **options):
+    async with RunningAgent(folder, fleet.device("r1"), launcher=launcher, **options) as agent:
+        await agent.drive_until(1, "drive(1) ends")
+        yield agent
+
+
+def restore_timeout(folder):
+    edit(folder / "agent.py", "RESULT_S = 3600", "RESULT_S = 1.5")
+
+
+async def hold(agent, folder, method):
+    (folder / f"hold-{method}").touch()
+    await agent.drive_until(1, f"{method} is held")
+
+
+def commands_of(agent):
+    """Return the motors' commands, after checking that each has ended before the next."""
+    calls = re.findall(r"((?:drive|stop)\(.*\)) (begins|ends)", agent.output)
+    commands = [command for command, _ in calls[::2]]
+    assert calls == [(command, edge) for command in commands for edge in ("begins", "ends")]
+    return commands
+
+
+async def until_agent_is(state, device, agent):
+    """Give results meanwhile, as a model does that reads other inputs."""
+    async with asyncio.timeout(DEADLINE_S):
+        while device.world.snapshot().agents(time.monotonic_ns()).get(("r1", "driver")) != state:
+            await agent.give(1)
+            await asyncio.sleep(0.1)
+
+
+@slow
+async def test_only_the_newest_result_follows_a_slow_command(folder, fleet):
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, "pose")
+        await hold(agent, folder, "drive")
+        for speed in range(2, 10):
+            await agent.give(speed)
+        await fleet.device("r1").node.publish("local/flockmq/refused", b"{}")
+        await agent.read("refused:")
+        (folder / "hold-drive").unlink()
+        await agent.read("drive(9) ends")
+        assert commands_of(agent)[-2:] == ["drive(1)", "drive(9)"]
+
+
+@slow
+async def test_rover_stops_without_results_says_why_and_drives_on(folder, fleet):
+    restore_timeout(folder)
+    async with driving(folder, fleet) as agent:
+        await agent.read("stop() ends")
+        await agent.read("the rover stops, since the model's results have ceased")
+        await agent.drive_until(2, "drive(2) ends")
+
+
+@slow
+async def test_rover_stops_without_its_device(folder, fleet):
+    async with driving(folder, fleet) as agent:
+        await fleet.kill("r1")
+        await agent.read("stop() ends")
+        await agent.read("waiting for the device")
+        assert commands_of(agent)[-1] == "stop()"
+
+
+@slow
+@pytest.mark.parametrize("sensor", ["pose", "visible_rocks"])
+async def test_hanging_read_stops_rover_and_heartbeats_although_results_come(folder, fleet, sensor):
+    restore_timeout(folder)
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, sensor)
+        await agent.drive_until(1, "the rover stops, since a sensor's read hangs")
+        commands = commands_of(agent)
+        await until_agent_is("lost", fleet.device("r1"), agent)
+        assert commands[-1] == "stop()" and commands_of(agent) == commands
+
+        (folder / f"hold-{sensor}").unlink()
+        await agent.drive_until(2, "drive(2) ends")
+        await until_agent_is("up", fleet.device("r1"), agent)
+
+
+@slow
+async def test_hanging_command_ends_the_heartbeats_and_is_not_interrupted(folder, fleet):
+    restore_timeout(folder)
+    edit(folder / "rover_control.py", "END_S = 5", "END_S = 0.1")
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, "drive")
+        await until_agent_is("lost", fleet.device("r1"), agent)
+        agent.process.send_signal(signal.SIGINT)
+        assert await agent.status() == 1
+        last_words = agent.output.partition("drive is held")[2]
+        assert "a command to the motors hangs" in last_words and "stop()" not in last_words
+
+
+@slow
+@pytest.mark.parametrize("number", SIGNALS)
+async def test_signal_stops_the_rover_quietly_while_a_read_hangs(folder, fleet, number):
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, "visible_rocks")
+        agent.process.send_signal(number)
+        assert await agent.status() == 0
+        assert commands_of(agent)[-1] == "stop()"
+        assert "Traceback" not in agent.output
+
+
+@slow
+async def test_signals_wait_for_the_running_command_and_drop_the_next(folder, fleet):
+    edit(folder / "rover_control.py", "END_S = 5", "END_S = 3600")
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, "drive")
+        await agent.give(2)
+        for number in SIGNALS:
+            agent.process.send_signal(number)
+        for _ in range(2):  # by then, the signals have been handled
+            await agent.read("pose() ends")
+        (folder / "hold-stop").touch()
+        (folder / "hold-drive").unlink()
+        await agent.read("stop is held")
+        agent.process.send_signal(signal.SIGINT)
+        (folder / "hold-stop").unlink()
+        assert await agent.status() == 0
+        assert commands_of(agent)[-2:] == ["drive(1)", "stop()"]
+        assert "Traceback" not in agent.output
+
+
+@slow
+async def test_agent_outlives_its_terminal_with_nohup(folder, fleet):
+    async with driving(folder, fleet, launcher=["nohup"]) as agent:
+        agent.process.send_signal(signal.SIGHUP)
+        for speed in (2, 3):
+            await agent.drive_until(speed, f"drive({speed}) ends")
+
+
+@slow
+async def test_ctrl_c_ends_hardware_that_does_not_start(folder, fleet):
+    (folder / "hold-start").touch()
+    async with RunningAgent(folder, fleet.device("r1"), launcher=DEFAULT_SIGNALS) as agent:
+        await agent.read("start is held")
+        agent.process.send_signal(signal.SIGINT)
+        assert await agent.status() == 0
+        assert "Traceback" not in agent.output
+
+
+@slow
+@pytest.mark.parametrize("cause", ["SIGHUP", "silence"])
+async def test_rover_stops_although_its_terminal_is_closed(folder, fleet, cause):
+    if cause == "silence":
+        restore_timeout(folder)
+    terminal, stdout = pty.openpty()
+    async with driving(folder, fleet, stdout=stdout) as agent:
+        os.close(stdout)
+        os.close(terminal)
+        if cause == "SIGHUP":
+            agent.process.send_signal(signal.SIGHUP)
+        await agent.status()
+        assert commands_of(agent)[-1] == "stop()"
+
+
+@slow
+async def test_rover_stops_although_its_output_is_blocked(folder, fleet):
+    restore_timeout(folder)
+    terminal, stdout = pty.openpty()
+    async with driving(folder, fleet, stdout=stdout) as agent:
+        termios.tcflow(stdout, termios.TCOOFF)  # as with Ctrl-S
+        await fleet.device("r1").node.publish("local/flockmq/refused", b"{}")
+        await agent.drive_until(1, "stop() ends")
+    os.close(stdout)
+    os.close(terminal)
+
+
+@slow
+@pytest.mark.parametrize("method", ["drive", "pose", "visible_rocks"])
+async def test_error_of_the_hardware_stops_the_rover_and_ends_the_agent(folder, fleet, method):
+    async with driving(folder, fleet) as agent:
+        (folder / f"fail-{method}").touch()
+        await agent.give(2)
+        assert await agent.status() == 1
+        assert commands_of(agent)[-1] == "stop()"
+        assert agent.output.endswith(f"TimeoutError: {method} is unplugged\n")
+
+
+@slow
+async def test_failed_stop_is_shown(folder, fleet):
+    async with driving(folder, fleet) as agent:
+        (folder / "fail-stop").touch()
+        agent.process.terminate()
+        assert await agent.status() == 1
+        assert "stop is unplugged" in agent.output
+
+
+NUMPY_HARDWARE = """
+import numpy as np
+Rover.pose = lambda _: {"x_m": np.float32(0.5), "y_m": np.int64(2), "wheels": np.ones(2, "float32")}
+Rover.visible_rocks = lambda _: {np.int64(7): np.array([9, 1], "float32"), "b": (np.float16(3), np.array(4))}
 """
 
 
-@pytest.mark.slow
+class UnacknowledgingClient:
+    """A client whose device has a full disk, and so acknowledges nothing."""
+
+    def __init__(self):
+        self.sent = []
+
+    async def publish(self, topic, payload=None, qos=0):
+        assert qos == 0, "this would wait for the disk"
+        self.sent.append((topic, payload and json.loads(payload)))
+
+
+async def test_step_takes_numpys_types_and_waits_for_no_disk(folder, monkeypatch):
+    append(folder / "hardware.py", NUMPY_HARDWARE)
+    monkeypatch.syspath_prepend(folder)
+    agent = runpy.run_path(str(folder / "agent.py"))
+    del sys.modules["hardware"], sys.modules["rover_control"]
+    mqtt = UnacknowledgingClient()
+    await agent["step"](mqtt, agent["Control"](agent["Rover"]("r1"), 3600), "readings")
+    sent = dict(mqtt.sent)
+    assert sent["readings/pose"] == {"x_m": 0.5, "y_m": 2, "wheels": [1, 1]}
+    rocks = [sent[f"local/flockmq/obstacle/{name}/report"] for name in "7b"]
+    assert [(rock["x_m"], rock["y_m"]) for rock in rocks] == [(9, 1), (3, 4)]
+    assert [value["id"] for topic, value in mqtt.sent if "sightings" in topic] == ["7", "b"]
+
+
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
-    ("cause", "speed"),
+    ("pretend", "real_file", "last_line"),
     [
-        ("silence", 1),
-        ("no device", 1),
-        ("no device", 4),
-        ("SIGINT", 1),
-        ("SIGTERM", 1),
-        ("SIGINT", 2),
-        ("error", 3),
+        ("", "class Rover: pass", "real_hardware"),
+        ("0", "class Rover: pass", "real_hardware"),
+        ("", None, "hardware"),
+        ("1", "import no_such_driver", "hardware"),
+        ("", "import no_such_driver", "ModuleNotFoundError: No module named 'no_such_driver'"),
+        ("", "raise OSError('no pins')", "OSError: no pins"),
+        ("", "", "ImportError: cannot import name 'Rover' from 'real_hardware'"),
     ],
 )
-async def test_rover_follows_a_result_and_stops(tmp_path, cause, speed):
-    async def read(text):
-        while (line := await asyncio.to_thread(agent.stdout.readline)) != f"{text}\n":
-            assert line, agent.stderr.read()
-
-    script = Path(shutil.copy(ROOT / "deploy/swarm/agent.py", tmp_path))
-    (tmp_path / "hardware.py").write_text(HARDWARE)
-    if cause != "silence":
-        edit(script, "RESULT_S = 1.5", "RESULT_S = 3600")
-    async with LocalFleet() as fleet:
-        device = await fleet.add_device({"device": "r1"})
-        with started([sys.executable, "-u", script, "r1", str(device.port)]) as agent:
-            async with asyncio.timeout(DEADLINE_S):
-                await read("this is r1 of site home")
-                result = json.dumps({"outputs": {"speed": [[speed]]}})
-                await device.node.publish("flock/v1/home/inference/r1/drive", result.encode())
-                await read(f"speed {speed}")
-                if cause == "no device":
-                    await fleet.kill("r1")
-                elif cause.startswith("SIG"):
-                    agent.send_signal(signal.Signals[cause])
-                await read("speed 0")
+def test_board_uses_the_real_file_and_never_falls_back(folder, pretend, real_file, last_line):
+    if real_file is not None:
+        (folder / "real_hardware.py").write_text(real_file)
+    command = [sys.executable, "-B", "-c", "import agent; print(agent.Rover.__module__)"]
+    env = os.environ | {"FLOCKMQ_PRETEND": pretend}
+    done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False)
+    assert (done.stdout + done.stderr).splitlines()[-1].startswith(last_line)

@@ -1,5 +1,6 @@
 """The quotations and first commands of docs/guide/swarm.md. tests/release/docker/test_swarm.py runs the next ones."""
 
+import os
 import shlex
 import shutil
 import subprocess
@@ -7,10 +8,15 @@ import sys
 
 import pytest
 
-from tests.agent.apps.swarm.live import own_swarm
-from tests.project.docs.pages import blocks, commands, edit
+from bench.common.archives import unpack
+from flockmq.testing import LocalFleet, until
+from sim.devices.releases import COMMITS
+from tests.agent.apps.swarm.live import RunningAgent, own_swarm
+from tests.project.docs.guide.real_hardware import MOCK_PINS, WATCH_PINS, add_real_hardware
+from tests.project.docs.pages import append, blocks, commands, edit
 from tests.support.paths import ROOT
 from tests.support.program import output_of
+from tests.support.releases import environment
 from tests.support.waiting import DEADLINE_S
 from tools.example_models import DRIVE_VERSIONS, drive_model
 
@@ -18,10 +24,12 @@ FOLDER = ROOT / "deploy" / "swarm"
 PAGE = "docs/guide/swarm.md"
 
 
-@pytest.mark.parametrize(("language", "file"), [("python", "agent.py"), ("toml", "rover.toml")])
-def test_page_quotes_the_folder(language, file):
-    (quoted,) = (each.text for each in blocks(PAGE) if each.language == language)
-    assert quoted in (FOLDER / file).read_text()
+@pytest.mark.parametrize(
+    ("heading", "file"), [("The agent", "agent.py"), ("The model", "rover.toml")]
+)
+def test_page_quotes_the_folder(heading, file):
+    (quoted,) = blocks(PAGE, heading)
+    assert quoted.text in (FOLDER / file).read_text()
 
 
 def test_readme_quotes_the_settings():
@@ -36,8 +44,10 @@ def test_models_are_those_that_the_tool_writes(version):
 
 @pytest.fixture
 def my_swarm(tmp_path):
+    """A new folder with the page's motors, which fail on this machine unless their pins are mocked."""
     (create,) = commands(PAGE, "Create it")
     output_of(*create.split()[1:], cwd=tmp_path)
+    add_real_hardware(tmp_path / "my-swarm")
     return tmp_path / "my-swarm"
 
 
@@ -47,7 +57,7 @@ def test_new_swarm_runs_as_printed(my_swarm):
     run, *subscriptions = commands(PAGE, "Run it")
     assert run == f"flockmq swarm run {my_swarm.name}"
     with own_swarm(my_swarm) as swarm:
-        swarm.read("r5 | device: runs version 1 of drive")
+        swarm.read("r5 | device: runs version 1 of drive", "r5 | this rover pretends")
         for line in subscriptions:
             words = shlex.split(line.replace("1901", str(swarm.port)), comments=True)
             assert subprocess.check_output([*words, "-C", "1"], timeout=DEADLINE_S)
@@ -65,6 +75,40 @@ def run_its_test(folder):
 def test_new_swarm_passes_its_test_inside_another_project(my_swarm):
     (my_swarm.parent / "pytest.ini").write_text("[pytest]\naddopts = --no-such-option")
     assert "1 passed" in run_its_test(my_swarm)
+
+
+@pytest.mark.slow
+def test_folder_of_0_12_0_passes_its_test_with_its_own_hardware(tmp_path):
+    release = tmp_path / "release"
+    release.mkdir()
+    env = environment("0.12.0", release)
+    archive = ["git", "archive", COMMITS["0.12.0"], "deploy/swarm"]
+    unpack(subprocess.check_output(archive, cwd=ROOT), release)
+    create = [sys.executable, "-Pm", "flockmq", "swarm", "new", "my-swarm"]
+    subprocess.run(create, cwd=tmp_path, env=env, check=True, timeout=DEADLINE_S)
+    folder = tmp_path / "my-swarm"
+    assert not (folder / "rover_control.py").exists()
+    append(folder / "hardware.py", "Path('was-used').touch()")
+    assert "1 passed" in run_its_test(folder)
+    assert (folder / "was-used").exists()
+
+
+@pytest.mark.slow
+async def test_pages_motors_and_bumper_work_on_mock_pins(my_swarm):
+    append(my_swarm / "real_hardware.py", WATCH_PINS)
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device({"device": "r1"})
+        async with RunningAgent(my_swarm, device, os.environ | MOCK_PINS) as agent:
+            await agent.read("this is r1")
+            await agent.drive_until(0.4, "pins [0.5, 0.0, 0.5, 0.0]")
+            await agent.drive_until(-9, "pins [0.0, 1.0, 0.0, 1.0]")
+            (my_swarm / "bump").touch()
+            await until(
+                lambda: "bump" in str(device.world.snapshot().obstacles),
+                "the bumper's rock",
+            )
+            await agent.read("pins [0.0, 0.0, 0.0, 0.0]")
+            assert "pretends" not in agent.output
 
 
 @pytest.mark.long
