@@ -7,6 +7,7 @@
 Payloads have 120 to 130 bytes. A device is `flockmq run` with default settings, so it syncs its disk before it
 acknowledges; put the directory for temporary files on a real disk. Mosquitto has no persistence and no queue limits.
 So `one_client` also has the peers that write each message to the disk. Some rows measure amqtt's port beside the own.
+Mosquitto keeps Nagle's algorithm for throughput, and switches it off for latency, since each is its better setting.
 Each row has brokers of its own, whose windows alternate, and figures are medians over the windows. Lost, duplicated and
 reordered messages fail the run.
 
@@ -66,8 +67,8 @@ SUITES: Final = {
         ),
     },
     "clients": {
-        "one_p50": Row(partial(paho, rate=200), 300, systems=_BOTH_PORTS),
-        "row_p50": Row(partial(paho, rate=200), 300, _THREE),
+        "one_p50": Row(partial(paho, rate=200), 300, Setup(no_delay=True), systems=_BOTH_PORTS),
+        "row_p50": Row(partial(paho, rate=200), 300, Setup(length=3, no_delay=True)),
         "one_paho": Row(paho, 3_000, systems=_BOTH_PORTS),
         "row_paho": Row(paho, 3_000, _THREE),
         "row_paho_250": Row(partial(paho, unacknowledged_max=250), 3_000, _THREE),

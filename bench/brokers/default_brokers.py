@@ -76,6 +76,8 @@ class Setup(NamedTuple):
     length: int = 1
     durability: str = "power"
     has_websocket: bool = False
+    no_delay: bool = False
+    """Whether Mosquitto switches Nagle's algorithm off, which favours its latency over its throughput."""
 
 
 async def start_brokers(processes: Processes, system: str, setup: Setup) -> Ends | str:
@@ -136,7 +138,7 @@ async def _mosquitto(processes: Processes, setup: Setup, *, saves: bool) -> Ends
         )
         more += _WEBSOCKET.format(port=websocket_port) if setup.has_websocket else ""
         more += _BRIDGE.format(name=name, to=to) if to else ""
-        await start_mosquitto(processes, port, no_delay=False, more=more)
+        await start_mosquitto(processes, port, no_delay=setup.no_delay, more=more)
 
     return await _row(setup.length, start)
 

@@ -1,6 +1,6 @@
 """Mosquitto 2: three brokers in a row, each bridged to the next with QoS 1, as in its manual.
 
-Queues are unlimited, because the default drops messages beyond 1,000, and Nagle's algorithm is off on every socket. The
+Queues are unlimited, because the default drops messages beyond 1,000, and the brokers switch Nagle's algorithm off. The
 bridges are ready when a probe passes the whole row.
 """
 
