@@ -64,9 +64,12 @@ def _measured(source: str, runs: list[Run]) -> list[tuple[float, Run]]:
     return found
 
 
-def _origin(runs: list[Run]) -> str:
+def _origin(runs: list[Run], table_runs: list[Run]) -> str:
+    """Name a figure's runs. The reference loop is that of the whole table, whose systems may have run in turns."""
     count = "one run" if len(runs) == 1 else f"median and range of {len(runs)} runs"
-    loop_ms = median(run["machine"]["million_rounds_ms"] for run in runs)
+    loop_ms = median(
+        run["machine"]["million_rounds_ms"] for run in table_runs if run["name"] == runs[0]["name"]
+    )
     return f"`{runs[0]['name']}` ({runs[0]['machine']['flockmq']}, {count}, loop {loop_ms:.0f} ms)"
 
 
@@ -75,10 +78,13 @@ def _update(page: str, sections: Sections, runs: list[Run]) -> Iterator[str]:
     path = ROOT / page
     paragraphs = path.read_text().split("\n\n")
     for index, table in tables_of(page, paragraphs, sections):
+        table_runs = [
+            run for run in runs if any(_measured(each, [run]) for each in table.sources.values())
+        ]
         for cell, source in table.sources.items():
             if measurements := _measured(source, runs):
                 values = [value for value, _ in measurements]
-                table.replace(cell, values, _origin([run for _, run in measurements]))
+                table.replace(cell, values, _origin([run for _, run in measurements], table_runs))
             else:
                 yield source
         paragraphs[index : index + 2] = table.paragraphs()

@@ -77,6 +77,13 @@ def test_several_runs_give_their_median_and_range(update, is_comparison):
     assert "From `heal` (0.7.0, median and range of 3 runs, loop 9 ms)." in new
 
 
+def test_systems_that_ran_in_turns_share_one_origin(update):
+    machine = {"flockmq": "0.7.0", "million_rounds_ms": 13}
+    theirs = run(None, systems={"other": {"lost": 7}}, machine=machine)
+    new = update(run(5.0, other=None), theirs)
+    assert "| lost | 0 | 7 |\n\nFrom `heal` (0.7.0, one run, loop 11 ms)." in new
+
+
 def test_readme_gets_only_the_medians_and_keeps_its_note(update, tmp_path):
     page.SOURCES.write_text(OLD_SOURCES.replace("page.md", "README.md"))
     (readme := tmp_path / "README.md").write_text(re.sub("From .*", "A remark.", OLD))
