@@ -25,7 +25,7 @@ import socket
 import time
 from array import array
 from functools import cache, lru_cache, partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import numpy as np
 
@@ -53,7 +53,7 @@ from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 from flockmq_agent.inference.engine.worker.scheduling import use_long_slices, use_short_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Hashable, Sequence
 
     from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
@@ -165,7 +165,7 @@ class ModelWorker:
         try:
             backend = self._backend if request.verb is Verb.INVOKE else self._streaming()
             if request.tail:
-                backend = self._for_pixels(backend, request.tail)
+                backend = self._for_pixels(cast("Hashable", backend), request.tail)
             started_ns = time.perf_counter_ns()
             if request.value:
                 run = backend.step if request.verb is Verb.STEP else backend.run
