@@ -81,14 +81,19 @@ class FolderModels:
         self.main = config.model.name if config.model else ""
         """The model of `[model]`; empty if there is none."""
         ask = config.ask
-        self.required = _distinct(*(() if ask else self._cameras), self.main)
+        own_detectors = (
+            name
+            for name, cameras in self._cameras.items()
+            if not (config.uses_offloading or all(camera.get("model") for camera in cameras))
+        )
+        self.required = _distinct(*own_detectors, self.main)
         """The models without which a rover cannot work. Detectors come first, so that it sees before it drives."""
         shared = config.share.models if config.share else ()
         whole_models = (name for name in shared if "/" not in name)  # stages are cut by hand
         self.on_rovers = _distinct(*self.required, *whole_models, ask.gate if ask else None)
         """The models that every rover runs. Those that are not required may be packed and published by hand."""
-        on_helpers = (*self._cameras, ask.teacher, *ask.experts) if ask else ()
-        self._names = _distinct(*self.on_rovers, *on_helpers)
+        advisers = (ask.teacher, *ask.experts) if ask else ()
+        self._names = _distinct(*self.on_rovers, *self._cameras, *advisers)
 
     def versions(self) -> list[Version]:
         """Return the versions of all models, beginning with the lowest."""

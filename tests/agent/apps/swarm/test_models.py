@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+import subprocess
 import sys
 
 import pytest
@@ -15,6 +16,7 @@ from flockmq_agent.apps.swarm.template import create_swarm
 from flockmq_agent.cli.commands.swarm import publish
 from flockmq_agent.inference.models.packages.package import read_package
 from tests.project.docs.pages import append
+from tests.support.core_alone import delete_optional_features
 from tests.support.paths import ROOT
 from tests.support.program import assert_one_line, output_of, run_cli
 
@@ -114,6 +116,11 @@ def test_detector_of_a_helper_is_published_only_by_name(folder):
     assert (models.on_rovers, models.find("detect-1").name) == (("drive",), "1")
 
 
+@pytest.mark.parametrize("keys", ['[share]\nmodels = ["detect"]', 'model = "drive-1.tflite"'])
+def test_folder_of_an_earlier_release_need_not_hold_its_detector(folder, keys):
+    assert models_with(folder, settings=CAMERA + keys).required == ("drive",)
+
+
 def test_version_takes_its_own_cases_or_else_the_common_ones(folder):
     models = models_with(folder, "cases-2.toml", "detect-2.onnx", settings=CAMERA)
     cases = [models.cases(models.find(text)) for text in ("1", "2", "detect-2")]
@@ -189,3 +196,28 @@ async def test_without_a_version_only_lacking_models_are_published(folder):
         shutil.copy(ROOT / "tests/data/models/dense.tflite", folder / "other-7.tflite")
         assert await published() == [("other", "7")]
         assert await published() == []
+
+
+WITHOUT_CAMERA = """
+import asyncio, sys
+from flockmq.testing import LocalSwarm
+from flockmq_agent.cli.commands.swarm import publish
+
+async def main():
+    async with LocalSwarm(sys.argv[1], devices=1) as swarm:
+        await swarm.publish_model("1")
+        await swarm.wait_for("r1", "flock/v1/+/inference/r1/drive")
+
+asyncio.run(main())
+print("loaded:", [name for name in sys.modules if name.startswith(("cv2", "flockmq_agent.optional.cameras"))])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("installed", ["all", "core"])
+def test_swarm_without_a_camera_loads_no_code_for_cameras(tmp_path, monkeypatch, installed):
+    create_swarm(tmp_path / "plain", "orchard", 1)
+    if installed == "core":
+        delete_optional_features(tmp_path, monkeypatch)
+    command = [sys.executable, "-P", "-c", WITHOUT_CAMERA, tmp_path / "plain"]
+    assert "loaded: []" in subprocess.check_output(command, text=True)
