@@ -94,6 +94,9 @@ class _Opened:
         self._source.made += 1
         return self._step
 
+    def resize(self, size):
+        pass
+
     def close(self):
         self._source.closed += 1
 

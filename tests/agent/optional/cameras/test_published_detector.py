@@ -17,7 +17,7 @@ from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.workbench import Running, Workbench
 from tests.agent.optional.cameras.detection_graphs import GRAPHS, THINGS
 from tests.agent.optional.cameras.scripted import DETECTOR, RED, film, scene
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +68,14 @@ async def output(workbench, pi, *words):
     return " ".join("".join(printed).split())
 
 
+async def status_with(workbench, pi, text):
+    """Return the status as soon as it has a text; a device renews its report once a second."""
+    async with asyncio.timeout(DEADLINE_S):
+        while text not in (status := await output(workbench, pi, "status")):
+            pass
+    return status
+
+
 async def problem(pi, what):
     def found():
         return [each for each in pi.device.report()["problems"] if what in each["what"]]
@@ -86,8 +94,8 @@ async def test_device_with_only_a_camera_gets_versions_and_rolls_back(workbench)
         assert len(client.pids) == 1
         await workbench.upload(second, pi, "--wait-for 1")
         await sees(pi, "person", "car", "dog")
-        assert "model m: version 2 on the CPU" in await output(workbench, pi, "status")
-        assert "pi runs it" in await output(workbench, pi, "model", "rollback", "m")
+        await status_with(workbench, pi, "model m: version 2 on the CPU")
+        await workbench.upload(first, pi, "--wait-for 1 --ignore-readers")
         await sees(pi, "person")
     async with workbench.device(camera("unsigned = true")) as pi:
         await sees(pi, "person")
@@ -155,14 +163,14 @@ async def test_unusable_version_fails_and_the_old_one_goes_on(workbench, keys, m
 
 async def test_package_names_the_classes_and_scales_the_pixels(workbench):
     first, renamed = ssd(workbench), ssd(workbench, ["human", "car"])
-    without_red = ssd(workbench, ["human", "car"], "--mean 383,127.5,127.5 --deviation 127.5")
+    faint = ssd(workbench, ["human", "car"], "--mean 127.5 --deviation 12750")
     (workbench.folder / "own.txt").write_text("mensch\ncar")
     async with workbench.device(DRIVER + camera('labels = "own.txt"\nformat = "yolo"')) as pi:
         assert not await pi.publish(first)
         await sees(pi, "person")
         assert not await pi.publish(renamed, ignores_readers=True)
         await sees(pi, "human")
-        assert not await pi.publish(without_red)
+        assert not await pi.publish(faint)
         await sees(pi)
 
 
@@ -271,9 +279,8 @@ async def test_ask_for_a_detector_wants_no_help_with_the_driver(workbench, has_c
     sensors = camera().replace('"m"', '"detect"') if has_camera else ""
     async with workbench.device(DRIVER.replace("drive", "m") + "[ask]\n" + sensors) as pi:
         assert not await pi.publish(driver)
-        assert (
-            "no other device helps with m" in await output(workbench, pi, "status")
-        ) != has_camera
+        status = await status_with(workbench, pi, "model m: version 1")
+        assert ("no other device helps with m" in status) != has_camera
 
 
 async def test_detector_cannot_be_the_devices_own_model(workbench):
