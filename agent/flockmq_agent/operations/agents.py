@@ -9,6 +9,9 @@ The device's own heartbeat (`fleet/telemetry/heartbeat.py`) cannot show that, si
 3. Only these states travel. They are part of `Resources`, the report that the device publishes regularly on
    `flock/v1/{site}/resources/{device}`, and at once when a state changes. From there they reach every device's world.
 
+An agent that is restarted within its timeout is never lost. The device therefore also counts how often the agent's
+connection ends without a goodbye (`agent_ends.py`). One that keeps crashing is a problem, but its state stays `up`.
+
 The states are also stored, so an agent that does not return after a restart of its device is lost, too.
 """
 
@@ -19,8 +22,9 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections import deque
+from collections import defaultdict, deque
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
@@ -28,18 +32,27 @@ import msgspec
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.contract.typed_names import id_for, unless_id
-from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
+from flockmq_agent.core.interfaces.agent_watch import AgentsVerdict
+from flockmq_agent.core.parts.events import (
+    LinkChangedEvent,
+    ProgramHeartbeatEvent,
+    ResourcesChangedEvent,
+)
+from flockmq_agent.core.parts.protocols import WatchesAgents
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import LastHeartbeat
+from flockmq_agent.operations.agent_ends import CALM_S, CRASHES_MIN, AgentEnds
 from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.operations.refusals import HarmlessRefusal
 from flockmq_agent.operations.writer import CHECK_S, StateWriter
 from flockmq_agent.world.kinds.agents import KIND
+from flockmq_agent.world.kinds.registry import read_operation
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.interfaces.agent_watch import AgentWatch
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
 
@@ -52,6 +65,9 @@ GRACE_S_MAX: Final = 30.0
 waits for catching up, for a full mesh and for clearing all tables together."""
 CONSEQUENCES_S: Final = 60.0
 """The time after an agent's last heartbeat within which its missing readings show as problems. An estimate."""
+RETURN_S: Final = 20.0
+"""How long a rollout waits for a lost agent to return, before it blames the version. `flockmq swarm run` restarts an
+agent after 8 s, and a small board may take as long again to start it."""
 
 
 class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -63,10 +79,11 @@ class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
     """The name as the user typed it, such as `Rover_1`; empty if that is a valid id already."""
 
 
-class LocalAgents(StateWriter):
+class LocalAgents(StateWriter, WatchesAgents):
     """The failure detector for the agents that have sent heartbeats to this device, and no goodbye.
 
-    It is the writer for operations of the kind `agent`, whose verbs are the methods `heartbeat` and `goodbye`.
+    It is the writer for operations of the kind `agent`, whose verbs are the methods `heartbeat`, `goodbye` and
+    `restarting`.
     """
 
     def __init__(self, context: PartContext) -> None:
@@ -85,6 +102,12 @@ class LocalAgents(StateWriter):
         self._delayed_until_s = 0.0
         """The latest time at which an agent may have been waiting for this device."""
         self._departed: deque[str] = deque(maxlen=DEPARTED_MAX)
+        self._ends: defaultdict[str, AgentEnds] = defaultdict(AgentEnds)
+        self._returned: set[str] = set()
+        """The agents that have sent a heartbeat since the device's start, and since their last `restarting`."""
+        self._programs: dict[str, str] = {}
+        """For each agent that uses `flockmq.connect`, the name of its link."""
+        context.node.watch_agent_ends(self._on_client_end)
         for agent_id, value in self._store.restored(_STORED_PREFIX).items():
             with suppress(msgspec.DecodeError):
                 self._agents[agent_id] = msgspec.json.decode(value, type=_Agent)
@@ -94,7 +117,9 @@ class LocalAgents(StateWriter):
         agent_id = id_for(name)
         if agent_id not in self._agents and len(self._agents) >= AGENTS_MAX:
             self._make_room_for(name)
-        self._last_seen_s[agent_id] = time.monotonic()
+        self._last_seen_s[agent_id] = now_s = time.monotonic()
+        self._ends[agent_id].note_heartbeat(now_s)
+        self._returned.add(agent_id)
         self._update(agent_id, _Agent(timeout_s, "up", unless_id(name)))
 
     def check(self) -> None:
@@ -124,6 +149,7 @@ class LocalAgents(StateWriter):
         """
         agent_id = id_for(name)
         self._last_seen_s.pop(agent_id, None)
+        self.restarting(name)
         if self._agents.pop(agent_id, None):
             self._store.set(_STORED_PREFIX + agent_id, None)
             self._departed.append(agent_id)
@@ -136,6 +162,41 @@ class LocalAgents(StateWriter):
                         "publish the goodbye at the device that has received its heartbeats",
                     )
 
+    def restarting(self, name: str) -> None:
+        """Note that an agent was stopped on purpose, so that its ends so far are no crashes. It can still be lost."""
+        agent_id = id_for(name)
+        self._ends.pop(agent_id, None)
+        self._returned.discard(agent_id)
+        self._programs.pop(agent_id, None)
+
+    def watch_living(self) -> AgentWatch:
+        now_s = time.monotonic()
+        living = [
+            agent_id
+            for agent_id, agent in self._agents.items()
+            if agent.state == "up"
+            and (
+                not self._ends[agent_id].is_crashing(now_s) or self._ends[agent_id].is_steady(now_s)
+            )
+        ]
+        return partial(self._judge, living, now_s)
+
+    def _judge(self, agent_ids: Sequence[str], from_s: float, until_s: float) -> AgentsVerdict:
+        """Return what has become of these agents in a health window, which has lasted from `from_s` until `until_s`.
+
+        An agent that has not returned from a goodbye or from an intended restart was not ended by the version.
+        """
+        now_s, is_open = time.monotonic(), False
+        for agent_id in filter(self._returned.__contains__, agent_ids):
+            agent, ends = self._agents[agent_id], self._ends[agent_id]
+            name, is_lost = agent.name or agent_id, agent.state == "lost"
+            if ends.has_crashed_throughout(from_s, until_s):
+                return AgentsVerdict(f"the agent {name} keeps crashing since the switch")
+            if is_lost and now_s - self._last_seen_s[agent_id] > agent.timeout_s + RETURN_S:
+                return AgentsVerdict(f"the agent {name} was up at the switch, and is now lost")
+            is_open = is_open or is_lost or not ends.is_steady(now_s)
+        return AgentsVerdict(is_open=is_open)
+
     def resources(self, resources: Resources) -> Resources:
         """Add the agents' states to the report that the device is about to publish."""
         self._must_announce = False
@@ -144,7 +205,7 @@ class LocalAgents(StateWriter):
         return msgspec.structs.replace(resources, agents=states, agent_names=names)
 
     def listens(self) -> Listeners:
-        return {LinkChangedEvent: self._on_link}
+        return {LinkChangedEvent: self._on_link, ProgramHeartbeatEvent: self._on_program}
 
     def last_heartbeats(self) -> dict[str, LastHeartbeat]:
         """Return the last heartbeat of each agent that has sent one since the start, by its name."""
@@ -157,10 +218,19 @@ class LocalAgents(StateWriter):
         }
 
     def problems(self) -> Iterator[ProblemFinding]:
-        """Yield a problem for each lost agent."""
+        """Yield a problem for each agent that keeps crashing, or is lost."""
+        now_s = time.monotonic()
         for agent_id, agent in self._agents.items():
-            if agent.state == "lost":
-                name = agent.name or agent_id
+            name = agent.name or agent_id
+            if self._ends[agent_id].is_crashing(now_s):
+                yield ProblemFinding(
+                    "agent", f"the agent {name} keeps crashing",
+                    f"its connection has ended at least {CRASHES_MIN} times in a row without a goodbye",
+                    "read its output, on a board with `journalctl -u flockmq-agent`; if it ends on purpose, let it "
+                    f"publish on local/flockmq/agent/{name}/goodbye; this clears {CALM_S:g} s after its last end",
+                    about=agent_id,
+                )  # fmt: skip
+            elif agent.state == "lost":
                 yield ProblemFinding(
                     "agent", f"the agent {name} is lost",
                     f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
@@ -197,10 +267,29 @@ class LocalAgents(StateWriter):
         if previous is None or agent.state != previous.state:
             self._announce_soon()
 
+    def _note_end(self, agent_id: str) -> None:
+        """Count the end of an agent's connection, unless the agent may have given up waiting for this device."""
+        now_s = time.monotonic()
+        was_delayed = now_s < self._delayed_until_s or self._operations.delays_agents()
+        if agent_id in self._returned and not was_delayed:
+            self._ends[agent_id].note_end(now_s)
+
+    def _on_client_end(self, heartbeat_topic: str) -> None:
+        with suppress(OperationRefused):  # the broker does not check the agent's name
+            self._note_end(id_for(read_operation(heartbeat_topic, b"").arguments[0]))
+
+    def _on_program(self, heartbeat: ProgramHeartbeatEvent) -> None:
+        if (agent_id := id_for(heartbeat.agent)) in self._returned:
+            self._programs[agent_id] = heartbeat.program
+
     def _on_link(self, link: LinkChangedEvent) -> None:
-        """Have the next `check` repeat the states, which a new neighbour may have missed."""
+        """Have the next `check` repeat the states, which a new neighbour may have missed. Note a program's end."""
         if link.up and self._agents:
             self._must_announce = True
+        for agent_id, program in list(self._programs.items()):
+            if program == link.peer and not link.up:
+                del self._programs[agent_id]
+                self._note_end(agent_id)
 
     def _announce_soon(self) -> None:
         """Announce the states in the next pass of the event loop, so that several changes share one message."""

@@ -36,7 +36,7 @@ from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.operations import OperationMessage
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import CatchUpEvent
+from flockmq_agent.core.parts.events import CatchUpEvent, ProgramHeartbeatEvent
 from flockmq_agent.core.parts.protocols import CatchesUp
 from flockmq_agent.operations.earlier_devices import older_device_problems
 from flockmq_agent.operations.input_warnings import InputWarnings
@@ -75,6 +75,7 @@ class OperationsPart(Part, HasWriters):
 
     def __init__(self, context: PartContext) -> None:
         self._node, self._world = context.node, context.world
+        self._emit = context.parts.emit
         self._is_secured = context.tls is not None
         self.writers: dict[str, StateWriter] = {}
         """The writers by the name of their kind, such as `obstacle`. Each adds itself when it is created."""
@@ -174,6 +175,10 @@ class OperationsPart(Part, HasWriters):
             await self.perform(OperationMessage(topic, payload.encode()), by)
         except OperationRefused as refusal:
             return {"refused": [refusal.reason, refusal.remedy]}
+        if topic.endswith("/heartbeat"):
+            self._emit(
+                ProgramHeartbeatEvent(request.sender, read_operation(topic, b"").arguments[0])
+            )
         return {}
 
     async def wait_for_effect(self, topic: str, payload: Payload) -> None:

@@ -255,6 +255,13 @@ class NodeCore:
         """
         self._publisher.operations.agent = apply
 
+    def watch_agent_ends(self, callback: Callable[[str], None]) -> None:
+        """Call back with the topic of an agent's heartbeats when the connection that has carried them ends.
+
+        A client that connects for a single heartbeat, such as `mosquitto_pub`, causes no call.
+        """
+        self._publisher.operations.on_agent_end = callback
+
     def report_refusal(self, topic: str, payload: bytes, rejection: InvalidOperation) -> None:
         """Publish that an operation was refused after its message had been accepted."""
         self._publisher.operations.report(topic, payload, rejection)

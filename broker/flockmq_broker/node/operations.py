@@ -49,6 +49,8 @@ class Operations:
         self._problems = problems
         self.agent: ApplyOperation = self._refuse_without_agent
         """The function that executes operations, set by `BrokerNode.serve_operations`. The default refuses them all."""
+        self.on_agent_end: Callable[[str], None] = lambda _: None
+        """Set by `BrokerNode.watch_agent_ends`."""
         self.unfinished: Future[None] | None = None
         """The most recent operation, if it did not finish during its publish; otherwise None."""
         self._request_sync = request_sync

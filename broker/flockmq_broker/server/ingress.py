@@ -115,6 +115,9 @@ class Ingress(Protocol):
     def report_rejection(self, topic: str, payload: bytes, rejection: InvalidOperation) -> None:
         """Tell the device's clients and its status of an operation that the broker itself refuses."""
 
+    def report_agent_end(self, heartbeat_topic: str) -> None:
+        """Tell the device that the connection which has carried an agent's heartbeats has ended."""
+
     def report_early_expiry(self, correction: Correction) -> None:
         """Tell the device's status of stored messages that may expire early, because the clock was ahead."""
 

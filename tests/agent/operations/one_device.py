@@ -38,6 +38,7 @@ class Disk(dict):
 def lone_writer(cls, local_device):
     """Return a `StateWriter` without other parts, for a stand-in of `LocalDevice` that also has the world."""
     local_device.node.operation_values = Disk()
+    local_device.node.watch_agent_ends = lambda _: None
     parts = SimpleNamespace(emit=lambda _: None, require=lambda _: SimpleNamespace(writers={}))
     return cls(
         SimpleNamespace(
@@ -61,6 +62,7 @@ class OneDevice:
             retained_value=self._retained.get, watch_events=lambda _: None, delays_clients=False,
             clock=lambda: clock(next(_CLOCKS)), has_neighbours=lambda: False, take_dated_events=dict,
             committed=self._committed, effects_stored=self._committed, clock_may_lag=False,
+            watch_agent_ends=lambda callback: setattr(self, "end_connection", callback),
             serve_operations=lambda serve: setattr(self, "_serve", serve),
         )  # fmt: skip
         local_device = SimpleNamespace(

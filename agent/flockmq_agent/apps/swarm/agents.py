@@ -11,10 +11,16 @@ import sys
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
+from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.demo.steps import CHECK_S
 from flockmq_agent.apps.swarm.run_until_eof import BROKEN
+from flockmq_agent.cli.connection.device_client import ConnectionEndedError, DeviceClient
+from flockmq_agent.contract.local_topics import AGENTS_TOPIC
 from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping
@@ -26,6 +32,8 @@ AWAY_S: Final = 8.0
 """How long an agent that has ended stays away. Its device misses it after five seconds."""
 STOP_S: Final = 3.0
 """How long an agent may take to stop its motors after SIGINT, before it is killed."""
+ANNOUNCE_S: Final = 3.0
+"""How long a restart waits to tell a device of it. A device that does not answer counts the end like a crash."""
 READ_BYTES: Final = 64 * 1024
 """The capacity of a pipe. A longer line of output is shown in pieces."""
 
@@ -199,6 +207,7 @@ class Agents:
             await run_until_one_ends(
                 self._wait_for_restart(), *map(self._keep_running, self._ports)
             )
+            await asyncio.gather(*map(self._announce_restart, self._ports))
 
     def restart(self) -> None:
         """Stop all agents soon, and start them again."""
@@ -210,6 +219,27 @@ class Agents:
         async with self._may_start[rover]:
             self._processes[rover].kill()
             yield
+
+    async def _announce_restart(self, rover: str) -> None:
+        """Tell a rover's device that its agents were stopped on purpose, so that edits do not look like crashes."""
+        client = DeviceClient(
+            HOST,
+            self._ports[rover].amqtt,
+            identifier="flockmq-swarm-run",
+            mqtt5=False,
+            timeout=ANNOUNCE_S,
+            tls=None,
+            username=None,
+            password=None,
+        )
+        with contextlib.suppress(ConnectionEndedError, TimeoutError, msgspec.DecodeError):
+            async with time_limit(ANNOUNCE_S), client:
+                await client.subscribe(AGENTS_TOPIC)
+                message = await anext(client.messages)
+                for agent in msgspec.json.decode(message.payload, type=dict[str, str]):
+                    device, _, name = agent.partition("/")
+                    if device == rover:
+                        await client.publish(f"local/flockmq/agent/{name}/restarting", b"")
 
     async def _wait_for_restart(self) -> None:
         await self._must_restart.wait()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Protocol, runtime_checkable
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from flockmq_agent.core.interfaces.agent_watch import AgentWatch
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.interfaces.commissioning import ApplyOverride
     from flockmq_agent.world.floor.ground import Need
@@ -41,6 +42,14 @@ class CountsResults(Protocol):
     @abstractmethod
     def count_results(self) -> int:
         """Return the number of results so far, including answers to other devices."""
+
+
+class WatchesAgents(Protocol):
+    """The part that follows the heartbeats of the device's agents."""
+
+    @abstractmethod
+    def watch_living(self) -> AgentWatch:
+        """Begin to watch the agents that are up now."""
 
 
 class HasInputPaths(Protocol):

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from flockmq_agent.contract.messages import ModelStatus
+    from flockmq_agent.core.interfaces.agent_watch import AgentWatch
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
     from flockmq_agent.inference.engine.failover_client import FailoverClient
@@ -106,6 +107,7 @@ class DeviceModels:
         documents: The manifests that the device has accepted.
         accepts: Returns the validator for the manifests of a model, or of one of its stages.
         emit: Emits an event to the other parts.
+        watch_agents: See `FollowerContext`.
     """
 
     def __init__(
@@ -118,12 +120,14 @@ class DeviceModels:
         documents: DeviceDocuments,
         accepts: Accepts,
         emit: Callable[[object], None],
+        watch_agents: Callable[[], AgentWatch],
     ) -> None:
         self._local_device = local_device
         self._world = world
         self._documents = documents
         self._accepts = accepts
         self._emit = emit
+        self._watch_agents = watch_agents
         transfers = Transfers(local_device.node, calls, store, local_device.site, self._holders)
         self.library = ModelLibrary(packages, store, transfers)
         self._uploads = UploadReceiver(calls, local_device.device, self.library, self._check)
@@ -182,6 +186,7 @@ class DeviceModels:
             protect,
             describe_silenced,
             inputs or ModelInputs(),
+            self._watch_agents,
         )
         follower = ModelFollower(client, self.library, self._accepts(model, stage), context)
         self.clients.append(client)

@@ -85,6 +85,10 @@ _EXAMPLE: Final = (
 _FORMS: Final = "alive/devices/ or alive/agents/, and then size, has.DEVICE or has.DEVICE/AGENT"
 KIND: Final = SharedKind(
     "agent",
-    {"heartbeat": Form(_read_heartbeat, _EXAMPLE), "goodbye": Form(_read_goodbye)},
+    {
+        "heartbeat": Form(_read_heartbeat, _EXAMPLE),
+        "goodbye": Form(_read_goodbye),
+        "restarting": Form(lambda _: None),
+    },
     paths=Paths("alive", _FORMS, _split_path, _find),
 )

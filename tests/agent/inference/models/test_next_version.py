@@ -1,5 +1,6 @@
 """A model's next version never stops a rover, and can be taken back. The commands say what has happened."""
 
+import asyncio
 import re
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from flockmq_agent.cli.commands.model import wait
 from flockmq_agent.inference.models.rollout import follower, version_switcher
 from flockmq_agent.inference.models.rollout.canaries import selection
+from flockmq_agent.operations import agents
 from tests.agent.inference.models.rovers import (
     FIRST,
     LONGER_ROW,
@@ -210,3 +212,37 @@ async def test_absent_device_does_not_count_as_running_the_version(fleet, absenc
         printed = await fleet.model("status drive --wait-for 2 --within 2", fails=True)
         assert f"1 of 2 devices run it; r2 is {absence}" in printed
         assert f"1 {absence} it last ran version 1" in await fleet.model("status")
+
+
+async def test_publish_warns_of_an_output_in_another_shape(fleet):
+    async with fleet:
+        await first_rover(fleet, OLD_INPUTS)
+        squeezed = "(float[1,2] obs) => (float[1] speed) { speed = ReduceMax<axes = [1], keepdims = 0>(obs) }"
+        printed = await fleet.publish(2, squeezed, "--wait-for 1")
+        assert "gives the output speed in the shape (1), but version 1 in (1, 1)" in printed
+        assert "warning" not in await fleet.publish(3, squeezed.replace("Max", "Min"))
+
+
+async def test_fleet_does_not_follow_a_version_that_ends_its_canarys_agent(fleet, monkeypatch):
+    monkeypatch.setattr(agents, "RETURN_S", 0)
+    monkeypatch.setattr(selection, "ROUND_NS", 60_000_000_000)
+
+    async def beat_until_version_2(rover):
+        while rover.model.get("version") != "2":
+            await rover.device.heartbeat("driver", timeout_s=2)
+            await asyncio.sleep(0.1)
+
+    async with fleet:
+        rovers = [await fleet.add(name, OLD_INPUTS) for name in ("r1", "r2")]
+        await fleet.publish(1, FIRST, "--wait-for 2")
+        for rover in rovers:
+            await rover.drive()
+            fleet.callback(asyncio.create_task(beat_until_version_2(rover)).cancel)
+        await fleet.publish(2, FIRST.replace("Max", "Min"), "--canary-share 0.2 --health-window 8")
+        await until(
+            lambda: {rover.model["state"] for rover in rovers} == {"rolled-back", "held"},
+            "the canary's rollback",
+        )
+        for rover in rovers:
+            assert "the agent driver was up at the switch, and is now lost" in rover.model["reason"]
+            await rover.drives_with("1")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from flockmq_agent.core.interfaces.agent_watch import AgentWatch, watch_no_agents
 from flockmq_agent.inference.models.rollout.input_fit import (
     ModelInputs,
 )
@@ -41,3 +42,5 @@ class FollowerContext(NamedTuple):
     describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = lambda *_: ""
     """Given the new and the running model, describes a rule, command or input that the change would break, if any."""
     inputs: ModelInputs = ModelInputs()
+    watch_agents: Callable[[], AgentWatch] = watch_no_agents
+    """Begins to watch the device's agents that are up now."""

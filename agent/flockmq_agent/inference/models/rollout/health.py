@@ -70,6 +70,12 @@ class VersionHealth:
         self._lost = ""
         self._latencies: dict[Kind, deque[int]] = {}
 
+    @property
+    def window_end_s(self) -> float:
+        """The monotonic time at which the health window ends, once it has begun."""
+        assert self._begun_ns is not None, "the window has begun"
+        return self._begun_ns / 1e9 + self.rollout.health_window_s
+
     def add_inference(self, kind: Kind, invoke_ns: int) -> None:
         """Count a successful inference."""
         self.inferences += 1

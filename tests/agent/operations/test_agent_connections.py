@@ -1,0 +1,100 @@
+"""A device tells an agent's end from a client that connects for each heartbeat, with real clients."""
+
+import asyncio
+import shutil
+import socket
+import subprocess
+from contextlib import suppress
+
+import aiomqtt
+import paho.mqtt.client
+import paho.mqtt.publish
+import pytest
+
+import flockmq
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.device import Device
+from flockmq_agent.operations.agents import LocalAgents
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+HOST = "127.0.0.1"
+HEARTBEAT, GOODBYE = (f"local/flockmq/agent/driver/{verb}" for verb in ("heartbeat", "goodbye"))
+
+
+async def aiomqtt_raises(port, *, subscribes=True, heartbeats=1, says_goodbye=False):
+    """aiomqtt sends DISCONNECT although an exception ends the program."""
+    with suppress(ZeroDivisionError):
+        async with aiomqtt.Client(HOST, port) as client:
+            if subscribes:
+                await client.subscribe("results")
+            for _ in range(heartbeats):
+                await client.publish(HEARTBEAT, "60", qos=1)
+            if says_goodbye:
+                await client.publish(GOODBYE, qos=1)
+            raise ZeroDivisionError
+
+
+def paho_is_killed(port, will=""):
+    client = paho.mqtt.client.Client(paho.mqtt.client.CallbackAPIVersion.VERSION2)
+    if will:
+        client.will_set(will, "offline")
+    client.connect(HOST, port)
+    message = client.publish(HEARTBEAT, "60", qos=1)
+    while not message.is_published():
+        client.loop()
+    client.socket().shutdown(socket.SHUT_RDWR)
+    client.socket().close()
+
+
+def paho_connects_for_each_step(port):
+    paho.mqtt.publish.multiple([(HEARTBEAT, "60", 1), ("pose", "1", 1)], HOST, port)
+
+
+def mosquitto_pub(port):
+    if not shutil.which("mosquitto_pub"):
+        pytest.skip("needs mosquitto_pub")
+    subprocess.run(
+        ["mosquitto_pub", "-h", HOST, "-p", str(port), "-t", HEARTBEAT, "-m", "60"], check=True
+    )
+
+
+def program_raises(port):
+    with suppress(ZeroDivisionError), flockmq.connect(f"{HOST}:{port}") as fleet:
+        fleet.heartbeat("driver", timeout_s=60)
+        raise ZeroDivisionError
+
+
+def in_thread(life, **options):
+    return lambda port: asyncio.to_thread(life, port, **options)
+
+
+LIVES = {
+    "aiomqtt": (aiomqtt_raises, True),
+    "only publishes": (lambda port: aiomqtt_raises(port, subscribes=False, heartbeats=2), True),
+    "paho": (in_thread(paho_is_killed), True),
+    "paho with a will": (in_thread(paho_is_killed, will="state"), True),
+    "flockmq.connect": (in_thread(program_raises), True),
+    "goodbye": (lambda port: aiomqtt_raises(port, says_goodbye=True), False),
+    "goodbye as will": (in_thread(paho_is_killed, will=GOODBYE), False),
+    "paho for each step": (in_thread(paho_connects_for_each_step), False),
+    "mosquitto_pub": (in_thread(mosquitto_pub), False),
+}
+
+
+@pytest.mark.parametrize(("life", "is_crash"), LIVES.values(), ids=LIVES)
+async def test_only_an_agent_that_ends_without_a_goodbye_crashes(tmp_path, life, is_crash):
+    (path := tmp_path / "device.toml").write_text('device = "a"\n[broker]\nport = 0\n')
+    async with Device(load(path)) as device:
+
+        def problems():
+            return [each.what for each in device._parts.require(LocalAgents).problems()]
+
+        for _ in range(6):
+            await life(device.node.port)
+        if is_crash:
+            await until(lambda: problems() == ["the agent driver keeps crashing"], "the problem")
+        else:
+            async with aiomqtt.Client(HOST, device.node.port):  # earlier connections have ended
+                assert problems() == []

@@ -1,0 +1,197 @@
+"""The status names an agent that keeps crashing, and a rollout learns whether its version has ended an agent."""
+
+import asyncio
+import time
+
+import pytest
+
+from flockmq_agent.operations.agent_ends import CALM_S
+from flockmq_agent.operations.agents import LocalAgents
+from tests.agent.operations.one_device import OneDevice
+from tests.agent.operations.swarm import problems, swarm
+
+pytestmark = pytest.mark.virtual_time
+
+HEARTBEAT = "local/flockmq/agent/Driver_1/heartbeat"
+
+
+class Agent:
+    """An agent on a device without a node, whose connection ends as the broker reports it."""
+
+    def __init__(self, device):
+        self._device = device
+
+    def say(self, verb):
+        self._device.on_message(HEARTBEAT.replace("heartbeat", verb), b"")
+
+    async def run(self, seconds):
+        for _ in range(round(seconds * 2)):
+            self.say("heartbeat")
+            await asyncio.sleep(0.5)
+
+    async def crash(self, times=1, *, life_s=1, pause_s=2):
+        for _ in range(times):
+            await self.run(life_s)
+            self._device.end_connection(HEARTBEAT)
+            await asyncio.sleep(pause_s)
+
+    @property
+    def problems(self):
+        return [problem.what for problem in self._device.problems.values()]
+
+    def watch(self):
+        return self._device.parts[LocalAgents].watch_living()
+
+
+@pytest.fixture
+async def agent():
+    async with OneDevice() as device:
+        yield Agent(device)
+
+
+CRASHING = ["the agent Driver_1 keeps crashing"]
+PERIODS = [(0.5, 0.5), (1, 2), (1, 8), (1, 12), (28, 2), (30, 12)]
+
+
+@pytest.mark.parametrize(("life_s", "pause_s"), PERIODS)
+async def test_crashes_are_named_without_flicker_until_they_cease(agent, life_s, pause_s):
+    await agent.crash(2, life_s=life_s, pause_s=pause_s)
+    assert agent.problems != CRASHING
+    await agent.crash(life_s=life_s, pause_s=pause_s)
+    crashing = asyncio.create_task(agent.crash(4, life_s=life_s, pause_s=pause_s))
+    while not crashing.done():
+        assert agent.problems == CRASHING
+        await asyncio.sleep(0.5)
+    await agent.run(CALM_S)
+    assert agent.problems == []
+    await agent.crash(2)
+    assert agent.problems == []
+
+
+async def test_agent_that_stays_away_after_its_crashes_is_lost(agent):
+    await agent.crash(3)
+    await asyncio.sleep(CALM_S)
+    assert agent.problems == ["the agent Driver_1 is lost"]
+
+
+async def test_rare_restarts_raise_no_alarm(agent):
+    await agent.crash(5, life_s=CALM_S)
+    assert agent.problems == []
+
+
+@pytest.mark.parametrize("verb", ["goodbye", "restarting"])
+@pytest.mark.parametrize("is_said_first", [True, False])
+async def test_intended_ends_raise_no_alarm(agent, verb, is_said_first):
+    for _ in range(10):
+        await agent.run(1)
+        if is_said_first:
+            agent.say(verb)
+        await agent.crash(life_s=0, pause_s=0)
+        if not is_said_first:
+            agent.say(verb)
+        assert agent.problems == []
+
+
+async def test_agent_that_does_not_return_from_an_intended_restart_is_lost(agent):
+    await agent.run(1)
+    agent.say("restarting")
+    await asyncio.sleep(7)
+    assert agent.problems == ["the agent Driver_1 is lost"]
+
+
+async def test_agent_is_not_blamed_for_giving_up_on_a_slow_device():
+    async with OneDevice() as device:
+        device.node.delays_clients = True
+        await Agent(device).crash(5)
+        assert not device.problems
+
+
+@pytest.mark.slow
+async def test_neighbour_names_the_agent_and_a_restart_of_the_device_raises_no_alarm():
+    async with swarm("a", "b") as fleet:
+
+        async def live_once():
+            await fleet.device("a").heartbeat("Driver_1", timeout_s=60)
+            await asyncio.sleep(3)
+            fleet.device("a").node.clients._router.ingress.report_agent_end(HEARTBEAT)
+
+        for _ in range(4):
+            await live_once()
+            await fleet.restart("a")
+            await asyncio.sleep(5)
+        assert not problems(fleet, "b")
+        for _ in range(7):
+            await live_once()
+        (problem,) = problems(fleet, "b")
+        assert problem.startswith("a: the agent Driver_1 keeps crashing")
+
+
+async def failure_after(agent, window_s, story):
+    """Return the verdict on a health window during which the agent does what `story` says."""
+    judge, until_s = agent.watch(), time.monotonic() + window_s
+    acting = asyncio.create_task(story())
+    await asyncio.sleep(window_s)
+    async with asyncio.timeout(2 * CALM_S):
+        while (verdict := judge(until_s)).is_open:
+            await asyncio.sleep(0.25)
+    acting.cancel()
+    return verdict.failure
+
+
+@pytest.mark.parametrize(("life_s", "pause_s"), PERIODS)
+async def test_window_fails_if_the_agent_still_crashes(agent, life_s, pause_s):
+    await agent.run(1)
+    failure = await failure_after(
+        agent, 5 if life_s < 5 else 90, lambda: agent.crash(999, life_s=life_s, pause_s=pause_s)
+    )
+    assert "Driver_1 keeps crashing" in failure
+
+
+async def test_window_fails_if_the_agent_stays_lost(agent):
+    await agent.run(1)
+    assert "is now lost" in await failure_after(agent, 15, lambda: agent.run(1))
+
+
+@pytest.mark.parametrize(
+    ("times", "life_s", "pause_s"), [(0, 0, 0), (1, 1, 2), (1, 8, 15), (1, 14, 8), (4, 1, 2)]
+)
+async def test_window_passes_if_the_agent_returns_for_good(agent, times, life_s, pause_s):
+    async def story():
+        await agent.crash(times, life_s=life_s, pause_s=pause_s)
+        await agent.run(999)
+
+    await agent.run(1)
+    assert await failure_after(agent, 15, story) == ""
+
+
+@pytest.mark.parametrize("verb", ["goodbye", "restarting"])
+async def test_window_passes_if_the_agent_is_stopped_on_purpose(agent, verb):
+    async def story():
+        await agent.crash(pause_s=0)
+        agent.say(verb)
+
+    await agent.run(1)
+    assert await failure_after(agent, 60, story) == ""
+
+
+async def test_window_ignores_an_agent_that_was_lost_or_crashing_at_the_switch(agent):
+    await agent.crash(pause_s=10)
+    assert await failure_after(agent, 60, lambda: asyncio.sleep(0)) == ""
+    await agent.crash(3)
+    assert await failure_after(agent, 60, lambda: agent.crash(999)) == ""
+
+
+async def test_window_watches_an_agent_that_a_rollback_has_just_brought_back(agent):
+    await agent.crash(3)
+    await agent.run(11)
+    assert agent.problems == CRASHING
+    assert await failure_after(agent, 15, lambda: agent.crash(999))
+
+
+@pytest.mark.parametrize(("times", "fails"), [(0, False), (999, True)])
+async def test_window_after_a_restart_blames_only_an_agent_that_has_returned(times, fails):
+    async with OneDevice() as before:
+        await Agent(before).run(1)
+    async with OneDevice(before.disk) as device:
+        agent = Agent(device)
+        assert bool(await failure_after(agent, 60, lambda: agent.crash(times))) == fails
