@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.messages import DetectedObject
+    from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.problems.finding import ProblemFinding
@@ -170,6 +171,13 @@ class InputAdapter(ABC):
         """Return those of `paths` that a version reads."""
         del info
         return self.paths
+
+    def describe_dropped(
+        self, before: Sequence[TensorInfo], after: Sequence[TensorInfo], *, drives_command: bool
+    ) -> str:
+        """Describe an input that a version may drop only with the operator's consent; empty if it drops none."""
+        del before, after, drives_command
+        return ""
 
     def own_distances(self) -> Mapping[str, Sequence[float]]:
         """Return, by input, the distances that the floor map has supplied for the last run."""

@@ -223,7 +223,8 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Whether devices skip the random delay before their trial, as in a rollback."""
 
     ignores_readers: bool | msgspec.UnsetType = msgspec.UNSET
-    """Whether the version may remove or reorder outputs and classes that rules, commands and inputs read."""
+    """Whether the version may remove or reorder outputs and classes that rules, commands and inputs read, and may drop
+    an input that comes from the map or lies behind a command."""
 
     @property
     def is_watched(self) -> bool:

@@ -100,6 +100,7 @@ IgnoreReaders = Annotated[
     bool,
     typer.Option(
         "--ignore-readers",
-        help="Let the version run even if it lacks or renumbers what a rule, command or input reads.",
+        help="Let the version run even if it lacks or renumbers what a rule, command or input reads, "
+        "or drops an input that comes from the map or lies behind a command.",
     ),
 ]

@@ -19,12 +19,14 @@ from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.core.signed_documents.history import PastVersion
 from flockmq_agent.inference.engine.tensors.named_arrays import describe_unconfigured, match_keys
 from flockmq_agent.inference.models.declared_inputs import declared_inputs, joined_names
+from flockmq_agent.inference.models.misspelt_keys import misspelt_keys
 from flockmq_agent.inference.models.publishing.history import read_published
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.inference.models.manifest import Draft, Manifest
 
@@ -50,7 +52,7 @@ def notes_on(draft: Draft, fleet: FleetSnapshot, identity: Path | None) -> list[
         keys[fleet.device] = fleet.model_inputs[draft.name]
     notes = (
         *_reused_name(draft, earlier, fleet),
-        *_lost_outputs(draft, earlier, rollout),
+        *_changed_outputs(draft, earlier, rollout),
         *_input_notes(draft, keys),
     )
     return [printable(note) for note in notes]
@@ -80,8 +82,10 @@ def _reused_name(draft: Draft, earlier: Sequence[Manifest], fleet: FleetSnapshot
         )
 
 
-def _lost_outputs(draft: Draft, earlier: Sequence[Manifest], rollout: RolloutView) -> Iterator[str]:
-    """Warn of the outputs that a running version has, and the new one lacks."""
+def _changed_outputs(
+    draft: Draft, earlier: Sequence[Manifest], rollout: RolloutView
+) -> Iterator[str]:
+    """Warn of the outputs that a running version has, and that the new one lacks or gives in another shape."""
     by_version = {old.version: old for old in earlier}
     names = {status.running for status in rollout.statuses.values()}
     running = [old for version, old in by_version.items() if version in names] or earlier[-1:]
@@ -93,6 +97,22 @@ def _lost_outputs(draft: Draft, earlier: Sequence[Manifest], rollout: RolloutVie
                 f"warning: version {draft.version} lacks the output {', '.join(lost)} of version {old.version}, and "
                 f"gives {', '.join(outputs)}; programs that read results by name must be changed"
             )
+        for was, now in _same_outputs(old.results, draft.results):
+            if was.shape != now.shape:
+                yield (
+                    f"warning: version {draft.version} gives the output {now.name or 'of the model'} in the shape "
+                    f"{now.shape_text}, but version {old.version} in {was.shape_text}; programs that index it must be "
+                    "changed"
+                )
+
+
+def _same_outputs(
+    old: Sequence[TensorInfo], new: Sequence[TensorInfo]
+) -> list[tuple[TensorInfo, TensorInfo]]:
+    """Pair the outputs of two versions by name. Early manifests do not name their single output."""
+    if len(old) == len(new) == 1 and not (old[0].name and new[0].name):
+        return [(old[0], new[0])]
+    return [(was, now) for was in old for now in new if was.name == now.name]
 
 
 def _input_notes(draft: Draft, keys_by_device: Mapping[str, Sequence[str]]) -> Iterator[str]:
@@ -108,5 +128,8 @@ def _input_notes(draft: Draft, keys_by_device: Mapping[str, Sequence[str]]) -> I
         where = ", ".join(devices[:NAMED_MAX]) + more
         if missing := describe_unconfigured(keys, required):
             yield f"warning: version {draft.version} cannot run on {where}: {missing}"
-        elif unused := [f"inputs.{key}" for key in keys if key not in match_keys(keys, names)]:
-            yield f"version {draft.version} does not take {', '.join(unused)} of {where}"
+        elif unused := [key for key in keys if key not in match_keys(keys, names)]:
+            listed = ", ".join(f"inputs.{key}" for key in unused)
+            yield f"version {draft.version} does not take {listed} of {where}"
+            for key, meant in misspelt_keys(keys, unused):
+                yield f"warning: inputs.{key} of {where} is unused, and resembles inputs.{meant}"

@@ -10,8 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
+    from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.models.manifest import Manifest
 
@@ -51,3 +52,5 @@ class ModelInputs(NamedTuple):
     keys: Callable[[], InputKeys] = InputKeys
     describe_unusable: Callable[[Manifest, Manifest | None], str] = lambda *_: ""
     """Given a new manifest and the running one, returns why the new one alone rules its version out; else empty."""
+    describe_dropped: Callable[[Sequence[TensorInfo], Sequence[TensorInfo]], str] = lambda *_: ""
+    """Given the inputs of the replaced version and of the new one, describes one that needs consent to be dropped."""
