@@ -50,6 +50,17 @@ def test_deterministic_output_beside_a_random_one_is_still_checked():
         check_sample(draft, Kind.ONNX, policy(GAUSSIAN, mean="Neg"), "drive.onnx")
 
 
+def test_random_output_does_not_widen_the_tolerance_of_the_others():
+    def tolerance(action, outputs):
+        return pack(DESCRIBED, [("drive.onnx", policy(action, outputs=outputs))])[
+            0
+        ].sample.tolerance
+
+    loud = "action = RandomNormalLike<scale = 100.0, seed = 1.0>(mean)"
+    alone = tolerance("", ("mean",))
+    assert tolerance(loud, ("action", "mean")) == tolerance(loud, ("mean", "action")) == alone
+
+
 def test_spans_count_all_output_values_and_not_only_the_expected_ones():
     sample = Sample(
         low=0, high=1, expected=(0, 3, 6), tolerance=0, stride=3, random_spans=((2, 6),)

@@ -364,17 +364,18 @@ def make_sample(
         raise ModelUnusable(
             "the sample's output is not finite; set --low and --high to the model's input range"
         )
-    tolerance = described.tolerance
-    if tolerance is None:
-        step = backend.output.scale
-        span = float(np.max(expected) - np.min(expected)) if len(expected) else 0.0
-        tolerance = STEPS_TOLERATED * step if step else max(1e-4, SPAN_TOLERATED * span)
     # The shortest text that gives the same float32.
     short = tuple(float(str(value)) for value in expected)
     random_spans = find_random_spans(lambda: _run(backend, sample), output, backend.outputs)
-    return msgspec.structs.replace(
-        sample, expected=short, tolerance=tolerance, random_spans=random_spans or msgspec.UNSET
+    sample = msgspec.structs.replace(
+        sample, expected=short, random_spans=random_spans or msgspec.UNSET
     )
+    tolerance = described.tolerance
+    if tolerance is None:
+        step, checked = backend.output.scale, expected[sample.checked_positions()]
+        span = float(np.max(checked) - np.min(checked)) if len(checked) else 0.0
+        tolerance = STEPS_TOLERATED * step if step else max(1e-4, SPAN_TOLERATED * span)
+    return msgspec.structs.replace(sample, tolerance=tolerance)
 
 
 def _run(backend: Backend, sample: Sample) -> FloatArray:
