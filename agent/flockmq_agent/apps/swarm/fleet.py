@@ -13,6 +13,7 @@ from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.swarm.layout import SITE, dials
 from flockmq_agent.core.config.swarm_folder import SETTINGS
+from flockmq_agent.inference.local.requires_advice import Advice, advise_requires
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -59,6 +60,8 @@ class SwarmFleet(OperatedFleet):
         """The site and the models of the settings that the devices have."""
         self.left_out: list[str] = []
         """The keys of `rover.toml` that the devices do not get."""
+        self.advice: list[Advice] = []
+        """The risks in those settings."""
         self.configure()
 
     def configure(self) -> None:
@@ -73,6 +76,7 @@ class SwarmFleet(OperatedFleet):
             models.lowest(models.main)
         self.site, self.models = config.site, models
         self.left_out = [key for key in _LEFT_OUT if _remove(settings, key)]
+        self.advice = advise_requires(config)
         self._copy.mkdir(exist_ok=True)
         _write_toml(self._copy / SETTINGS, settings)
         for rover in self._ports:

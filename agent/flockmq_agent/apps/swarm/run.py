@@ -74,6 +74,8 @@ class _LiveSwarm:
         while True:
             if left_out := self._fleet.left_out:
                 write_line(f"On this machine, the devices run without {', '.join(left_out)}.")
+            for advice in self._fleet.advice:
+                write_line(f"Warning: {advice.what}; {advice.do}")
             try:
                 await self._launcher.run(
                     self._follow_edits, self._show_devices, self._serve_buttons
