@@ -30,6 +30,6 @@ async def test_status_shows_the_writes_and_later_their_daily_rate():
     total = "disk: the store has written 100.0 MB since the start"
     assert disk_lines(report, counters=counters) == [total]
     assert disk_lines(report, counters=counters, uptime_s=3600) == [
-        f"{total}, which is 2.40 GB a day"
+        f"{total}, which is 2.40 GB a day without the file system's overhead"
     ]
     assert disk_lines(report, counters={}) == []

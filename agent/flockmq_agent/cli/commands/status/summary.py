@@ -144,6 +144,7 @@ def _render_disk(report: DeviceReport, console: Console) -> None:
     line = f"disk: the store has written {written_bytes / 1e6:,.1f} MB since the start"
     if report.uptime_s >= DISK_RATE_AFTER_S:
         line += f", which is {written_bytes / report.uptime_s * 86_400 / 1e9:,.2f} GB a day"
+        line += " without the file system's overhead"
     console.print(line)
 
 
