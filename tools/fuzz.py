@@ -5,21 +5,25 @@ not guess checksums; kind 255 stands for a raw frame. A finding is an exception,
 at the same moment; libFuzzer prints it and keeps the input in the working directory. The golden frames are the seed
 corpus. The tool needs atheris, which has wheels for few platforms.
 
-Each body also goes to both ends of a datagram channel: as it is, and encrypted with the right key.
+Each body also goes to both ends of a datagram channel: as it is, and encrypted with the right key. And it goes to the
+reader of a link's deflated frames, as a whole frame and as one deflated run. Whatever the mesh sends must survive
+deflation.
 """
 
 import json
 import sys
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
 import atheris
 
-with atheris.instrument_imports(include=["flockmq_broker.mesh"]):
+with atheris.instrument_imports(include=["flockmq_broker.mesh", "flockmq_broker.server.links"]):
     from flockmq_broker.mesh.limits import MS
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire import frame
     from flockmq_broker.mesh.wire.control import Hello, encode_control
+    from flockmq_broker.server.links import deflation
     from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 
 NOW_NS = 200 * MS
@@ -37,11 +41,23 @@ def turn(mesh: Mesh, now_ns: int) -> None:
         mesh.finish_bundles(now_ns)
         mesh.take_changes()
         mesh.events.clear()
-        mesh.frames_to_send("b", 1 << 20, now_ns)
+        for original in mesh.frames_to_send("b", 1 << 20, now_ns):
+            sent = deflation.Deflater().deflate(original)
+            if sent != original and deflation.Inflater().inflate(sent) != original:
+                raise RuntimeError("deflation has changed a frame")
         if mesh.next_timer() > now_ns:
             return
         mesh.handle_timer(now_ns)
     raise RuntimeError("the mesh spins")
+
+
+def inflate(inflater: deflation.Inflater, body: bytes) -> None:
+    """Feed a body to a reader of deflated frames. It may refuse, and keeps its history even then."""
+    one_run = bytes(4) + (0x8000 | len(body)).to_bytes(2) + body
+    for data in (body, one_run):
+        with suppress(frame.InvalidFrameError):
+            if len(inflater.inflate(deflation.DEFLATED + data)) > deflation.INFLATED_BYTES_MAX:
+                raise RuntimeError("a frame has inflated beyond the limit")
 
 
 def one_input(data: bytes) -> None:
@@ -55,7 +71,7 @@ def one_input(data: bytes) -> None:
     sender.add(make_channel("j-1-1", SECRET, is_origin=True), NOW_NS)
     receiver.add(make_channel("j-1-1", SECRET, is_origin=False))
     far_origin, far_receiver = (make_channel("a", SECRET, is_origin=each) for each in (True, False))
-    now_ns, at = NOW_NS, 0
+    now_ns, at, inflater = NOW_NS, 0, deflation.Inflater()
     while at + 4 <= len(data):
         step, kind, length = data[at], data[at + 1], int.from_bytes(data[at + 2 : at + 4], "big")
         body = data[at + 4 : at + 4 + length]
@@ -67,6 +83,7 @@ def one_input(data: bytes) -> None:
             mesh.publish("a/b", b"x", now_ns, lifetime_ms=500)
         for datagram in (body, far_origin.seal(frame.encode_record(kind, body)).data):
             receiver.receive("j-1-1", datagram, None, now_ns)
+        inflate(inflater, body)
         if kind == RAW:
             mesh.receive("b", body, now_ns)
         else:
