@@ -55,6 +55,22 @@ def test_shorter_interval_makes_the_next_message_a_sample(interval_ms, expected)
     assert samples(sampler, [200, 300]) == expected
 
 
+@pytest.mark.parametrize(
+    ("interval_ms", "lane", "at_ms", "joins"),
+    [
+        (2_000, 6, 1_199, False),
+        (2_000, 6, 1_200, True),
+        (2_000, 4, 1_200, False),
+        (1_000, 6, 499, False),
+    ],
+)
+def test_sample_that_is_due_soon_joins_a_frame_of_its_lane(interval_ms, lane, at_ms, joins):
+    sampler = sampling(interval_ms)
+    samples(sampler, range(0, at_ms, 100))
+    sampler.hurry_along(lane, at_ms * MS)
+    assert bool(sampler.take_due(at_ms * MS)) == joins
+
+
 def test_pose_twice_a_second_is_sampled_but_such_a_command_is_not():
     times_ms = [*range(0, 2_500, 505)]
     assert samples(sampling(2_000), times_ms) == [0, 2_020]
