@@ -134,3 +134,26 @@ def test_clock_that_boots_days_behind_renews_no_lifetime():
             assert obstacles(board) == keys(board) == expected
 
     run_fleet(story, 1, [release(PRESENT)], tags="")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_new_board_does_not_get_an_ended_record_from_the_log(restarts):
+    async def story(fleet):
+        writer = fleet.add("a", release(PRESENT), is_leaf=False)
+        await writer.start()
+        for key, ttl_s in ("brief", 50), ("lasting", 200):
+            await put(writer, key, ttl_s)
+            await fleet.wait(4)
+        await writer.end("power")
+        await fleet.wait(OFF_S)
+        await boot(fleet, writer, -1)
+        assert keys(writer) == ["brief", "lasting"]
+        await fleet.set_clocks_right()
+        await fleet.wait(2)
+        if restarts:
+            await writer.end("stop")
+            await writer.start()
+        await boot(fleet, new := fleet.add("new", release(PRESENT), is_leaf=False), 0)
+        assert keys(writer) == keys(new) == ["lasting"]
+
+    run_fleet(story, 1, [release(PRESENT)], tags="")

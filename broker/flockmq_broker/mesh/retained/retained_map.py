@@ -380,6 +380,10 @@ class RetainedMap:
         """Return when a topic's value expires, on the monotonic clock; None if it does not."""
         return self._expiring.get(topic)
 
+    def has_expired(self, topic: str) -> bool:
+        """Return whether the entry of a value that was merged has become a tombstone."""
+        return not self._entries[topic].payload and topic not in self.missing
+
     def left_ms(self, topic: str, now_ns: int) -> int:
         """Return the remaining lifetime of a topic's value; 0 if it has expired or never does."""
         return max(0, self._expiring.get(topic, now_ns) - now_ns) // MS
