@@ -42,6 +42,7 @@ async def check(fleet: Fleet, seed: int, name: str, kinds: Collection[str]) -> l
     for board in fleet.boards:
         if not board.is_running and board not in fleet.shelved:
             await board.start()
+    await fleet.set_clocks_right()  # a board without a real-time clock has just booted behind
     for board in fleet.running:  # no stream may be blocked
         await Step(fleet, seed, name).send_order(board)
     if violations := await _settle(fleet, kinds, is_final=False):
