@@ -265,6 +265,11 @@ def test_device_toml_of_release_0_11_0_has_the_same_meaning():
     assert load(DATA / "release-0.11.0" / "device.toml").broker.not_readings == ("cpu_temp",)
 
 
+def test_device_toml_of_release_0_12_0_has_the_same_meaning():
+    agent = load(DATA / "release-0.12.0" / "device.toml").agent
+    assert (agent.restart_after_s, agent.start_s) == (10, 90)
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -299,6 +304,7 @@ def manual_of(release, folder):
         ("0.9.0", 51),
         ("0.10.0", 54),
         ("0.11.0", 54),
+        ("0.12.0", 55),
     ],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
