@@ -75,11 +75,6 @@ class Consumers:
                     _Consumer(f"command {command.topic}", command.output, is_command=True)
                 )
 
-    @property
-    def has_command(self) -> bool:
-        """Whether a command reads the results, by its `output` or by a path."""
-        return any(consumer.who.startswith("command ") for consumer in self._consumers)
-
     def add(self, who: str, path: ValuePath, equals: object = None) -> None:
         """Register a rule, command or input if its path reads this model's results.
 

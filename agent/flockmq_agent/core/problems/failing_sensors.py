@@ -15,27 +15,19 @@ if TYPE_CHECKING:
 
 FAILING_S: Final = 5.0
 """How long a sensor must fail before it is named: half the default age at which functions leave its last value out."""
-_MAPPED: Final = 'list only the others in `fields` of its mapping in [sensor], as in fields = { range_m = "range_m" }'
-_DIRECT: Final = (
-    "leave it out or send null, but never for a failed measurement, since even a reading with nothing but null "
-    "satisfies `requires`"
-)
 
 
-def failure_problems(
-    device: str, sensor: FailingSensor, now_ns: int, *, is_mapped: bool = False
-) -> Iterator[ProblemFinding]:
-    """Yield a note if a sensor keeps failing, or if a recent failure may have surprised a program.
-
-    `is_mapped` says that the reading comes from a mapping in `[sensor]`, which can leave a field out.
-    """
+def failure_problems(device: str, sensor: FailingSensor, now_ns: int) -> Iterator[ProblemFinding]:
+    """Yield a note if a sensor keeps failing, or if a recent failure may have surprised a program."""
     field = repr(sensor.field[:64])
     failing_s = 0.0 if sensor.since_ns is None else (now_ns - sensor.since_ns) / 1e9
     if failing_s >= FAILING_S:
         yield ProblemFinding(
             "measurement", f"the reading {sensor.name} keeps failing",
             f"its field {field} is NaN or infinite, which is no evidence for rules or for `requires`",
-            f"check the sensor; if having no value is normal for that field, {_MAPPED if is_mapped else _DIRECT}",
+            "check the sensor; if having no value is normal for that field, list only the others in `fields` of its "
+            "mapping in [sensor]; without a mapping, leave it out or send null, but never for a failed measurement, "
+            "since even a reading with nothing but null satisfies `requires`",
             NOTE, device, sensor.name, failing_s,
         )  # fmt: skip
     elif sensor.gave_none_ns is not None and now_ns - sensor.gave_none_ns < RECENT_S * 1e9:

@@ -172,11 +172,9 @@ class InputAdapter(ABC):
         del info
         return self.paths
 
-    def describe_dropped(
-        self, before: Sequence[TensorInfo], after: Sequence[TensorInfo], *, drives_command: bool
-    ) -> str:
+    def describe_dropped(self, before: Sequence[TensorInfo], after: Sequence[TensorInfo]) -> str:
         """Describe an input that a version may drop only with the operator's consent; empty if it drops none."""
-        del before, after, drives_command
+        del before, after
         return ""
 
     def own_distances(self) -> Mapping[str, Sequence[float]]:

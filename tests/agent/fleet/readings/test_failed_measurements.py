@@ -176,8 +176,8 @@ async def test_sensor_that_never_worked_is_named_until_it_does_or_is_deleted(nam
         await measure(fleet, name, b'{"temp": NaN}', 8)
         (note,) = notes(fleet.device("pump"))
         assert note.endswith(f"{name} keeps failing")
-        advice = "`fields` of its mapping" if name == "board" else "nothing but null satisfies"
-        assert any(advice in each["do"] for each in fleet.device("pump").report()["problems"])
+        advice = " ".join(each["do"] for each in fleet.device("pump").report()["problems"])
+        assert "`fields` of its mapping" in advice and "null satisfies `requires`" in advice
         await measure(fleet, name, remedy, 2)
         assert notes(fleet.device("pump")) == []
 

@@ -96,10 +96,8 @@ FROM_MAP = (
 )
 COMMAND = (
     OLD_INPUTS + 'inputs.tank = "sensor/{device}/tank/litres"\n[[command]]\ntopic = "local/speed"\n'
-    'fallback = 0\nsafe = "low"\n'
+    'fallback = 0\nsafe = "low"\nmin = 0\nmax = 1\n'
 )
-BY_OUTPUT = "min = 0\nmax = 1\n"
-BY_PATH = 'input = "inference/r1/drive/forecast.0"\ncurve = [[0, 0], [1, 1]]\n'
 UNUSED = "does not take inputs.tank, which comes from the map"
 
 
@@ -110,23 +108,20 @@ def fleet(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "settings", [FROM_MAP, COMMAND + BY_OUTPUT, COMMAND + BY_PATH], ids=["map", "output", "path"]
-)
+@pytest.mark.parametrize("settings", [FROM_MAP, COMMAND], ids=["map", "command"])
 async def test_dropping_needs_consent_but_adding_and_rolling_back_do_not(fleet, settings):
     async with fleet:
         rover = await fleet.add("r1", settings)
-        await fleet.publish(1, FIRST, "--wait-for 1")
-        await fleet.publish(2, WITH_TANK, "--wait-for 1")
-        await fleet.publish(3, FIRST.replace("Max", "Min"))
-        reason = await rover.reaches("3", "failed")
+        await fleet.publish(1, WITH_TANK, "--wait-for 1")
+        await fleet.publish(2, FIRST)
+        reason = await rover.reaches("2", "failed")
         assert "no longer takes inputs.tank" in reason and "--ignore-readers" in reason
         await rover.restart(settings)
-        await rover.reaches("3", "failed")
-        assert rover.model["version"] == "2"
-        await fleet.model("rollback drive --to 1 --wait-for 1")
-        await fleet.model("publish drive-2 --wait-for 1")
-        await fleet.model("publish drive-3 --ignore-readers --wait-for 1")
+        await rover.reaches("2", "failed")
+        assert rover.model["version"] == "1"
+        await fleet.model("publish drive-2 --ignore-readers --wait-for 1 --within 60")
+        await fleet.publish(3, WITH_TANK.replace("Max", "Min"), "--wait-for 1")
+        await fleet.model("rollback drive --to 2 --wait-for 1 --within 60")
 
 
 @pytest.mark.slow
