@@ -21,6 +21,7 @@ from flockmq_agent.inference.consumers import Consumers
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, Stream
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.local import field_inputs, pipeline
+from flockmq_agent.inference.models.rollout.follower import ModelFollower
 from flockmq_agent.world.reducer import World
 from tests.agent.world.world_inputs import SITE, clock, measurement
 
@@ -100,9 +101,11 @@ class Follower:
     def __init__(self):
         self.status = self.active = self.compared = None
         self.refused, self.last_refused, self.stopped_by = {}, "", ""
+        self.errors = dict
 
     def report(self):
-        return None
+        client = SimpleNamespace(in_use=self.active and not self.stopped_by, processor="CPU")
+        return ModelFollower.report(SimpleNamespace(**vars(self), _client=client, _reporter=self))
 
     def follow(self, _client, _name, *, describe_mismatch, describe_silenced, inputs, main):
         assert main

@@ -79,7 +79,11 @@ async def test_report_names_version_worker_and_last_result():
     assert rig.own.report() == {
         "follows": "m",
         "model_inputs": ["x"],
-        "models": {"m": ModelState(version="1", sha256="file 1", state="active", about="1")},
+        "models": {
+            "m": ModelState(
+                version="1", sha256="file 1", state="active", about="1", processor="CPU"
+            )
+        },
         "forecast": [4],
         "learning": None,
         "runtime": "sums",
