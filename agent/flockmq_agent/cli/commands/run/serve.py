@@ -29,6 +29,7 @@ from flockmq_agent.cli.commands.run.log_writer import BackgroundLogHandler
 from flockmq_agent.cli.commands.run.systemd import SystemdNotifier, is_journal, refer_to_service
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.local_topics import NODE_TOPIC
+from flockmq_agent.contract.operating_system import require_linux
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_broker.api.errors import Refused
@@ -160,6 +161,8 @@ def run_device(config_path: Path) -> None:
     set_up_logging()
     refer_to_service(config_path)
     config = load(config_path)
+    if config.model is not None:
+        require_linux("a device with a model")
 
     async def log_start(server: Server) -> None:
         assert isinstance(server, Device)
