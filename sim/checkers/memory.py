@@ -46,7 +46,7 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
         len(state.reliable_streams) + len(state.best_effort_streams),
         limits.STREAMS_MAX,
     )
-    yield "best-effort topics", len(state.newest_clocks), limits.BEST_EFFORT_TOPICS_MAX
+    yield "best-effort topics", len(mesh._delivery.newest_clocks), limits.BEST_EFFORT_TOPICS_MAX
     yield "expected duplicates", len(mesh._merger._expected), limits.EXPECTED_MAX
     yield "retained values", state.retained.live, limits.RETAINED_MERGED_TOPICS_MAX
     deletions = max(limits.RETAINED_ENTRIES_MAX - state.retained.live, limits.TOMBSTONES_MIN)
@@ -61,8 +61,8 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     yield "deferred totals", len(state.totals_exchange.deferred), limits.STREAMS_MAX
     yield "searches", sum(map(len, state.hole_search.forwarded.values())), limits.SEARCHES_MAX
     yield "routes", len(state.routes), limits.ROUTES_MAX
-    yield "unicast windows", len(state.unicast_windows), limits.UNICAST_SENDERS_MAX
-    yield "relayed unicast", len(state.relayed_unicast), limits.UNICAST_RELAYED_MAX
+    yield "unicast windows", len(mesh._unicast._windows), limits.UNICAST_SENDERS_MAX
+    yield "relayed unicast", len(mesh._unicast._relayed), limits.UNICAST_RELAYED_MAX
     yield "unicast in flight", len(state.flights), limits.UNICAST_ALL_FLIGHTS_MAX
     yield "unicast bytes in flight", state.flights.size_bytes, limits.UNICAST_ALL_BYTES_MAX
     yield "events", len(state.events), 0

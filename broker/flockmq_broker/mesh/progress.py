@@ -18,6 +18,7 @@ from flockmq_broker.mesh.wire.bundle import START
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from flockmq_broker.mesh.spread.delivery import BundleDelivery
     from flockmq_broker.mesh.spread.last_arrival import Arrival
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
@@ -26,8 +27,9 @@ if TYPE_CHECKING:
 class ReplicationProgress:
     """A view of this device's positions in the reliable streams, and of its neighbours' digests."""
 
-    def __init__(self, state: MeshState) -> None:
+    def __init__(self, state: MeshState, delivery: BundleDelivery) -> None:
         self._state = state
+        self._delivery = delivery
 
     def positions(self) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the position in each reliable stream."""
@@ -57,7 +59,7 @@ class ReplicationProgress:
 
     def last_arrivals(self, topic: str) -> Iterator[Arrival | None]:
         """Search for the last messages on a topic that have reached this device; see `spread/last_arrival.py`."""
-        return last_arrivals(self._state, topic)
+        return last_arrivals(self._state, self._delivery, topic)
 
     def has_values_of(self, name: str, now_ns: int) -> bool:
         """Return whether a neighbour's last digest showed the same retained values. If not, request a new digest."""

@@ -30,6 +30,7 @@ from flockmq_broker.mesh.wire import frame
 if TYPE_CHECKING:
     from flockmq_broker.mesh.interest.muting import Muting
     from flockmq_broker.mesh.leaves.attachments import Attachments
+    from flockmq_broker.mesh.peer.backlog import Backlog
     from flockmq_broker.mesh.peer.control_handler import ControlHandler
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.missing_values import MissingValues
@@ -80,6 +81,7 @@ class MeshTimers:
 
     __slots__ = (
         "_attachments",
+        "_backlog",
         "_control_handler",
         "_digest_interval",
         "_intake",
@@ -105,9 +107,11 @@ class MeshTimers:
         missing_values: MissingValues,
         muting: Muting,
         attachments: Attachments,
+        backlog: Backlog,
         now_ns: int,
     ) -> None:
         self._attachments = attachments
+        self._backlog = backlog
         self._muting = muting
         self._state = state
         self._intake = intake
@@ -125,7 +129,7 @@ class MeshTimers:
         """Return when to call `run_due` next."""
         state = self._state
         next_ns = min(self.next_digest_ns, self._next_housekeeping_ns)
-        free_bytes = CONGESTED_BYTES - state.backlog_bytes
+        free_bytes = CONGESTED_BYTES - self._backlog.size_bytes
         for peer in state.peers.values():
             next_ns = peer.next_due_ns(free_bytes, next_ns)
         if state.origin.full:  # there are large messages
@@ -186,7 +190,7 @@ class MeshTimers:
 
     def _grant(self, peer: Peer) -> None:
         """Grant a neighbour more flow-control credit, unless a neighbour that accepts data has a long send queue."""
-        free_bytes = CONGESTED_BYTES - self._state.backlog_bytes
+        free_bytes = CONGESTED_BYTES - self._backlog.size_bytes
         if peer.credit.should_grant(free_bytes):
             peer.credit.grant(free_bytes)
             peer.send_record(frame.encode_credit(peer.credit.granted_bytes))
@@ -194,7 +198,7 @@ class MeshTimers:
     def _schedule_digests(self, now_ns: int) -> None:
         """Choose random neighbours to send a digest to."""
         state = self._state
-        self._digest_interval.adapt(state.repair.gaps_from_digests, state.backlog_bytes)
+        self._digest_interval.adapt(state.repair.gaps_from_digests, self._backlog.size_bytes)
         self.next_digest_ns = now_ns + self._digest_interval.interval_ms * MS
         names = sorted(name for name, peer in state.peers.items() if peer.established)
         for _ in range(min(self._digest_interval.fanout, len(names))):
@@ -228,9 +232,7 @@ class MeshTimers:
     def _run_housekeeping(self, now_ns: int) -> None:
         state = self._state
         self._count_constant_rate()
-        if state.lets_neighbours_lag:
-            for peer in state.peers.values():
-                peer.relieve_publishers(now_ns)
+        self._backlog.relieve_publishers(now_ns)
         state.log.expire(now_ns)
         if state.log.has_skips_to_store or state.has_fetched_skips:
             state.store_skips()

@@ -37,9 +37,9 @@ def test_only_evicted_bundles_are_reported_and_the_rest_keep_their_order(stored,
     # A push has brought the new incarnation's first bundle to c before any answer to a request.
     *_, first = (each for each in log.all() if each.stream == STREAM)
     assert first.header.previous[1] == stored
-    state = network.devices["c"].running._state
-    state.reliable_streams[STREAM].accept(first)
-    state.waiting_bytes += first.weight_bytes
+    mesh = network.devices["c"].running
+    mesh._state.reliable_streams[STREAM].accept(first)
+    mesh._intake._waiting_bytes += first.weight_bytes
     network.heal()
     network.run(2 * GAP_TIMEOUT_AWAY_MS)
 

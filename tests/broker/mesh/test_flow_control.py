@@ -15,6 +15,7 @@ from flockmq_broker.mesh.limits import (
     OUTBOX_BYTES_MAX,
     STALL_MS,
 )
+from flockmq_broker.mesh.peer.backlog import Backlog
 from flockmq_broker.mesh.peer.credit import Credit
 from flockmq_broker.mesh.timers import DigestInterval
 from sim.network import Network
@@ -101,9 +102,11 @@ def test_neighbour_that_accepts_nothing_is_suspended_and_catches_up(monkeypatch)
     edges = [("a", "b"), ("a", "c"), ("b", "d"), ("a", "d")]
     network = Network("abcd", edges, latency_ms=(3, 3))
     network.run(3_000)
-    state = network.devices["b"].mesh._state
-    monkeypatch.setattr(state, "backlog_bytes", CONGESTED_BYTES)
-    monkeypatch.setattr(state, "measure_backlog", lambda: None)
+    full, measure = network.devices["b"].mesh._backlog, Backlog.measure
+    full.size_bytes = CONGESTED_BYTES
+    monkeypatch.setattr(
+        Backlog, "measure", lambda backlog: backlog is not full and measure(backlog)
+    )
     count = 0
     for _ in range(500):
         network.publish("a", "t", bytes(5_000) + b"%08d" % count, **RELIABLE)

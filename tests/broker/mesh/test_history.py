@@ -153,7 +153,7 @@ def test_newcomer_behind_a_newcomer_receives_earlier_messages_as_history():
     network = two_newcomers_in_a_row()
     network.run(20_000)
     assert new_payloads(network, "y") == []
-    assert network.devices["y"].mesh._state.waiting_bytes == 0
+    assert network.devices["y"].mesh._intake._waiting_bytes == 0
     assert sorted(network.payloads("y", rebuild=True)) == numbered(5, b"past")
 
 
@@ -194,7 +194,7 @@ def test_new_messages_that_wait_behind_history_are_delivered_as_new():
         late = new_payloads(network, name)
         assert late
         assert late == numbered(5, b"new")[-len(late) :]
-        assert network.devices[name].mesh._state.waiting_bytes == 0
+        assert network.devices[name].mesh._intake._waiting_bytes == 0
 
 
 def test_newcomer_does_not_claim_bundles_evicted_before_it_had_joined():

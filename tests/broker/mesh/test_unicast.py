@@ -42,7 +42,7 @@ def test_message_reaches_only_its_destination():
     assert [counter(network, name, "unicast_relayed") for name in "abcde"] == [0, 1, 1, 1, 0]
     assert counter(network, "a", "unicast_sent") == counter(network, "a", "unicast_acked") == 1
     assert in_flight(network, "a") == 0
-    assert all(not device.mesh._state.relayed_unicast for device in network.devices.values())
+    assert all(not device.mesh._unicast._relayed for device in network.devices.values())
 
 
 def test_message_takes_the_path_on_which_bundles_of_the_destination_arrive_first():

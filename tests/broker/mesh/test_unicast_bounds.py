@@ -147,10 +147,10 @@ def test_tables_of_relays_and_destinations_are_limited(monkeypatch):
     mesh = mesh_linked_to("b", "c")
     for number in range(UNICAST_SENDERS_MAX + 50):
         receive_records(mesh, "b", unicast_record(f"o{number}", "a", 1))
-    assert len(mesh._state.unicast_windows) == UNICAST_SENDERS_MAX
+    assert len(mesh._unicast._windows) == UNICAST_SENDERS_MAX
     for number in range(1, UNICAST_RELAYED_MAX + 50):
         receive_records(mesh, "b", unicast_record("o", "c", number))
-    assert len(mesh._state.relayed_unicast) == UNICAST_RELAYED_MAX
+    assert len(mesh._unicast._relayed) == UNICAST_RELAYED_MAX
     monkeypatch.setattr("flockmq_broker.mesh.spread.routes.ROUTES_MAX", len(mesh._state.routes))
     receive_records(mesh, "b", unicast_record("another", "a", 1))
     assert len(mesh._state.routes) <= ROUTES_MAX
@@ -187,9 +187,7 @@ def test_invalid_unicast_record_is_reported_and_dropped(record):
     receive_records(mesh, "b", record)
     assert len(events(mesh, ProtocolViolation)) == 1
     assert answers(mesh, "b") == []
-    assert not mesh._state.unicast_windows or not any(
-        w.has(1) for w in mesh._state.unicast_windows.values()
-    )
+    assert not mesh._unicast._windows or not any(w.has(1) for w in mesh._unicast._windows.values())
 
 
 def test_damaged_body_is_not_acknowledged_and_the_next_copy_is_accepted():
@@ -304,4 +302,4 @@ def test_unreliable_relay_causes_neither_duplicates_nor_silent_losses(seed):
     assert delivered >= 36
     assert [in_flight(network, name) for name in names] == [0] * 8
     for device in network.devices.values():
-        assert len(device.mesh._state.relayed_unicast) < 200
+        assert len(device.mesh._unicast._relayed) < 200

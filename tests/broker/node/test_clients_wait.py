@@ -29,7 +29,7 @@ from tests.support.waiting import until
 async def test_publishes_are_refused_by_importance(tmp_path, backlog_bytes, taken):
     async with chain(tmp_path, "a") as (node,):
         Listener(node)  # so that nothing bypasses the mesh
-        node._mesh._state.backlog_bytes = backlog_bytes
+        node._mesh._backlog.size_bytes = backlog_bytes
         found = set()
         for what, topic, qos in ((0, "t", 0), (1, "t", 1), ("local", "local/t", 0)):
             try:

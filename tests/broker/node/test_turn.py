@@ -236,7 +236,7 @@ async def test_publisher_waits_until_the_neighbour_has_caught_up_or_the_node_sto
     monkeypatch, end
 ):
     mesh, turn = alone()
-    monkeypatch.setattr(type(mesh._state), "measure_backlog", lambda _: True)
+    monkeypatch.setattr(type(mesh._backlog), "measure", lambda _: True)
     turn.flush()
     waiting = asyncio.create_task(turn.wait_while_congested())
     await asyncio.sleep(0.01)

@@ -101,6 +101,7 @@ class NameSearch:
         "_queries",
         "_state",
         "boot",
+        "suspects_duplicate_name",
     )
 
     def __init__(self, state: MeshState, boot: int) -> None:
@@ -110,6 +111,8 @@ class NameSearch:
         """Boot numbers by neighbour."""
         self._queries: dict[UnicastId, _Query] = {}
         """Open queries, by searching device, its incarnation, the name and the boot number; the oldest first."""
+        self.suspects_duplicate_name = False
+        """Whether a bundle arrived under this device's name that it did not publish."""
         self._next_own_search_ns = 0
         """When this device may next search for its own name."""
 
@@ -163,9 +166,13 @@ class NameSearch:
         """Cancel a search; its result is no longer needed."""
         self._queries.pop((self._state.device, self._state.origin.incarnation, device, boot), None)
 
+    def suspect_duplicate_name(self) -> None:
+        """Note that a bundle under this device's name is not its own. The end of the turn starts a search."""
+        self.suspects_duplicate_name = True
+
     def search_own_name(self, now_ns: int) -> None:
         """Search for another device with this device's name, after a foreign bundle has arrived under that name."""
-        self._state.suspects_duplicate_name = False
+        self.suspects_duplicate_name = False
         if self.boot and now_ns >= self._next_own_search_ns:
             self._next_own_search_ns = now_ns + OWN_NAME_SEARCH_MS * MS
             self.search(self._state.device, self.boot, now_ns)

@@ -219,10 +219,9 @@ class MissingValues:
 
     # Answers.
 
-    def answer_requests(self, now_ns: int) -> None:
+    def answer_requests(self, requests: list[tuple[str, bytes]], now_ns: int) -> None:
         """Answer the requests of this turn that name this device: the latest one of each sender."""
         state = self._state
-        requests, state.value_requests = state.value_requests, []
         by_sender: dict[str, list[int]] = {}
         for sender, payload in requests:
             try:

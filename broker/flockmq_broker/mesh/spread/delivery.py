@@ -6,6 +6,7 @@ best-effort message that a newer one on its topic has overtaken. The pieces of a
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import is_will
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 class BundleDelivery:
     """Selects the messages of a bundle that are still current, and adds them to the mesh's events."""
 
-    __slots__ = ("_merger", "_muting", "_state", "_validator")
+    __slots__ = ("_merger", "_muting", "_state", "_validator", "newest_clocks", "value_requests")
 
     def __init__(
         self, state: MeshState, validator: BundleValidator, merger: RetainedMerger, muting: Muting
@@ -45,6 +46,10 @@ class BundleDelivery:
         self._validator = validator
         self._merger = merger
         self._muting = muting
+        self.newest_clocks: OrderedDict[tuple[str, str], tuple[int, int]] = OrderedDict()
+        """By topic (`shortened`) and origin: incarnation and clock of the newest best-effort message delivered."""
+        self.value_requests: list[tuple[str, bytes]] = []
+        """The requests for large values or compacted tombstones, with their senders, to be processed in this turn."""
 
     def deliver_bundle(
         self, stored: EncodedBundle, now_ns: int, *, rebuild: bool = False, fills_gap: bool = False
@@ -142,6 +147,11 @@ class BundleDelivery:
             )
         self.deliver_bundle(stored, now_ns)
 
+    def take_value_requests(self) -> list[tuple[str, bytes]]:
+        """Return and forget `value_requests`."""
+        requests, self.value_requests = self.value_requests, []
+        return requests
+
     def _current_messages(
         self, stored: EncodedBundle, messages: list[Message], now_ns: int, *, rebuild: bool
     ) -> list[Message]:
@@ -195,7 +205,7 @@ class BundleDelivery:
         state, header = self._state, stored.header
         if message.topic == REQUESTS_TOPIC:
             if not (rebuild or fills_gap):
-                state.value_requests.append((header.origin, message.payload))
+                self.value_requests.append((header.origin, message.payload))
             return
         if rebuild:
             large = join_history(state, header, message.payload)
@@ -242,7 +252,7 @@ class BundleDelivery:
 
         Messages of different origins are not compared, because their clocks differ.
         """
-        newest = self._state.newest_clocks
+        newest = self.newest_clocks
         source = (shortened(message.topic), header.origin)
         version = (header.incarnation, message.clock)
         if newest.get(source, (0, 0)) >= version:

@@ -10,6 +10,7 @@ from flockmq_broker.mesh.wire.hashes import shortened
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from flockmq_broker.mesh.spread.delivery import BundleDelivery
     from flockmq_broker.mesh.state import MeshState
 
 
@@ -26,14 +27,16 @@ class Arrival(NamedTuple):
     """The message's payload; empty at QoS 0, since the mesh does not keep best-effort messages."""
 
 
-def last_arrivals(state: MeshState, topic: str) -> Iterator[Arrival | None]:
+def last_arrivals(
+    state: MeshState, delivery: BundleDelivery, topic: str
+) -> Iterator[Arrival | None]:
     """Yield each device's last QoS 0 message on a topic, then the last match in each logged bundle, newest first.
 
     Yields None for a bundle without a match, so that the caller can decide how far to search and when to let other
     tasks run.
     """
     for origin, incarnation in list(state.incarnations.items()):
-        newest = state.newest_clocks.get((shortened(topic), origin))
+        newest = delivery.newest_clocks.get((shortened(topic), origin))
         if newest is not None and newest[0] == incarnation:
             yield Arrival(origin, newest[1])
     for stored in state.log.search(topic.encode()):

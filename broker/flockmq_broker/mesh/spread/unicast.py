@@ -19,7 +19,8 @@ latest its next heartbeat) shows a new route, and waiting unicast bundles are se
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections import OrderedDict
+from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_broker.mesh.events import UndeliveredMessage
 from flockmq_broker.mesh.limits import (
@@ -35,7 +36,6 @@ from flockmq_broker.mesh.peer.name_search import BOOT_MIN
 from flockmq_broker.mesh.peer.outbox import id_of
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.streams import SequenceWindow
-from flockmq_broker.mesh.state import RelayedUnicast
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     INTEGER_MAX,
@@ -57,6 +57,16 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import UnicastId
 
 
+class RelayedUnicast(NamedTuple):
+    """A unicast bundle that this device has relayed."""
+
+    source: str
+    """The neighbour that sent the bundle; answers are returned there."""
+    next_hop: str
+    hops: int
+    expires_ns: int
+
+
 def check_unicast(to: str, lifetime_ms: int, *, retained: bool) -> None:
     """Raise ValueError if a unicast publish is outside its limits."""
     if not 0 < lifetime_ms <= UNICAST_LIFETIME_MAX_MS:
@@ -70,7 +80,7 @@ def check_unicast(to: str, lifetime_ms: int, *, retained: bool) -> None:
 class Unicast:
     """Sends, relays and receives unicast bundles."""
 
-    __slots__ = ("_missing_values", "_name_search", "_state", "_validator")
+    __slots__ = ("_missing_values", "_name_search", "_relayed", "_state", "_validator", "_windows")
 
     def __init__(
         self,
@@ -83,6 +93,10 @@ class Unicast:
         self._name_search = name_search
         self._state = state
         self._validator = validator
+        self._windows: OrderedDict[tuple[str, int], SequenceWindow] = OrderedDict()
+        """By origin and incarnation: the numbers of unicast bundles that arrived here, to recognise duplicates."""
+        self._relayed: OrderedDict[UnicastId, RelayedUnicast] = OrderedDict()
+        """Unicast bundles that this device has relayed, so that answers find their way back."""
 
     # Origin.
 
@@ -127,11 +141,9 @@ class Unicast:
         state = self._state
         for flight in state.flights.sent_via(name):
             self._dispatch(flight, now_ns)
-        unrouted = [
-            key for key, relayed in state.relayed_unicast.items() if relayed.next_hop == name
-        ]
+        unrouted = [key for key, relayed in self._relayed.items() if relayed.next_hop == name]
         for key in unrouted:
-            relayed = state.relayed_unicast.pop(key)
+            relayed = self._relayed.pop(key)
             if now_ns < relayed.expires_ns:
                 self._reject_upstream(relayed.source, key, retry=True)
 
@@ -256,7 +268,7 @@ class Unicast:
         state.deliver(header.origin, header.incarnation, messages)
 
     def _numbers_seen(self, origin: str, incarnation: int) -> SequenceWindow:
-        windows = self._state.unicast_windows
+        windows = self._windows
         window = windows.get((origin, incarnation))
         if window is None:
             window = windows[origin, incarnation] = SequenceWindow()
@@ -274,13 +286,13 @@ class Unicast:
             self._reject_upstream(source, header.unicast_id, retry=False)
             return
         key = header.unicast_id
-        before = state.relayed_unicast.pop(key, None)
+        before = self._relayed.pop(key, None)
         if before is not None and before.hops < stored.hops and before.source in state.peers:
             source = before.source  # the bundle looped; answers return to where it first entered
         expires_ns = now_ns if stored.expires_ns is None else stored.expires_ns
-        state.relayed_unicast[key] = RelayedUnicast(source, next_hops[0], stored.hops, expires_ns)
-        if len(state.relayed_unicast) > UNICAST_RELAYED_MAX:
-            state.relayed_unicast.popitem(last=False)
+        self._relayed[key] = RelayedUnicast(source, next_hops[0], stored.hops, expires_ns)
+        if len(self._relayed) > UNICAST_RELAYED_MAX:
+            self._relayed.popitem(last=False)
         state.routes.note_duplicate(header.origin, source)
         state.counters["unicast_relayed"] += 1
         stored.is_hidden = seems_piece(stored.body)
@@ -318,7 +330,7 @@ class Unicast:
         This happens once for each bundle, so that two relays cannot send copies back and forth.
         """
         state = self._state
-        relayed = state.relayed_unicast.pop(key, None)
+        relayed = self._relayed.pop(key, None)
         if relayed is None or not 0 < ack.hops < UNICAST_HOPS_MAX:
             state.counters["unicast_acks_dropped"] += 1
             return
@@ -335,9 +347,9 @@ class Unicast:
         if key[0] == state.device:
             self._on_refused(name, key, now_ns, retry=retry)
             return
-        relayed = state.relayed_unicast.get(key)
+        relayed = self._relayed.get(key)
         if relayed is not None and relayed.next_hop == name:
-            del state.relayed_unicast[key]
+            del self._relayed[key]
             self._reject_upstream(relayed.source, key, retry=True)
 
     def _on_refused(self, name: str, key: UnicastId, now_ns: int, *, retry: bool) -> None:

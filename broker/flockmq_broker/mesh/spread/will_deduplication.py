@@ -13,7 +13,7 @@ A will is alone in its bundle, whose clock shows when the will was published. Ea
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -24,6 +24,7 @@ from flockmq_broker.mesh.limits import WILLS_KNOWN_MAX
 from flockmq_broker.mesh.wire.expiry import expiry_ms
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Message
@@ -32,10 +33,13 @@ if TYPE_CHECKING:
 class PublishedWills:
     """The wills that one device has published or received."""
 
-    __slots__ = ("_state", "watched_topics")
+    __slots__ = ("_delivered", "_state", "watched_topics")
 
-    def __init__(self, state: MeshState) -> None:
+    def __init__(self, state: MeshState, restored: RestoredState) -> None:
         self._state = state
+        self._delivered: OrderedDict[int, None] = OrderedDict.fromkeys(restored.wills)
+        """Numbers of the delivered non-retained wills, for deduplication: two neighbours of a lost device may publish
+        the same will."""
         self.watched_topics: Counter[str] = Counter()
         """Topics for which `ValueReplaced` is reported, with a reference count. The driver maintains them."""
 
@@ -48,7 +52,7 @@ class PublishedWills:
     def has(self, topic: str, payload: bytes, number: int) -> bool:
         """Return whether another device has published a will, and nothing has replaced it."""
         state, entry = self._state, self._state.retained.get(topic)
-        return number in state.wills or (
+        return number in self._delivered or (
             entry is not None
             and is_will(entry.clock)
             and entry.clock & LARGE_MARK == will_stamp(0, number)
@@ -86,7 +90,7 @@ class PublishedWills:
 
     def _record_delivery(self, number: int) -> bool:
         """Record that a non-retained will was delivered. Returns False if it was recorded before."""
-        wills = self._state.wills
+        wills = self._delivered
         if number in wills:
             return False
         wills[number] = None

@@ -27,6 +27,7 @@ Without an `Authenticator` nothing is checked here, since stamps could be forged
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import (
@@ -38,6 +39,7 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.quotas import CONTROL, quota_group_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.trust.refused_messages import RefusedMessages
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
@@ -66,6 +68,8 @@ class BundleValidator:
         "_other_key_ns",
         "_state",
         "checks",
+        "refused_messages",
+        "refused_tags",
     )
 
     def __init__(self, state: MeshState) -> None:
@@ -73,6 +77,9 @@ class BundleValidator:
         self._authenticator = state.authenticator
         self.checks = state.authenticator is not None
         """Whether bundles are authenticated at all. Without an authenticator, callers may skip the checks."""
+        self.refused_tags: Counter[str] = Counter()
+        """By reason: the number of bundles dropped for their integrity tags, where no neighbour is to blame."""
+        self.refused_messages = RefusedMessages()
         self._clocks = state.origin_clocks
         self._joined_ns: int | None = None
         """When this device met its first neighbour, if it started without stored state."""
@@ -122,7 +129,7 @@ class BundleValidator:
             return fault
         # Neighbours keep offering what a replaced board has left behind, and nobody can remedy that.
         if not fault.is_revoked or _is_made_by(peer, header):
-            state.refused_tags[fault.reason] += 1
+            self.refused_tags[fault.reason] += 1
         return fault
 
     def _is_key_changing(self, now_ns: int) -> bool:
@@ -265,7 +272,7 @@ class BundleValidator:
     def count_refused(self, origin: str, topic: str, count: int = 1) -> None:
         """Count refused messages of an origin."""
         self._state.counters["messages_refused"] += count
-        self._state.refused_messages.add(origin, topic, count)
+        self.refused_messages.add(origin, topic, count)
 
     def requires_signature(self, lane: int) -> bool:
         """Return whether bundles on a lane must be signed by their origin."""
