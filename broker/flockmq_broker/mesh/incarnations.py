@@ -31,8 +31,10 @@ from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.spread.log import EncodedBundle
+    from flockmq_broker.mesh.spread.log_writer import LogWriter
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import Hello
@@ -61,48 +63,70 @@ def positions_of_origin(state: MeshState, origin: str) -> list[tuple[int, int, i
     ]
 
 
-def check_incarnation(state: MeshState, hello: Hello) -> None:
-    """Compare this device's incarnation with what a new neighbour knows, before anything is sent to it."""
-    if hello.known > (state.origin.incarnation if state.has_linked else state.provisional_after):
-        positions = {lane: (number, sequence) for lane, number, sequence in hello.positions}
-        on_lost_start(state, hello.known, positions)
-    if not state.has_linked:
-        state.has_linked = state.changes.is_linked = True
-        state.changes.incarnation = state.origin.incarnation
+def start_incarnation(state: MeshState, incarnation: int) -> None:
+    """Start a higher incarnation, as after a boot; its first bundles close the present one."""
+    state.counters["incarnation_raised"] += 1
+    state.origin.start_incarnation(incarnation)
+    state.note_incarnation(state.device, incarnation)
+    state.changes.incarnation = incarnation
 
 
-def on_lost_start(state: MeshState, lost_incarnation: int, positions: dict[int, Position]) -> None:
-    """Resume this device's streams after an earlier run that its disk has no record of, but that a neighbour knows.
+class ProvisionalStart:
+    """Detects lost starts of this device, and moves its bundles above them."""
 
-    `lost_incarnation` is the incarnation of that run, and `positions` has its last position in some lanes.
-    """
-    present, after = state.origin.incarnation, state.provisional_after
-    provisional = {stream: _provisional(state, stream) for stream in _own_streams(state)}
-    if not state.rebuilding:
-        moving = {stream: _unreplicated(state, stream) for stream in provisional}
-        state.counters["messages_stranded"] += _count_messages(provisional) - _count_messages(
-            moving
-        )
-        state.provisional_after = lost_incarnation
-        _move(state, moving, _above(lost_incarnation, present))
-        return
-    first = min([present, *(rows[0].position[0] for rows in provisional.values() if rows)])
-    must_move = lost_incarnation >= first
-    for lane, last in positions.items():
-        if lane in _CONTINUED_LANES and after < last[0] <= lost_incarnation:
-            stream = (state.device, lane)
-            bundles = provisional.get(stream)
-            if (reliable := state.reliable_streams.get(stream)) is not None:
-                end = bundles[0].header.previous if bundles else reliable.position_to_store
-                leave_branch(state, stream, end, last[0])
-            state.start_stream(stream, last)
-            state.loss_counts.forget(stream)
-            if bundles:
-                must_move = True
-                bundles[0].header = bundles[0].header._replace(sequence=1, closes=last)
-    state.provisional_after = max(lost_incarnation, present) if must_move else lost_incarnation
-    if must_move:
-        _move(state, provisional, _above(lost_incarnation, present))
+    __slots__ = ("_after", "_log_writer", "_state", "last_linked")
+
+    def __init__(self, state: MeshState, restored: RestoredState, log_writer: LogWriter) -> None:
+        self._state = state
+        self._log_writer = log_writer
+        self.last_linked = restored.incarnation - 1 if restored.linked is None else restored.linked
+        """The last earlier incarnation that has had a link, as far as this disk knows."""
+        self._after = self.last_linked
+        """The incarnation after which own bundles may still get new positions."""
+
+    def check_incarnation(self, hello: Hello) -> None:
+        """Compare this device's incarnation with what a new neighbour knows, before anything is sent to it."""
+        state = self._state
+        if hello.known > (state.origin.incarnation if state.startup.has_linked else self._after):
+            positions = {lane: (number, sequence) for lane, number, sequence in hello.positions}
+            self.on_lost_start(hello.known, positions)
+        if not state.startup.has_linked:
+            state.changes.is_linked = True
+            state.changes.incarnation = state.origin.incarnation
+
+    def on_lost_start(self, lost_incarnation: int, positions: dict[int, Position]) -> None:
+        """Resume this device's streams after an earlier run that its disk has no record of, but that a neighbour knows.
+
+        `lost_incarnation` is the incarnation of that run, and `positions` has its last position in some lanes.
+        """
+        state = self._state
+        present, after = state.origin.incarnation, self._after
+        provisional = {stream: _provisional(state, stream, after) for stream in _own_streams(state)}
+        if not state.rebuild.is_active:
+            moving = {stream: _unreplicated(state, stream) for stream in provisional}
+            state.counters["messages_stranded"] += _count_messages(provisional) - _count_messages(
+                moving
+            )
+            self._after = lost_incarnation
+            _move(state, self._log_writer, moving, _above(lost_incarnation, present))
+            return
+        first = min([present, *(rows[0].position[0] for rows in provisional.values() if rows)])
+        must_move = lost_incarnation >= first
+        for lane, last in positions.items():
+            if lane in _CONTINUED_LANES and after < last[0] <= lost_incarnation:
+                stream = (state.device, lane)
+                bundles = provisional.get(stream)
+                if (reliable := state.reliable_streams.get(stream)) is not None:
+                    end = bundles[0].header.previous if bundles else reliable.position_to_store
+                    leave_branch(state, stream, end, last[0])
+                state.start_stream(stream, last)
+                state.loss_counts.forget(stream)
+                if bundles:
+                    must_move = True
+                    bundles[0].header = bundles[0].header._replace(sequence=1, closes=last)
+        self._after = max(lost_incarnation, present) if must_move else lost_incarnation
+        if must_move:
+            _move(state, self._log_writer, provisional, _above(lost_incarnation, present))
 
 
 def _above(lost_incarnation: int, present: int) -> int:
@@ -118,10 +142,9 @@ def _above(lost_incarnation: int, present: int) -> int:
     )
 
 
-def _provisional(state: MeshState, stream: Stream) -> list[EncodedBundle]:
+def _provisional(state: MeshState, stream: Stream, after: int) -> list[EncodedBundle]:
     """Return this device's bundles that may still be renumbered, except lost ones that it has fetched back."""
-    after, upto = (state.provisional_after + 1, 0), (state.origin.incarnation + 1, 0)
-    bundles = state.log.between(stream, after, upto)
+    bundles = state.log.between(stream, (after + 1, 0), (state.origin.incarnation + 1, 0))
     return [
         stored
         for stored in bundles
@@ -154,7 +177,12 @@ def _replicated_upto(state: MeshState, stream: Stream) -> Position:
     return max((position for position in positions if position <= mine), default=START)
 
 
-def _move(state: MeshState, moving: dict[Stream, list[EncodedBundle]], incarnation: int) -> None:
+def _move(
+    state: MeshState,
+    log_writer: LogWriter,
+    moving: dict[Stream, list[EncodedBundle]],
+    incarnation: int,
+) -> None:
     """Renumber the last bundles of each own stream into a new incarnation, and store the result."""
     state.counters["incarnation_raised"] += 1
     end = (state.origin.incarnation + 1, 0)
@@ -174,7 +202,7 @@ def _move(state: MeshState, moving: dict[Stream, list[EncodedBundle]], incarnati
     state.note_incarnation(state.device, incarnation)
     state.changes.incarnation = incarnation
     state.changes.own_replaced = True
-    state.store_skips()
+    log_writer.store_skips()
     state.changes.own = [
         OwnBundle(stream[1], stored.position, stored.head, stored.body)
         for stream in moving

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import PeerStatistics
     from flockmq_broker.mesh.repair.loss_counts import MessageCount
+    from flockmq_broker.mesh.retained.expiry import RetainedExpiry
     from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.reconcile import Reconciler
     from flockmq_broker.mesh.state import MeshState
@@ -51,13 +52,17 @@ class MeshStatistics:
 
 
 def collect_statistics(
-    state: MeshState, validator: BundleValidator, reconciler: Reconciler, merger: RetainedMerger
+    state: MeshState,
+    validator: BundleValidator,
+    reconciler: Reconciler,
+    merger: RetainedMerger,
+    expiry: RetainedExpiry,
 ) -> MeshStatistics:
     """Return the counters since the start."""
     return MeshStatistics(
         device=state.device,
         incarnation=state.origin.incarnation,
-        joining=state.joining,
+        joining=state.startup.is_joining,
         counters={**dict(sorted(state.counters.items())), "wants": state.repair.wants},
         refused_tags=dict(sorted(validator.refused_tags.items())),
         refused_messages=dict(sorted(validator.refused_messages.by_origin.items())),
@@ -70,7 +75,7 @@ def collect_statistics(
         retained=state.retained.live,
         peers=tuple(state.peers[name].statistics() for name in sorted(state.peers)),
         differing=reconciler.differing(),
-        ahead=state.stamped_ahead(),
+        ahead=expiry.stamped_ahead(),
         returned=state.returned.topics(),
         clock_ahead_ms=state.clock.ahead_of_system_ms,
         lost_writes=merger.early_writes.lost_topics(),

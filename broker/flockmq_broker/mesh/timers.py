@@ -33,9 +33,11 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.backlog import Backlog
     from flockmq_broker.mesh.peer.control_handler import ControlHandler
     from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.retained.expiry import RetainedExpiry
     from flockmq_broker.mesh.retained.missing_values import MissingValues
     from flockmq_broker.mesh.retained.reconcile import Reconciler
     from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.spread.log_writer import LogWriter
     from flockmq_broker.mesh.spread.tree import BroadcastTrees
     from flockmq_broker.mesh.spread.unicast import Unicast
     from flockmq_broker.mesh.state import MeshState
@@ -84,7 +86,9 @@ class MeshTimers:
         "_backlog",
         "_control_handler",
         "_digest_interval",
+        "_expiry",
         "_intake",
+        "_log_writer",
         "_missing_values",
         "_muting",
         "_next_forgetting_ns",
@@ -108,10 +112,14 @@ class MeshTimers:
         muting: Muting,
         attachments: Attachments,
         backlog: Backlog,
+        log_writer: LogWriter,
+        expiry: RetainedExpiry,
         now_ns: int,
     ) -> None:
         self._attachments = attachments
         self._backlog = backlog
+        self._log_writer = log_writer
+        self._expiry = expiry
         self._muting = muting
         self._state = state
         self._intake = intake
@@ -234,8 +242,7 @@ class MeshTimers:
         self._count_constant_rate()
         self._backlog.relieve_publishers(now_ns)
         state.log.expire(now_ns)
-        if state.log.has_skips_to_store or state.has_fetched_skips:
-            state.store_skips()
+        self._log_writer.on_timer()
         previews.run_housekeeping(state, now_ns)
         state.interests.expire(now_ns)
         self._muting.on_timer(now_ns)
@@ -244,17 +251,12 @@ class MeshTimers:
         if state.hole_search.is_due(now_ns):
             self._search_holes(now_ns)
         state.totals_exchange.on_timer(now_ns)
-        if state.join_until_ns is not None and now_ns >= state.join_until_ns:
-            state.joining = False
-        if state.rebuild_until_ns is not None and now_ns >= state.rebuild_until_ns:
-            state.rebuilding, state.rebuild_until_ns = False, None
-            state.rebuild.clear()
-            for stream in state.reliable_streams.values():
-                stream.end_rebuild()
-        if now_ns >= self._next_forgetting_ns and not state.rebuilding:
+        state.startup.on_timer(now_ns)
+        state.rebuild.on_timer(now_ns)
+        if now_ns >= self._next_forgetting_ns and not state.rebuild.is_active:
             self._next_forgetting_ns = now_ns + FORGET_INTERVAL_MS * MS
             for origin in state.forget_departed(now_ns):
                 self._tree.forget_origin(origin)
-        state.purge_tombstones(now_ns)
-        state.expire_retained(now_ns)
+        self._expiry.purge_tombstones(now_ns)
+        self._expiry.expire(now_ns)
         self._missing_values.on_timer(now_ns)

@@ -3,7 +3,6 @@
 import pytest
 
 from flockmq_broker.mesh.events import MeshChanges, RelayedBundle
-from flockmq_broker.mesh.incarnations import on_lost_start
 from sim.network import Network
 from sim.watcher import CrashKind
 from tests.broker.mesh.messages import new_payloads
@@ -129,6 +128,6 @@ def test_counters_add_up_over_several_lost_starts():
     for starts in 1, 2:
         network.publish("a", "t", b"x", qos=1)
         network.run(70_000)
-        on_lost_start(mesh._state, 10 * starts, {})
+        mesh._control_handler._start.on_lost_start(10 * starts, {})
         counters = mesh.statistics().counters
         assert counters["incarnation_raised"] == counters["messages_stranded"] == starts

@@ -101,7 +101,7 @@ def test_loss_to_a_compacted_tombstone_is_reported():
     field = Field()
     field.write("home", b"")
     field.set_wall_clock("home", skew_ms=21 * 24 * HOUR_MS, synchronised=True)
-    field.devices["home"].running._state.purge_tombstones(field.now_ns)
+    field.devices["home"].running._expiry.purge_tombstones(field.now_ns)
     field.write("b", b"new")
     assert field.reports_at_home() == {"b": {"job"}}
 

@@ -119,8 +119,8 @@ def test_large_message_survives_a_new_incarnation_in_its_middle(is_first_minute)
         b._state.peers["a"].digest_due = True
         network.run(0.1)
     assert incarnations._replicated_upto(a._state, stream)[1] < PIECES_MAX
-    a._state.rebuilding = is_first_minute
-    incarnations.on_lost_start(a._state, a.incarnation, {})
+    a._state.rebuild.is_active = is_first_minute
+    a._control_handler._start.on_lost_start(a.incarnation, {})
     network.publish("a", "t", b"after", qos=1)
     network.run(5_000)
     for name in "abc":

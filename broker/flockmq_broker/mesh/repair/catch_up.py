@@ -40,6 +40,6 @@ def _lacks_events(state: MeshState, peer: Peer, now_ns: int) -> bool:
         if (START if mine is None else mine.position) < position:
             if state.has_room(stream) and not state.may_have_forgotten(stream):
                 return True
-        elif state.rebuilding and state.rebuild.awaits(stream, peer, now_ns):
+        elif state.rebuild.is_active and state.rebuild.awaits(stream, peer, now_ns):
             return True
     return False

@@ -42,7 +42,7 @@ def on_new_incarnation(
     """
     stream = first.stream
     is_history = before == START and (
-        state.joining or state.departures.may_have_forgotten(first.origin)
+        state.startup.is_joining or state.departures.may_have_forgotten(first.origin)
     )
     if is_history or not _may_fork(state, first):
         return

@@ -172,6 +172,10 @@ class LossCounts:
 
     # Comparisons with neighbours.
 
+    def expect_totals(self) -> None:
+        """Have the neighbours asked for their message counts, because a stream or a neighbour is new."""
+        self.needs_totals = True
+
     def total(self, stream: Stream) -> Total | None:
         """Return the total number of messages in a stream; None if it is unknown."""
         running_total = self._running_totals.get(stream)

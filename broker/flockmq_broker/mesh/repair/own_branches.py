@@ -34,7 +34,7 @@ def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
         # The control lane has only retained values, which are reconciled.
         if lane < CONTROL_LANES or stream not in state.reliable_streams:
             continue
-        ends = dict.fromkeys(_incarnations(state, stream), START) if state.rebuilding else {}
+        ends = dict.fromkeys(_incarnations(state, stream), START) if state.rebuild.is_active else {}
         for incarnation, end in (ends | state.forks.ends.get(stream, {})).items():
             if asked.get((stream, incarnation)) == end:
                 continue
@@ -43,7 +43,7 @@ def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
             asked[stream, incarnation] = end
             after = _admit(state, first.header)
             announced += _missing(state, stream, after, end)
-            if state.rebuilding:
+            if state.rebuild.is_active:
                 possible += _missing(state, stream, max(after, end), (incarnation, 0))
     return state.repair.pages(announced, SEARCH_HOPS_MAX) + state.repair.pages(possible)
 

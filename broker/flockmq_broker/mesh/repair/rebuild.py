@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_broker.mesh.limits import (
     MS,
+    REBUILD_MS,
     REBUILD_REQUESTS_MAX,
     REBUILD_RETRY_MS,
     REBUILD_STALLED_MS,
@@ -45,11 +46,23 @@ class _Request(NamedTuple):
 class HistoryFetcher:
     """Finds the missing history of all streams."""
 
-    __slots__ = ("_log", "_progress_ns", "_requests", "_streams", "_wanted_streams", "lanes")
+    __slots__ = (
+        "_log",
+        "_progress_ns",
+        "_requests",
+        "_streams",
+        "_until_ns",
+        "_wanted_streams",
+        "is_active",
+        "lanes",
+    )
 
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
+        self.is_active = True
+        """Whether history is still requested from neighbours; ends REBUILD_MS after the first link."""
+        self._until_ns: int | None = None
         self._wanted_streams: dict[Stream, None] = {}
         self._requests: dict[Stream, _Request] = {}
         self._progress_ns = 0
@@ -62,10 +75,19 @@ class HistoryFetcher:
         if stream[1] in self.lanes:
             self._wanted_streams[stream] = None
 
-    def clear(self) -> None:
-        """Forget all streams and requests, when no more history is fetched."""
-        self._wanted_streams.clear()
-        self._requests.clear()
+    def on_hello(self, now_ns: int) -> None:
+        """Start the time limit of fetching, if this is the first neighbour."""
+        if self.is_active and self._until_ns is None:
+            self._until_ns = now_ns + REBUILD_MS * MS
+
+    def on_timer(self, now_ns: int) -> None:
+        """Stop fetching history if its time is up."""
+        if self._until_ns is not None and now_ns >= self._until_ns:
+            self.is_active, self._until_ns = False, None
+            self._wanted_streams.clear()
+            self._requests.clear()
+            for stream in self._streams.values():
+                stream.end_rebuild()
 
     def forget_peer(self, name: str) -> None:
         """Forget the requests to a lost neighbour, so that other neighbours can be asked at once."""

@@ -22,7 +22,9 @@ from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS, MS, REPLAY_MESSAGES_MAX
 from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.repair.rename import origin_of
-from flockmq_broker.mesh.retained.power_cut import dated_events, dated_values, has_true_dates
+from flockmq_broker.mesh.retained.lifetimes import published_ns_of
+from flockmq_broker.mesh.retained.power_cut import has_true_dates
+from flockmq_broker.mesh.retained.recording import note_values
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
 from flockmq_broker.mesh.spread.log import EncodedBundle
@@ -46,6 +48,8 @@ if TYPE_CHECKING:
         RestoredState,
         StoredEvents,
     )
+    from flockmq_broker.mesh.retained.expiry import RetainedExpiry
+    from flockmq_broker.mesh.retained.power_cut import TrueDates
     from flockmq_broker.mesh.spread.delivery import BundleDelivery
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.validator import BundleValidator
@@ -55,6 +59,8 @@ if TYPE_CHECKING:
 def restore(
     state: MeshState,
     validator: BundleValidator,
+    expiry: RetainedExpiry,
+    true_dates: TrueDates,
     restored: RestoredState,
     changes: MeshChanges,
     now_ns: int,
@@ -69,8 +75,7 @@ def restore(
     state.changes = changes
     if not restored.is_stored:
         changes.incarnation = restored.incarnation
-    state.dated_values = dated_values(restored)
-    state.purge_tombstones(now_ns)
+    expiry.purge_tombstones(now_ns)
     for topic, entry in restored.retained.items():
         if state.authenticator is not None and not state.authenticator.may_publish(
             entry.origin, topic, entry.payload, entry.rank
@@ -88,7 +93,7 @@ def restore(
             message = retained_message(topic, entry)
             expires = restored.retained_expiries.get(topic)
             left_ms = None if expires is None else state.clock.ahead_ms(expires, now_ns) + step_ms
-            published_ns = state.published_ns(message, now_ns, left_ms)
+            published_ns = published_ns_of(state, message, now_ns, left_ms)
             state.retained.schedule_expiry(topic, published_ns)
             state.deliver(entry.origin, 0, [message], rebuild=True, published_ns=published_ns)
         if proof is not None:
@@ -101,7 +106,10 @@ def restore(
     if len(complete) < len(stored):
         state.changes.own_replaced, state.changes.own = True, complete
     names = {origin_of(own.head) for own in complete} if restored.skips else set()
-    streams = {_restore_skip(state, skip, names) for skip in restored.skips}
+    streams = {
+        _restore_skip(state, skip, names, keeps_relayed=restored.keeps_relayed)
+        for skip in restored.skips
+    }
     for position, events in sorted(restored.newest_events.items()):
         state.newest_events.on_disk[position] = len(events.topics)
         _restore_events(state, validator, events, step_ms, now_ns)
@@ -115,13 +123,15 @@ def restore(
         state.log.lower_low_water_mark(stream)
         state.vector.changed[stream] = None
     if has_true_dates(restored):
-        state.dated_events = dated_events(state, step_ms)
+        true_dates.date_events(step_ms)
     if step_ms:
         follow_step(state, step_ms, now_ns)
     previews.show_restored(state, now_ns)
 
 
-def _restore_skip(state: MeshState, skip: Skip, own_names: set[str]) -> Stream | None:
+def _restore_skip(
+    state: MeshState, skip: Skip, own_names: set[str], *, keeps_relayed: bool
+) -> Stream | None:
     """Put a stored skip record, which replaces obsolete bundles, into the log. Return its stream; None if unusable."""
     try:
         header = check_skip(skip)
@@ -132,7 +142,7 @@ def _restore_skip(state: MeshState, skip: Skip, own_names: set[str]) -> Stream |
     if stream is None or header.position > stream.position:
         return None
     if header.origin != state.device:
-        has_bundles = state.keeps_relayed or header.origin in own_names
+        has_bundles = keeps_relayed or header.origin in own_names
         if not has_bundles or _is_tag_refused(state, header, skip.head, b""):
             return None
     elif authenticator is not None and not authenticator.is_current(header):
@@ -164,7 +174,7 @@ def _add_to_log(
         stored.body = b""
     state.log.add(stored)
     if stored.body and messages:
-        state.note_values(stored.header, messages)
+        note_values(state, stored.header, messages)
         if stored.header.lane == EVENTS_LANE:
             state.newest_events.add(stored, validator.permitted(stored.header, messages))
 

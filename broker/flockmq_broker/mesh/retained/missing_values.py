@@ -27,7 +27,7 @@ from flockmq_broker.mesh.limits import (
     VALUE_REQUESTERS_MAX,
     VALUE_REQUESTS_MAX,
 )
-from flockmq_broker.mesh.retained.lifetimes import proven_published_ns
+from flockmq_broker.mesh.retained.lifetimes import has_expired, proven_published_ns, published_ns_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
     BULK_PRIORITY,
@@ -193,7 +193,7 @@ class MissingValues:
         is_known = state.retained.missing[topic] == digest_of(value.payload)
         proof = state.retained.proof(topic)
         published_ns = (
-            state.published_ns(value, now_ns, left_ms)
+            published_ns_of(state, value, now_ns, left_ms)
             if proof is None
             else proven_published_ns(state, value, left_ms, now_ns)
         )
@@ -203,7 +203,7 @@ class MissingValues:
             return False
         if proof is not None:
             state.changes.proofs[topic] = proof  # the store drops the proof with the placeholder
-        if not is_known and not state.has_expired(value, published_ns, now_ns):
+        if not is_known and not has_expired(value, published_ns, now_ns):
             state.deliver(placeholder.origin, 0, [value], published_ns=published_ns)
         return True
 

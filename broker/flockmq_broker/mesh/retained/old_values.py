@@ -48,6 +48,7 @@ from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_large
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.retained.expiry import RetainedExpiry
     from flockmq_broker.mesh.retained.map_exchange import MapExchange
     from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
@@ -84,6 +85,7 @@ class OldValues:
         "_answered_ns",
         "_answers",
         "_due",
+        "_expiry",
         "_merger",
         "_questions",
         "_send_after_ns",
@@ -93,10 +95,15 @@ class OldValues:
     )
 
     def __init__(
-        self, state: MeshState, merger: RetainedMerger, validator: BundleValidator
+        self,
+        state: MeshState,
+        merger: RetainedMerger,
+        validator: BundleValidator,
+        expiry: RetainedExpiry,
     ) -> None:
         self._state = state
         self._merger = merger
+        self._expiry = expiry
         self._validator = validator
         self._questions: dict[str, None] = {}
         self._wanted_topics: set[str] = set()
@@ -191,7 +198,7 @@ class OldValues:
         state, authenticator = self._state, self._state.authenticator
         return (
             bool(entry.payload)
-            and state.known_since <= state.retained.horizon
+            and self._expiry.known_since <= state.retained.horizon
             and (entry.origin == state.device or is_large(entry.payload))
             and not self._validator.has_revoked_proof(topic)
             and (

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
+from flockmq_broker.mesh.retained.lifetimes import published_ns_of
+from flockmq_broker.mesh.retained.recording import store_retained
 from flockmq_broker.mesh.retained.retained_map import retained_message
 
 if TYPE_CHECKING:
@@ -35,47 +37,59 @@ def has_true_dates(restored: RestoredState) -> bool:
     )
 
 
-def dated_values(restored: RestoredState) -> dict[str, tuple[RetainedEntry, int]]:
-    """Return the values from before a reboot with their expiry stamps, if a synchronised clock has stored these."""
-    if not has_true_dates(restored):
-        return {}
-    return {
-        topic: (entry, restored.retained_expiries[topic])
-        for topic, entry in restored.retained.items()
-        if topic in restored.retained_expiries
-    }
+class TrueDates:
+    """Keeps the dates from before a reboot until the clock is synchronised."""
 
+    __slots__ = ("_events", "_state", "values")
 
-def dated_events(state: MeshState, step_ms: int) -> dict[str, tuple[bytes, int]]:
-    """Return the newest event of each own obstacle that has just been restored, and its true date in ms since 1970.
+    def __init__(self, state: MeshState, restored: RestoredState) -> None:
+        self._state = state
+        self.values: dict[str, tuple[RetainedEntry, int]] = {}
+        """By topic: a retained value from before the reboot, and the expiry to apply once the clock is synchronised."""
+        self._events: dict[str, tuple[bytes, int]] = {}
+        """By topic: an own obstacle's newest event from before the reboot, and its true date in ms since 1970."""
+        if has_true_dates(restored):
+            self.values = {
+                topic: (entry, restored.retained_expiries[topic])
+                for topic, entry in restored.retained.items()
+                if topic in restored.retained_expiries
+            }
 
-    `step_ms` is the step of the clock by which the restored lifetimes were shifted.
-    """
-    return {
-        topic: (event.payload, wall_ms_of(state.clock.read(bundle.published_ns)) - step_ms)
-        for bundle in state.newest_events.bundles(state.device)
-        for topic, event in bundle.events.items()
-    }
+    def date_events(self, step_ms: int) -> None:
+        """Note the true date of the newest event of each own obstacle that has just been restored.
 
+        `step_ms` is the step of the clock by which the restored lifetimes were shifted.
+        """
+        state = self._state
+        self._events = {
+            topic: (event.payload, wall_ms_of(state.clock.read(bundle.published_ns)) - step_ms)
+            for bundle in state.newest_events.bundles(state.device)
+            for topic, event in bundle.events.items()
+        }
 
-def apply_dates(state: MeshState, now_ns: int) -> None:
-    """Apply the stored expiry dates to the values that were not replaced. The clock must be synchronised."""
-    retained, dated = state.retained, state.dated_values
-    state.dated_values = {}
-    for topic, (entry, expires) in dated.items():
-        current, proof = retained.get(topic), retained.proof(topic)
-        if current is None or current.version != entry.version:
-            continue
-        left_ms, message = state.clock.ahead_ms(expires, now_ns), retained_message(topic, entry)
-        published_ns = state.published_ns(message, now_ns, left_ms)
-        if (expires_ns := retained.expires_ns(topic)) is None:
-            if left_ms <= 0 or retained.is_covered(topic, entry):
+    def take_events(self) -> dict[str, tuple[bytes, int]]:
+        """Return and forget the events that `date_events` has noted."""
+        events, self._events = self._events, {}
+        return events
+
+    def apply(self, now_ns: int) -> None:
+        """Apply the stored expiry dates to the values that were not replaced. The clock must be synchronised."""
+        state, retained = self._state, self._state.retained
+        dated, self.values = self.values, {}
+        for topic, (entry, expires) in dated.items():
+            current, proof = retained.get(topic), retained.proof(topic)
+            if current is None or current.version != entry.version:
                 continue
-            retained.revive(topic, entry)
-            state.deliver(entry.origin, 0, [message], published_ns=published_ns)
-        elif abs((expires_ns - now_ns) // MS - left_ms) <= CLOCK_STEP_MS:
-            continue
-        retained.schedule_expiry(topic, published_ns)
-        state.store_retained(topic, entry)
-        if proof is not None:
-            state.changes.proofs[topic] = proof  # the store drops the proof with the old value
+            left_ms, message = state.clock.ahead_ms(expires, now_ns), retained_message(topic, entry)
+            published_ns = published_ns_of(state, message, now_ns, left_ms)
+            if (expires_ns := retained.expires_ns(topic)) is None:
+                if left_ms <= 0 or retained.is_covered(topic, entry):
+                    continue
+                retained.revive(topic, entry)
+                state.deliver(entry.origin, 0, [message], published_ns=published_ns)
+            elif abs((expires_ns - now_ns) // MS - left_ms) <= CLOCK_STEP_MS:
+                continue
+            retained.schedule_expiry(topic, published_ns)
+            store_retained(state, topic, entry)
+            if proof is not None:
+                state.changes.proofs[topic] = proof  # the store drops the proof with the old value

@@ -37,10 +37,11 @@ from flockmq_broker.mesh.limits import (
     WORK_TOMBSTONES_PER_STEP,
 )
 from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
-from flockmq_broker.mesh.retained.lifetimes import proven_published_ns
+from flockmq_broker.mesh.retained.lifetimes import has_expired, proven_published_ns, published_ns_of
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
+from flockmq_broker.mesh.retained.recording import store_proofs
 from flockmq_broker.mesh.retained.restamp import restamp_above
 from flockmq_broker.mesh.retained.retained_map import (
     Proof,
@@ -76,6 +77,7 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.retained.expiry import RetainedExpiry
     from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.ranges import Range
     from flockmq_broker.mesh.retained.retained_map import Row, Version
@@ -92,6 +94,7 @@ class Reconciler:
     """Reconciles this device's retained map with those of its neighbours."""
 
     __slots__ = (
+        "_expiry",
         "_fetch_paused_until_ns",
         "_merger",
         "_old_values",
@@ -102,13 +105,18 @@ class Reconciler:
     )
 
     def __init__(
-        self, state: MeshState, merger: RetainedMerger, validator: BundleValidator
+        self,
+        state: MeshState,
+        merger: RetainedMerger,
+        validator: BundleValidator,
+        expiry: RetainedExpiry,
     ) -> None:
         self._validator = validator
         self._state = state
         self._merger = merger
+        self._expiry = expiry
         self._policy = state.authenticator.policy if state.authenticator is not None else None
-        self._old_values = OldValues(state, merger, validator)
+        self._old_values = OldValues(state, merger, validator, expiry)
         self.fetches_compacted = True
         self._fetch_paused_until_ns = 0
         """Until when no compacted tombstones are requested, because a neighbour is sending some."""
@@ -128,7 +136,7 @@ class Reconciler:
         """Compare maps when a digest arrives, and start a reconciliation if it is due."""
         state, exchange = self._state, peer.exchange
         _check_horizon(digest.floor)
-        state.purge_tombstones(now_ns)
+        self._expiry.purge_tombstones(now_ns)
         exchange.horizon = digest.floor
         before = exchange.difference
         exchange.update_difference((digest.retained_hash - state.retained.hash) & HASH_MASK, now_ns)
@@ -137,11 +145,11 @@ class Reconciler:
         if exchange.difference == 0:
             if before:
                 peer.digest_due = True
-        elif state.joining or state.device < peer.name:
+        elif state.startup.is_joining or state.device < peer.name:
             if exchange.start_if_due(
                 now_ns,
                 logs_can_repair=self._logs_can_repair(peer),
-                at_once=state.joining,
+                at_once=state.startup.is_joining,
                 queueing_ns=peer.queueing_ns,
             ):
                 state.counters["reconciliations"] += 1
@@ -279,7 +287,7 @@ class Reconciler:
                 continue
             entry = RetainedEntry(rank, clock, origin, payload, qos, properties.get(topic, b""))
             message = retained_message(topic, entry)
-            published_ns = state.published_ns(message, now_ns, left_ms.get(topic))
+            published_ns = published_ns_of(state, message, now_ns, left_ms.get(topic))
             self._accept(peer, origin, message, published_ns, now_ns)
 
     def _receive_proof(
@@ -347,7 +355,7 @@ class Reconciler:
         before = state.retained.get(topic)
         accepted = self._merger.retain(origin, message, published_ns, reconciled=True)
         if stored is not None:
-            state.store_proofs(stored, [message])
+            store_proofs(state, stored, [message])
         if accepted:
             state.counters["reconciled"] += 1
             if before is None:
@@ -356,7 +364,7 @@ class Reconciler:
                 pass  # the value is delivered once it arrives, or was delivered already
             elif before is not None and _has_same_content(before, state.retained.get(topic)):
                 self._merger.expect_duplicate(topic, clock)
-            elif not state.has_expired(message, published_ns, now_ns):
+            elif not has_expired(message, published_ns, now_ns):
                 state.deliver(origin, 0, [message], published_ns=published_ns)
             self._forward(peer, topic, clock)
         elif self._validator.is_deleted(topic, entry_of(origin, message)):

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import is_will
 from flockmq_broker.mesh.limits import BEST_EFFORT_TOPICS_MAX, MS, PIECE_AGE_MS
+from flockmq_broker.mesh.retained.lifetimes import has_expired, published_ns_of
+from flockmq_broker.mesh.retained.recording import note_values, store_proofs
 from flockmq_broker.mesh.spread.large_messages import join_history, join_in_order, join_late
 from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.spread.will_deduplication import as_published
@@ -88,7 +90,7 @@ class BundleDelivery:
             by_will = bool(messages) and _is_will(header, messages[0])
             current = self._current_messages(stored, messages, now_ns, rebuild=rebuild)
             if flags & FLAG_RETAINED:
-                state.note_values(header, messages)
+                note_values(state, header, messages)
                 if fills_gap:
                     state.read_back.on_late_bundle(header, messages, state.retained)
             messages = current
@@ -162,7 +164,7 @@ class BundleDelivery:
         first = messages[0]
         # A bundle that proves a retained value does not expire, but the value may.
         proves = len(messages) == 1 and stored.hops == RESENT and stored.expires_ns is None
-        if proves and state.has_expired(first, state.published_ns(first, now_ns), now_ns):
+        if proves and has_expired(first, published_ns_of(state, first, now_ns), now_ns):
             return []
         by_will = _is_will(header, first)
         if by_will and not self._merger.wills.is_new(first):
@@ -189,7 +191,7 @@ class BundleDelivery:
                 else not is_best_effort or self._is_newest(header, m)
             )
         ]
-        state.store_proofs(stored, messages)
+        store_proofs(state, stored, messages)
         return [as_published(m, header.clock) for m in current] if by_will else current
 
     def _receive_internal(
@@ -224,7 +226,7 @@ class BundleDelivery:
                 header.origin, large, published_ns, is_late=rebuild or stored.hops == RESENT
             )
             if not (rebuild or fills_gap):  # otherwise this need not be the last piece
-                state.note_values(header, [large], pieces_of(large))
+                note_values(state, header, [large], pieces_of(large))
         else:
             is_current = large.qos > 0 or self._is_newest(header, large)
         if is_current:
@@ -245,7 +247,7 @@ class BundleDelivery:
         """Return when a retained message was published. Its stamp is used only if nothing else shows the time."""
         if stored.expires_ns is not None:
             return bundle_published_ns(stored)
-        return self._state.published_ns(message, now_ns) if is_late else now_ns
+        return published_ns_of(self._state, message, now_ns) if is_late else now_ns
 
     def _is_newest(self, header: Header, message: Message) -> bool:
         """Return whether a best-effort message is newer than the origin's last one on the topic.

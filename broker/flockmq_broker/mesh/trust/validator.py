@@ -285,7 +285,7 @@ class BundleValidator:
         if self._authenticator is None or not header.lifetime_ms:
             return False
         age_ms = self._clocks.observe(header.origin, header.incarnation, header.clock, now_ns)
-        if self._state.joining:
+        if self._state.startup.is_joining:
             self._note_incarnation_on_joining(header.origin, now_ns)
         return remaining_ms > 0 and self._is_old(header, age_ms)
 
@@ -310,7 +310,7 @@ class BundleValidator:
         if self._authenticator is None:
             return
         self._clocks.observe(hello.device, hello.incarnation, hello.clock, now_ns)
-        if self._state.joining:
+        if self._state.startup.is_joining:
             self._note_incarnation_on_joining(hello.device, now_ns)
 
     def _note_incarnation_on_joining(self, origin: str, now_ns: int) -> None:
