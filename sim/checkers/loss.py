@@ -193,7 +193,7 @@ class LossChecker(Checker):
         if mesh is None:
             return False
         lane, (incarnation, _) = message.positions[-1]
-        stream = mesh._state.reliable_streams.get((message.origin, lane))
+        stream = mesh._state.streams.reliable.get((message.origin, lane))
         return stream is not None and stream.position[0] > incarnation
 
     def _reported(self, name: str, message: PublishedMessage) -> bool:

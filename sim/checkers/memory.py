@@ -43,7 +43,7 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     yield "log bytes", state.log.size_bytes, logs * limits.LOG_BYTES_MAX
     yield (
         "streams",
-        len(state.reliable_streams) + len(state.best_effort_streams),
+        len(state.streams.reliable) + len(state.streams.best_effort),
         limits.STREAMS_MAX,
     )
     yield "best-effort topics", len(mesh._delivery.newest_clocks), limits.BEST_EFFORT_TOPICS_MAX
@@ -51,13 +51,13 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     yield "retained values", state.retained.live, limits.RETAINED_MERGED_TOPICS_MAX
     deletions = max(limits.RETAINED_ENTRIES_MAX - state.retained.live, limits.TOMBSTONES_MIN)
     yield "retained deletions", len(state.retained) - state.retained.live, deletions
-    waiting = [stream.waiting for stream in state.reliable_streams.values() if stream.waiting]
+    waiting = [stream.waiting for stream in state.streams.reliable.values() if stream.waiting]
     yield "bundles waiting", max(map(len, waiting), default=0), limits.WAITING_BUNDLES_MAX
     weights = (stored.weight_bytes for rows in waiting for stored in rows.values())
     slack = 2 * limits.MESSAGE_BYTES_MAX
     yield "bytes waiting", sum(weights), limits.WAITING_BYTES_MAX + slack
     yield "holes", len(state.holes), limits.HOLES_MAX
-    yield "running totals", len(state.loss_counts._running_totals), len(state.reliable_streams)
+    yield "running totals", len(state.loss_counts._running_totals), len(state.streams.reliable)
     yield "deferred totals", len(state.totals_exchange.deferred), limits.STREAMS_MAX
     yield "searches", sum(map(len, state.hole_search.forwarded.values())), limits.SEARCHES_MAX
     yield "routes", len(state.routes), limits.ROUTES_MAX

@@ -70,5 +70,5 @@ def _store_own_expiries(state: MeshState, now_ns: int) -> None:
 
 def _own_bundles(state: MeshState) -> Iterator[EncodedBundle]:
     for lane in range(RELIABLE, 2 * PRIORITIES, 2):
-        if (own := state.reliable_streams.get((state.device, lane))) is not None:
+        if (own := state.streams.reliable.get((state.device, lane))) is not None:
             yield from state.log.between((state.device, lane), START, own.position)

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.events import OwnBundle
 from flockmq_broker.mesh.limits import INCARNATION_JITTER, INCARNATION_KNOWN_MAX
 from flockmq_broker.mesh.repair.forks import leave_branch
+from flockmq_broker.mesh.spread.jumps import start_stream
 from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, START, decode_body
@@ -52,12 +53,14 @@ def known_start(state: MeshState, peer: Peer) -> int:
     seen_incarnation = state.origin_clocks.incarnation(peer.name)
     if peer.hello is not None and peer.hello.incarnation == seen_incarnation:
         seen_incarnation = 0
-    return max(state.known_incarnation(peer.name), min(seen_incarnation, INCARNATION_KNOWN_MAX))
+    return max(
+        state.streams.known_incarnation(peer.name), min(seen_incarnation, INCARNATION_KNOWN_MAX)
+    )
 
 
 def positions_of_origin(state: MeshState, origin: str) -> list[tuple[int, int, int]]:
     """Return lane and position of a neighbour's streams, for the hello to that neighbour."""
-    streams = [(lane, state.reliable_streams.get((origin, lane))) for lane in _CONTINUED_LANES]
+    streams = [(lane, state.streams.reliable.get((origin, lane))) for lane in _CONTINUED_LANES]
     return [
         (lane, *reliable.position_to_store) for lane, reliable in streams if reliable is not None
     ]
@@ -67,7 +70,7 @@ def start_incarnation(state: MeshState, incarnation: int) -> None:
     """Start a higher incarnation, as after a boot; its first bundles close the present one."""
     state.counters["incarnation_raised"] += 1
     state.origin.start_incarnation(incarnation)
-    state.note_incarnation(state.device, incarnation)
+    state.streams.note_incarnation(state.device, incarnation)
     state.changes.incarnation = incarnation
 
 
@@ -116,10 +119,10 @@ class ProvisionalStart:
             if lane in _CONTINUED_LANES and after < last[0] <= lost_incarnation:
                 stream = (state.device, lane)
                 bundles = provisional.get(stream)
-                if (reliable := state.reliable_streams.get(stream)) is not None:
+                if (reliable := state.streams.reliable.get(stream)) is not None:
                     end = bundles[0].header.previous if bundles else reliable.position_to_store
                     leave_branch(state, stream, end, last[0])
-                state.start_stream(stream, last)
+                start_stream(state, stream, last)
                 state.loss_counts.forget(stream)
                 if bundles:
                     must_move = True
@@ -148,7 +151,7 @@ def _provisional(state: MeshState, stream: Stream, after: int) -> list[EncodedBu
     return [
         stored
         for stored in bundles
-        if state.reliable_streams[stream].branch_at(stored.position) is None
+        if state.streams.reliable[stream].branch_at(stored.position) is None
     ]
 
 
@@ -163,12 +166,12 @@ def _unreplicated(state: MeshState, stream: Stream) -> list[EncodedBundle]:
 
 
 def _own_streams(state: MeshState) -> list[Stream]:
-    return [stream for stream in state.reliable_streams if stream[0] == state.device]
+    return [stream for stream in state.streams.reliable if stream[0] == state.device]
 
 
 def _replicated_upto(state: MeshState, stream: Stream) -> Position:
     """Return the furthest position of any neighbour in an own stream, ignoring those beyond this device's position."""
-    mine = state.reliable_streams[stream].position
+    mine = state.streams.reliable[stream].position
     positions = (
         peer.progress.entries[stream][0]
         for peer in state.peers.values()
@@ -192,14 +195,14 @@ def _move(
         if old:
             new = [stored for stored in moved if stored.stream == stream]
             state.log.replace(stream, old[0].position, end, new)
-            state.reliable_streams[stream].position = new[-1].position
-            state.mark_advanced(stream)
+            state.streams.reliable[stream].position = new[-1].position
+            state.vector.mark_advanced(stream, state.changes)
     for stored in moved:
         if stored.header.lane == EVENTS_LANE and stored.body:
             state.newest_events.add(stored, decode_body(stored.header, stored.body))
     for peer in state.peers.values():
         peer.outbox.clear()
-    state.note_incarnation(state.device, incarnation)
+    state.streams.note_incarnation(state.device, incarnation)
     state.changes.incarnation = incarnation
     state.changes.own_replaced = True
     log_writer.store_skips()

@@ -34,7 +34,7 @@ class ReplicationProgress:
     def positions(self) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the position in each reliable stream."""
         return {
-            stream: reliable.position for stream, reliable in self._state.reliable_streams.items()
+            stream: reliable.position for stream, reliable in self._state.streams.reliable.items()
         }
 
     def holes(self) -> dict[Stream, list[Span]]:
@@ -50,7 +50,7 @@ class ReplicationProgress:
         """Return the position up to which each stream is history, which a device that has just joined skips."""
         return {
             stream: reliable.rebuild_upto
-            for stream, reliable in self._state.reliable_streams.items()
+            for stream, reliable in self._state.streams.reliable.items()
         }
 
     def may_have_forgotten(self, origin: str) -> bool:
@@ -80,7 +80,7 @@ class ReplicationProgress:
         return any(
             position[1] > 0
             and low_water <= positions.get(stream, START) < position
-            and not state.may_have_forgotten(stream)
+            and not state.streams.may_have_forgotten(stream)
             for peer in state.peers.values()
             for stream, (position, low_water) in peer.progress.entries.items()
         )
@@ -91,7 +91,7 @@ class ReplicationProgress:
         Requests a digest from the neighbours that may have caught up since their last one.
         """
         state = self._state
-        own = [entry for entry in state.reliable_streams.items() if entry[0][0] == state.device]
+        own = [entry for entry in state.streams.reliable.items() if entry[0][0] == state.device]
         for peer in state.peers.values():
             if peer.established and not peer.outbox.count:
                 if all(

@@ -68,7 +68,7 @@ def collect_statistics(
         refused_messages=dict(sorted(validator.refused_messages.by_origin.items())),
         last_refused_message=validator.refused_messages.last,
         flights=len(state.flights),
-        streams=len(state.reliable_streams) + len(state.best_effort_streams),
+        streams=state.streams.count(),
         missing=state.loss_counts.missing(),
         log_bundles=len(state.log),
         log_bytes=state.log.size_bytes,

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.forgetting import forget_departed
 from flockmq_broker.mesh.limits import (
     CONGESTED_BYTES,
     DIGEST_INTERVAL_MAX_MS,
@@ -24,6 +25,7 @@ from flockmq_broker.mesh.limits import (
     MS,
 )
 from flockmq_broker.mesh.repair import previews
+from flockmq_broker.mesh.spread.jumps import give_up_holes
 from flockmq_broker.mesh.ticks import nearest_tick_ns
 from flockmq_broker.mesh.wire import frame
 
@@ -217,7 +219,7 @@ class MeshTimers:
     def _search_holes(self, now_ns: int) -> None:
         """Handle the ranges of missing bundles: give up old ones, fill what the log can, and search for the rest."""
         state = self._state
-        state.give_up_holes(now_ns)
+        give_up_holes(state, now_ns)
         for stream in list(state.holes.by_stream):
             for hole in state.holes.spans(stream):
                 # The log may have bundles that did not fit into the reorder buffer.
@@ -255,7 +257,7 @@ class MeshTimers:
         state.rebuild.on_timer(now_ns)
         if now_ns >= self._next_forgetting_ns and not state.rebuild.is_active:
             self._next_forgetting_ns = now_ns + FORGET_INTERVAL_MS * MS
-            for origin in state.forget_departed(now_ns):
+            for origin in forget_departed(state, now_ns):
                 self._tree.forget_origin(origin)
         self._expiry.purge_tombstones(now_ns)
         self._expiry.expire(now_ns)

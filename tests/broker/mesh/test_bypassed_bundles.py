@@ -38,7 +38,7 @@ def test_only_evicted_bundles_are_reported_and_the_rest_keep_their_order(stored,
     *_, first = (each for each in log.all() if each.stream == STREAM)
     assert first.header.previous[1] == stored
     mesh = network.devices["c"].running
-    mesh._state.reliable_streams[STREAM].accept(first)
+    mesh._state.streams.reliable[STREAM].accept(first)
     mesh._intake._waiting_bytes += first.weight_bytes
     network.heal()
     network.run(2 * GAP_TIMEOUT_AWAY_MS)

@@ -2,10 +2,11 @@
 
 import pytest
 
-from flockmq_broker.mesh import departures, state
+from flockmq_broker.mesh import departures
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import FORGET_INTERVAL_MS, ORIGIN_SILENT_MIN_MS, REBUILD_MS
+from flockmq_broker.mesh.spread import stream_table
 from flockmq_broker.mesh.wire.bundle import Header
 from sim.network import WALL_MS, Network
 from tests.broker.mesh.messages import new_payloads
@@ -56,7 +57,7 @@ def test_only_unnamed_programs_are_forgotten_for_their_silence():
 @pytest.mark.slow
 @pytest.mark.interpreted
 def test_new_names_are_accepted_for_ever_and_used_ones_stay(monkeypatch):
-    for module in (departures, state):
+    for module in (departures, stream_table):
         monkeypatch.setattr(module, "STREAMS_MAX", 10)
     jobs = [f"job-{number}" for number in range(15)]
     network = fleet_with(["pump", *jobs])
@@ -86,7 +87,7 @@ def test_new_message_of_a_forgotten_name_is_fetched_after_an_absence():
 @pytest.mark.slow
 @pytest.mark.interpreted
 def test_names_that_sent_only_at_qos_0_are_evicted_too(monkeypatch):
-    for module in (departures, state):
+    for module in (departures, stream_table):
         monkeypatch.setattr(module, "STREAMS_MAX", 3)
     jobs = [f"job-{number}" for number in range(4)]
     network = fleet_with(jobs)

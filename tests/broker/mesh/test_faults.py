@@ -464,7 +464,7 @@ def test_neighbour_that_announces_but_never_answers_does_not_hold_a_gap(monkeypa
     publish_all(network, "a", [b"1"], 20)
     for relay in "bc":
         network.path(relay, "d").conditions = network.conditions
-    ((stream, reliable),) = state.reliable_streams.items()
+    ((stream, reliable),) = state.streams.reliable.items()
     for sequence in range(2, 12):
         state.peers["d"].send(IHave([(*stream, reliable.position[0], sequence, RESENT)]))
         network.turn("b")

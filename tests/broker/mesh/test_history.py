@@ -207,7 +207,7 @@ def test_newcomer_does_not_claim_bundles_evicted_before_it_had_joined():
     stream = mesh._state.log._evict_oldest()
     gone = mesh._state.log.low_water_marks[stream]
     network.run(20_000)
-    assert mesh._state.reliable_streams[stream].position > gone
+    assert mesh._state.streams.reliable[stream].position > gone
     assert mesh._state.vector.entry(stream)[1] >= gone
 
 

@@ -166,7 +166,7 @@ def test_memory_stays_bounded_under_bundles_with_valid_tags(
         assert state.counters["tags_refused"] > 100
         if strength is TagStrength.SIGNED:
             assert {
-                origin for origin, _ in (*state.best_effort_streams, *state.reliable_streams)
+                origin for origin, _ in (*state.streams.best_effort, *state.streams.reliable)
             } <= {"h"}
     assert {path: size for path, size in containers(state.certificate_requests) if size > 20} == {}
     assert {path: size for path, size in containers(driver.mesh) if size > 120} == {}
@@ -333,8 +333,8 @@ def test_incarnations_from_digests_are_remembered_within_a_limit(small_limits):
     for number in range(200):
         rows = [(f"y{number}", 5, 7, 1, 0, 0)]
         driver.receive_records("h", Digest(True, True, False, 0, 0, 0, rows))
-    assert driver.mesh._state.known_incarnation("y199") == 7
-    assert len(driver.mesh._state.incarnations) == 40
+    assert driver.mesh._state.streams.known_incarnation("y199") == 7
+    assert len(driver.mesh._state.streams.incarnations) == 40
 
 
 def test_neighbour_with_clock_near_the_limit_does_not_block_publishing():
@@ -402,7 +402,7 @@ def test_unrequested_history_is_accepted_up_to_the_size_of_a_log(small_limits):
     introduce(driver, "h")
     for number in range(1, 200):
         driver.receive_records("h", bundle("o", number))
-    assert len(driver.mesh._state.reliable_streams["o", 5]._rebuilt) == SMALL["LOG_BUNDLES_MAX"]
+    assert len(driver.mesh._state.streams.reliable["o", 5]._rebuilt) == SMALL["LOG_BUNDLES_MAX"]
     driver.receive_records("h", bundle("o", 10_001))
     driver.settle()
     assert driver.delivered()[-1] == b"10001"

@@ -140,12 +140,12 @@ def test_deletion_reaches_the_origin_through_an_earlier_release(line):
 
 def test_republished_value_of_a_program_stays_off_the_control_lane(line):
     network = line("ao")
-    streams = set(network.devices["o"].running._state.best_effort_streams)
+    streams = set(network.devices["o"].running._state.streams.best_effort)
     pass_twelve_days(network)
     drop_value(network)
     network.run(TOMBSTONES_PAUSE_MS + 8_000)
     assert network.payloads("o")
-    assert set(network.devices["o"].running._state.best_effort_streams) == streams
+    assert set(network.devices["o"].running._state.streams.best_effort) == streams
 
 
 def test_value_is_not_republished_while_tombstones_keep_arriving_for_those_that_wait(line):

@@ -163,7 +163,7 @@ def test_forbidden_message_that_waited_behind_a_gap_is_refused(fleet):
     fleet.send_bundle(*early)
     fleet.network.run(100)
     assert fleet.received() == [(OWN, b"1"), (OWN, b"2")]
-    assert fleet.mesh()._state.reliable_streams["a", 3].position[1] == 3
+    assert fleet.mesh()._state.streams.reliable["a", 3].position[1] == 3
     assert fleet.counter("messages_refused") == 1
 
 

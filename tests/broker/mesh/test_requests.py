@@ -122,7 +122,8 @@ def test_requests_for_a_total_back_off(asks, pauses):
     exchange = TotalsExchange(
         LossCounts(streams, log, Holes(restored, 0), restored), streams, log, peers
     )
-    exchange.asks = asks
+    if not asks:
+        exchange.stop_asking()
     assert pauses_s(peers["b"], exchange.on_timer, 100) == pauses
     assert not sent_to(peers["before its hello"])
 

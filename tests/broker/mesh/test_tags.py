@@ -116,7 +116,7 @@ def test_forged_bundle_without_fleet_key_is_rejected(tmp_path, strength, priorit
     fleet.network.run(5_000)
     assert fleet.network.payloads("b") == [b"true"]
     assert "no tag" in fleet.violations()[0]
-    assert not [s for s in fleet.mesh()._state.reliable_streams if s[0] not in "arb"]
+    assert not [s for s in fleet.mesh()._state.streams.reliable if s[0] not in "arb"]
 
 
 @BOTH

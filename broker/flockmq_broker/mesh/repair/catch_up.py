@@ -36,9 +36,9 @@ def _lacks_events(state: MeshState, peer: Peer, now_ns: int) -> bool:
     for stream, (position, low_water) in peer.progress.entries.items():
         if stream[1] != _URGENT_LANE or low_water >= position or not position[1]:
             continue
-        mine = state.reliable_streams.get(stream)
+        mine = state.streams.reliable.get(stream)
         if (START if mine is None else mine.position) < position:
-            if state.has_room(stream) and not state.may_have_forgotten(stream):
+            if state.streams.has_room(stream) and not state.streams.may_have_forgotten(stream):
                 return True
         elif state.rebuild.is_active and state.rebuild.awaits(stream, peer, now_ns):
             return True

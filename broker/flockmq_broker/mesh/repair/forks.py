@@ -22,6 +22,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import FORK_ENTRIES_MAX
+from flockmq_broker.mesh.spread.jumps import open_hole
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, START, is_device_id
 from flockmq_broker.mesh.wire.control import Forks
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
@@ -49,7 +50,7 @@ def on_new_incarnation(
     _enter(state, first, before, now_ns)
     if is_repeat:
         return
-    before_large, last_piece = state.reliable_streams[stream].large
+    before_large, last_piece = state.streams.reliable[stream].large
     end = before_large if before_large < before < last_piece else before
     if end > first.previous:
         leave_branch(state, stream, end, first.incarnation)
@@ -96,7 +97,9 @@ def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
             raise InvalidFrameError("fork with an invalid stream or position")
         stream = (origin, lane)
         # Forks come first on a link, so an unknown origin's bundles may still follow.
-        is_forgotten = not state.knows_origin(origin) and state.may_have_forgotten(stream)
+        is_forgotten = not state.streams.knows_origin(origin) and state.streams.may_have_forgotten(
+            stream
+        )
         if not is_forgotten and state.forks.learn(stream, incarnation, (last, sequence)):
             new[stream] = None
             if origin != state.device:
@@ -118,7 +121,7 @@ def _enter(state: MeshState, first: Header, before: Position, now_ns: int) -> No
 def _open_holes(state: MeshState, stream: Stream, ends: list[Position], now_ns: int) -> None:
     for end in ends:
         if (span := state.forks.take_skipped(stream, end)) is not None:
-            state.open_hole(stream, span[0], span[1], now_ns)
+            open_hole(state, stream, span[0], span[1], now_ns)
 
 
 def _announce(state: MeshState, peers: list[Peer], streams: list[Stream]) -> None:

@@ -32,7 +32,7 @@ def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
     for lane in sorted(state.rebuild.lanes):
         stream = (state.device, lane)
         # The control lane has only retained values, which are reconciled.
-        if lane < CONTROL_LANES or stream not in state.reliable_streams:
+        if lane < CONTROL_LANES or stream not in state.streams.reliable:
             continue
         ends = dict.fromkeys(_incarnations(state, stream), START) if state.rebuild.is_active else {}
         for incarnation, end in (ends | state.forks.ends.get(stream, {})).items():
@@ -50,7 +50,7 @@ def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
 
 def on_received(state: MeshState, header: Header) -> bool:
     """Return whether a bundle or skip record is a lost own one that was requested; if so, store that it has arrived."""
-    span = state.reliable_streams[header.stream].branch_at(header.position)
+    span = state.streams.reliable[header.stream].branch_at(header.position)
     if span is not None:
         state.forks.enter(header.stream, span[1][0], header.position)
     return span is not None
@@ -58,8 +58,8 @@ def on_received(state: MeshState, header: Header) -> bool:
 
 def on_revoked(state: MeshState, header: Header) -> None:
     """Stop fetching lost own bundles up to one signed with a revoked key, or each new link would resend it."""
-    if header.stream in state.reliable_streams and on_received(state, header):
-        mine, at = state.reliable_streams[header.stream], header.position
+    if header.stream in state.streams.reliable and on_received(state, header):
+        mine, at = state.streams.reliable[header.stream], header.position
         mine.branches = tuple(
             (at if after < at < upto else after, upto) for after, upto in mine.branches
         )
@@ -68,7 +68,7 @@ def on_revoked(state: MeshState, header: Header) -> None:
 def _incarnations(state: MeshState, stream: Stream) -> list[int]:
     """Return a stream's latest incarnations, as far back as the log has their first bundles."""
     incarnations: list[int] = []
-    incarnation = state.reliable_streams[stream].position[0]
+    incarnation = state.streams.reliable[stream].position[0]
     while len(incarnations) < FORK_INCARNATIONS_MAX:
         if (first := state.log.get(stream, (incarnation, 1))) is None:
             break
@@ -79,7 +79,7 @@ def _incarnations(state: MeshState, stream: Stream) -> list[int]:
 
 def _admit(state: MeshState, first: Header) -> Position:
     """Let a stream accept the lost, unfetched bundles before the incarnation of `first`. Return where they begin."""
-    mine, start = state.reliable_streams[first.stream], (first.incarnation, 0)
+    mine, start = state.streams.reliable[first.stream], (first.incarnation, 0)
     if (span := mine.branch_at(start)) is None:
         fetched = state.forks.entered_from(first.stream, first.incarnation)
         span = (max(first.previous, fetched), start)

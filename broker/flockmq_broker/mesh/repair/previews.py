@@ -193,7 +193,7 @@ def accept(state: MeshState, stored: EncodedBundle, events: list[Message], now_n
     header, expires_ns = stored.header, stored.expires_ns
     if expires_ns is None or expires_ns <= now_ns:
         return False
-    if not state.has_room(stored.stream) or state.departures.may_be_repeat(header):
+    if not state.streams.has_room(stored.stream) or state.departures.may_be_repeat(header):
         return False
     if newest := state.newest_events.add(stored, events):
         _show(state, header, newest, expires_ns - header.lifetime_ms * MS, now_ns)
@@ -210,7 +210,7 @@ def show_restored(state: MeshState, now_ns: int) -> None:
 def _show(
     state: MeshState, header: Header, events: list[Message], published_ns: int, now_ns: int
 ) -> None:
-    stream = state.reliable_streams.get(header.stream)
+    stream = state.streams.reliable.get(header.stream)
     is_passed = stream is not None and header.position <= stream.position
     is_history = is_passed or header.origin == state.device
     if alive := [event for event in events if published_ns + event.lifetime_ms * MS > now_ns]:

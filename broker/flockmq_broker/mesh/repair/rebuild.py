@@ -70,6 +70,10 @@ class HistoryFetcher:
         self.lanes = frozenset(range(2 * PRIORITIES))
         """The lanes whose history is fetched."""
 
+    def restrict_to(self, lane: int) -> None:
+        """Fetch only the history of one lane for the streams that start from now on."""
+        self.lanes = frozenset({lane})
+
     def note(self, stream: Stream) -> None:
         """Add a stream whose history is to be fetched."""
         if stream[1] in self.lanes:

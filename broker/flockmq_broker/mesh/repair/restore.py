@@ -26,6 +26,7 @@ from flockmq_broker.mesh.retained.lifetimes import published_ns_of
 from flockmq_broker.mesh.retained.power_cut import has_true_dates
 from flockmq_broker.mesh.retained.recording import note_values
 from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.spread.jumps import start_stream
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
@@ -71,7 +72,7 @@ def restore(
     if behind_ms > CLOCK_BACK_MS and has_true_dates(restored):
         step_ms = -behind_ms  # the clock has booted before a time that has passed
     for stream, position in restored.passed.items():
-        state.start_stream(stream, position)
+        start_stream(state, stream, position)
     state.changes = changes
     if not restored.is_stored:
         changes.incarnation = restored.incarnation
@@ -111,7 +112,7 @@ def restore(
         for skip in restored.skips
     }
     for position, events in sorted(restored.newest_events.items()):
-        state.newest_events.on_disk[position] = len(events.topics)
+        state.newest_events.note_stored(position, len(events.topics))
         _restore_events(state, validator, events, step_ms, now_ns)
     for own in complete:
         expires = restored.own_expiries.get((own.lane, *own.position))
@@ -121,7 +122,7 @@ def restore(
     }
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_low_water_mark(stream)
-        state.vector.changed[stream] = None
+        state.vector.mark_lowered(stream)
     if has_true_dates(restored):
         true_dates.date_events(step_ms)
     if step_ms:
@@ -138,7 +139,7 @@ def _restore_skip(
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return None
-    stream, authenticator = state.reliable_streams.get(header.stream), state.authenticator
+    stream, authenticator = state.streams.reliable.get(header.stream), state.authenticator
     if stream is None or header.position > stream.position:
         return None
     if header.origin != state.device:
@@ -196,7 +197,7 @@ def _restore_relayed(
         left_ms = state.clock.ahead_ms(relayed.expires, now_ns) + step_ms
         expires_ns = now_ns + min(left_ms, header.lifetime_ms) * MS
     stored = EncodedBundle(header, relayed.head, relayed.body, expires_ns, RESENT)
-    stream = state.reliable_streams.get(header.stream)
+    stream = state.streams.reliable.get(header.stream)
     if stream is None or stream.knows(header.position) or header.position > stream.position:
         return None  # the bundle was waiting behind a gap, and is fetched again when the gap is repaired
     stream.accept(stored)
@@ -218,10 +219,10 @@ def _restore_own(
     ) is None:
         return None
     stored, messages = decoded
-    if stored.stream not in state.reliable_streams:
-        state.start_stream(stored.stream, stored.position)
+    if stored.stream not in state.streams.reliable:
+        start_stream(state, stored.stream, stored.position)
     _add_to_log(state, validator, stored, messages, now_ns)
-    state.reliable_streams[stored.stream].accept(stored)
+    state.streams.reliable[stored.stream].accept(stored)
     return stored.stream
 
 

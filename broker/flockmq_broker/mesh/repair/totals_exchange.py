@@ -33,13 +33,13 @@ class TotalsExchange:
     """Sends and answers requests for the message counts of streams."""
 
     __slots__ = (
+        "_asks",
         "_due_ns",
         "_log",
         "_loss_counts",
         "_pause_ms",
         "_peers",
         "_streams",
-        "asks",
         "deferred",
     )
 
@@ -51,12 +51,16 @@ class TotalsExchange:
         peers: dict[str, Peer],
     ) -> None:
         self._loss_counts, self._streams, self._log, self._peers = loss_counts, streams, log, peers
-        self.asks = True
+        self._asks = True
         """Whether this device asks neighbours for message counts. A node that joins the mesh only briefly does not."""
         self.deferred: dict[Stream, Total] = {}
         """Received message counts that wait until their stream has caught up, or until a comparable count arrives."""
         self._pause_ms = SEARCH_PAUSE_MS
         self._due_ns = 0
+
+    def stop_asking(self) -> None:
+        """Only answer requests from now on."""
+        self._asks = False
 
     def on_timer(self, now_ns: int) -> None:
         """Apply the deferred message counts and, when it is time, ask all neighbours for the counts still needed."""
@@ -68,7 +72,7 @@ class TotalsExchange:
                 loss_counts.adopt(stream, self.deferred.pop(stream))
         if loss_counts.needs_totals:
             loss_counts.needs_totals, self._pause_ms, self._due_ns = False, SEARCH_PAUSE_MS, 0
-        if not self.asks or now_ns < self._due_ns:
+        if not self._asks or now_ns < self._due_ns:
             return
         self._due_ns = now_ns + self._pause_ms * MS
         self._pause_ms = min(2 * self._pause_ms, TOTALS_PAUSE_MAX_MS)

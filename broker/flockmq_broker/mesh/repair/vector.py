@@ -18,6 +18,7 @@ from flockmq_broker.mesh.wire.control import Digest
 from flockmq_broker.mesh.wire.hashes import HASH_MASK, entry_hash
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import MeshChanges
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.mesh.spread.log import BundleLog
@@ -42,6 +43,17 @@ class VersionVector:
         self.hash = 0
         self.revision = 1
         """Rises with each change of an entry, so that a digest lists only what is new to a neighbour."""
+
+    def mark_advanced(self, stream: Stream, changes: MeshChanges) -> None:
+        """Note that a stream's position has changed, for the next digest and the next commit."""
+        self.changed[stream] = None
+        reliable = self._streams[stream]
+        is_whole = reliable.position >= reliable.large[1]  # no large message is in progress
+        changes.passed[stream] = reliable.position if is_whole else reliable.position_to_store
+
+    def mark_lowered(self, stream: Stream) -> None:
+        """Note that the log holds more of a stream's history, for the next digest."""
+        self.changed[stream] = None
 
     def entry(self, stream: Stream) -> tuple[Position, Position]:
         """Return the position and the low-water mark of a stream."""

@@ -134,7 +134,7 @@ class MissingValues:
         first = list(dict.fromkeys((*sorted(state.peers), placeholder.origin)))
         if self._tries <= len(first):
             return first[self._tries - 1]
-        others = {*state.incarnations, placeholder.origin} - {state.device}
+        others = {*state.streams.incarnations, placeholder.origin} - {state.device}
         return state.random.choice(sorted(others or {placeholder.origin}))
 
     def _ask(self, device: str, now_ns: int) -> None:

@@ -160,10 +160,10 @@ class Reconciler:
         """Return whether one side lacks bundles that the other's log can still supply."""
         state = self._state
         for stream, (position, low_water) in peer.progress.entries.items():
-            mine = state.reliable_streams.get(stream)
+            mine = state.streams.reliable.get(stream)
             if position > (mine.position if mine else START) >= low_water:
                 return True
-        for stream, reliable in state.reliable_streams.items():
+        for stream, reliable in state.streams.reliable.items():
             theirs = peer.progress.entries.get(stream, (START, START))[0]
             if reliable.position > theirs >= state.log.low_water_marks.get(stream, START):
                 return True

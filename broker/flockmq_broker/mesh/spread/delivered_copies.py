@@ -34,7 +34,7 @@ def has_delivered_copy(state: MeshState, stored: EncodedBundle) -> bool:
 
     A renumbered bundle keeps its stamp, so a binary search finds it. If the search misses, the bundle is repeated.
     """
-    stream, upto = stored.stream, state.reliable_streams[stored.stream].position
+    stream, upto = stored.stream, state.streams.reliable[stored.stream].position
     for after, _ in state.forks.followed(stream, upto):
         if after > stored.position:
             stamp_at = partial(_stamp_at, state.log, stream, after[0])

@@ -125,7 +125,7 @@ class BundleDelivery:
             stored.header,
             stored.remaining_ms(now_ns),
         )
-        stream = self._state.best_effort_streams.get(stored.stream)
+        stream = self._state.streams.best_effort.get(stored.stream)
         if not remaining_ms or (stream is not None and stream.incarnation > header.incarnation):
             return
         if not validator.has_valid_tag(header, stored.head, stored.body):

@@ -15,6 +15,7 @@ from flockmq_broker.mesh.limits import (
     TOPIC_CHARACTERS_MAX,
 )
 from flockmq_broker.mesh.repair import forks
+from flockmq_broker.mesh.spread.jumps import open_hole
 from flockmq_broker.mesh.wire.bundle import START, InvalidBundleError, decode_body, decode_header
 from flockmq_broker.mesh.wire.pieces import is_hidden, join, read_piece, read_pieces, seems_piece
 
@@ -40,7 +41,7 @@ def check_size(topic: str, payload: bytes, *, may_be_large: bool) -> None:
 
 def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int) -> Message | None:
     """Handle a piece of a large message that arrives in order. Return the whole message if it is complete, or None."""
-    stream, span = state.reliable_streams[header.stream], _span_of(state, header, payload)
+    stream, span = state.streams.reliable[header.stream], _span_of(state, header, payload)
     if span is None:
         return None
     before, last = span
@@ -60,7 +61,7 @@ def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int)
     elif not state.holes.overlaps(header.stream, before, last):
         return None
     # The message is stamped with its last piece, so the hole must cover that, too.
-    state.open_hole(header.stream, before, last, now_ns)
+    open_hole(state, header.stream, before, last, now_ns)
     state.loss_counts.add_shortfall(header.stream, Shortfall(before, last, 1))
     return None
 
@@ -71,7 +72,7 @@ def join_late(state: MeshState, header: Header, payload: bytes, now_ns: int) -> 
     Until then the hole covers all pieces, since a restart empties the log.
     """
     span = _span_of(state, header, payload)
-    if span is None or span[1] > state.reliable_streams[header.stream].position:
+    if span is None or span[1] > state.streams.reliable[header.stream].position:
         return None  # `join_in_order` joins the message when the stream reaches its last piece
     large = _join(state, header.stream, span)
     if large is not None:
@@ -123,7 +124,7 @@ def _close_hole(state: MeshState, stream: Stream, span: Span, now_ns: int) -> No
 
 def drop_unfinished(state: MeshState, first: Header) -> None:
     """Drop the pieces of a large message that its origin left unfinished; `first` begins its next incarnation."""
-    stream = state.reliable_streams[first.stream]
+    stream = state.streams.reliable[first.stream]
     before, last = stream.large
     if first.previous < last < first.position and not first.closes_lost:
         state.log.drop_bodies(first.stream, before, last)

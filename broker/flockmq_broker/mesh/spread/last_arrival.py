@@ -35,7 +35,7 @@ def last_arrivals(
     Yields None for a bundle without a match, so that the caller can decide how far to search and when to let other
     tasks run.
     """
-    for origin, incarnation in list(state.incarnations.items()):
+    for origin, incarnation in list(state.streams.incarnations.items()):
         newest = delivery.newest_clocks.get((shortened(topic), origin))
         if newest is not None and newest[0] == incarnation:
             yield Arrival(origin, newest[1])

@@ -113,7 +113,7 @@ class LogWriter:
         Nothing is evicted while a former neighbour is remembered, since its link may return.
         """
         state = self._state
-        reliable = state.reliable_streams.get(stream)
+        reliable = state.streams.reliable.get(stream)
         if reliable is None or len(state.former_peers):
             return
         upto = reliable.position

@@ -150,6 +150,10 @@ class NewestEvents:
             if not row.by_position:
                 del self._origins[origin]
 
+    def note_stored(self, position: Position, topics: int) -> None:
+        """Record that the disk has an own bundle from before the start, with the newest events of so many topics."""
+        self.on_disk[position] = topics
+
     def store_own(self, upto: Position, clock: HybridClock, changes: MeshChanges) -> None:
         """Store this device's bundles up to a position, and update or delete those that are stored already."""
         before, self.on_disk = self.on_disk, {}

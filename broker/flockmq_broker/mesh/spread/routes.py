@@ -79,6 +79,10 @@ class Routes:
         else:
             self.hops.pop(device, None)
 
+    def forget(self, device: str) -> None:
+        """Remove the routes to a device."""
+        self.hops.pop(device, None)
+
     def forget_peer(self, name: str) -> None:
         """Remove the routes through a lost neighbour."""
         for device in [device for device, hops in self.hops.items() if name in hops]:

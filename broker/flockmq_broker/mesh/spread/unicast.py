@@ -220,7 +220,7 @@ class Unicast:
             self._name_search.on_query(peer, stored, now_ns)
             return
         # The next holder of the origin's name must exceed this incarnation, or its bundles would count as copies.
-        state.note_incarnation(header.origin, header.incarnation)
+        state.streams.note_incarnation(header.origin, header.incarnation)
         if header.origin == state.device:
             state.counters["unicast_looped"] += 1
             self._reject_upstream(peer.name, header.unicast_id, retry=False)

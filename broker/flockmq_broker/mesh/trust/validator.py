@@ -297,7 +297,7 @@ class BundleValidator:
         if self._authenticator is None:
             return False
         origin, incarnation = header.origin, header.incarnation
-        streams = (self._state.reliable_streams.get((origin, lane)) for lane in _RELIABLE_LANES)
+        streams = (self._state.streams.reliable.get((origin, lane)) for lane in _RELIABLE_LANES)
         if any(stream and stream.position[0] > incarnation for stream in streams):
             return True
         if self._clocks.incarnation(origin) > incarnation:

@@ -61,7 +61,7 @@ class Insider:
     def forge_bundle(self, node, state, message):
         """Send the next bundle of another device's stream, with a tag made with this device's keys."""
         lane = lane_of(message["priority"], reliable=True)
-        stream = state.reliable_streams.get((message["origin"], lane))
+        stream = state.streams.reliable.get((message["origin"], lane))
         incarnation, sequence = stream.position if stream else (2**20, 0)
         clock = mesh_clock(node)
         flags = 2 | message["retained"]

@@ -13,6 +13,7 @@ from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.mesh.forgetting import forget_departed
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.users_file import User
@@ -460,7 +461,7 @@ async def test_migration_does_not_wait_for_a_stream_that_a_device_has_forgotten(
     client, state = await site.subscribed("a"), site[forgets]._mesh._state
     with monkeypatch.context() as patch:
         patch.setattr(type(state.departures), "choose", lambda *_: ["x"])
-        assert state.forget_departed(time.monotonic_ns()) == ["x"]
+        assert forget_departed(state, time.monotonic_ns()) == ["x"]
     began_s = time.monotonic()
     assert await client.connect("b")
     assert time.monotonic() - began_s < 1
