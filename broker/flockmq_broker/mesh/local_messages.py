@@ -25,9 +25,8 @@ class LocalMessages:
     def add(self, message: Message, now_ns: int) -> None:
         """Add a message to those of this turn, and retain it if it asks for that."""
         if message.retained:
-            if (
-                before := self.retained.get(message.topic)
-            ) is not None and before.clock >= message.clock:
+            before = self.retained.get(message.topic)
+            if before is not None and before.clock >= message.clock:
                 self.retained.drop(message.topic)  # the clock was set back
             self.retained.merge(message.topic, entry_of(self._state.device, message))
             self.retained.schedule_expiry(message.topic, now_ns)

@@ -349,7 +349,7 @@ def test_skip_adds_its_messages_to_the_total_or_calls_for_a_new_one(messages, to
     stream.hear((1, 0), (1, 9), 107)
     stream.exchange.on_timer(0)
     stream.loss_counts.on_obsolete(STREAM, (1, 12), messages)
-    assert (stream.loss_counts.total(STREAM), stream.loss_counts.needs_totals) == (
+    assert (stream.loss_counts.total(STREAM), stream.loss_counts._needs_totals) == (
         total,
         total is None,
     )

@@ -75,11 +75,11 @@ class LossCounts:
     __slots__ = (
         "_holes",
         "_log",
+        "_needs_totals",
         "_running_totals",
         "_shortfalls",
         "_streams",
         "_unstored_shortfalls",
-        "needs_totals",
         "unstored",
     )
 
@@ -103,8 +103,8 @@ class LossCounts:
         self.unstored: dict[Stream, None] = {}
         """The streams whose counts of total or missing messages have changed since the last commit."""
         self._unstored_shortfalls: dict[Stream, None] = {}
-        self.needs_totals = True
-        """Whether further streams may need a neighbour's message count. `TotalsExchange` resets it before it asks."""
+        self._needs_totals = True
+        """Whether further streams may need a neighbour's message count."""
         for stream in restored.shortfalls:
             self._drop_closed(stream)
 
@@ -137,7 +137,7 @@ class LossCounts:
         elif is_own:
             self._running_totals[stream] = _RunningTotal(previous, previous, 0)
         else:
-            self.needs_totals = True
+            self._needs_totals = True
 
     def _total_at(self, stream: Stream, position: Position, running_total: _RunningTotal) -> int:
         """Return a stream's message count at an earlier position; -1 if the log lacks a bundle since then."""
@@ -154,13 +154,13 @@ class LossCounts:
                 (running_total.gap[0] if running_total.gap else after, upto),
             )
             self.unstored[stream] = None
-        self.needs_totals = True
+        self._needs_totals = True
 
     def on_obsolete(self, stream: Stream, upto: Position, messages: int) -> None:
         """Add the messages of skipped obsolete bundles to a stream's count. If UNCOUNTED, a neighbour must be asked."""
         if messages == UNCOUNTED:
             self.forget(stream)
-            self.needs_totals = True
+            self._needs_totals = True
         elif (running_total := self._running_totals.get(stream)) is not None:
             running_total.position, running_total.messages = upto, running_total.messages + messages
             self.unstored[stream] = None
@@ -174,7 +174,12 @@ class LossCounts:
 
     def expect_totals(self) -> None:
         """Have the neighbours asked for their message counts, because a stream or a neighbour is new."""
-        self.needs_totals = True
+        self._needs_totals = True
+
+    def take_need_for_totals(self) -> bool:
+        """Return whether further streams may need a neighbour's message count since the last call."""
+        needs_totals, self._needs_totals = self._needs_totals, False
+        return needs_totals
 
     def total(self, stream: Stream) -> Total | None:
         """Return the total number of messages in a stream; None if it is unknown."""

@@ -70,8 +70,8 @@ class TotalsExchange:
                 del self.deferred[stream]
             elif total.upto <= self._streams[stream].position:
                 loss_counts.adopt(stream, self.deferred.pop(stream))
-        if loss_counts.needs_totals:
-            loss_counts.needs_totals, self._pause_ms, self._due_ns = False, SEARCH_PAUSE_MS, 0
+        if loss_counts.take_need_for_totals():
+            self._pause_ms, self._due_ns = SEARCH_PAUSE_MS, 0
         if not self._asks or now_ns < self._due_ns:
             return
         self._due_ns = now_ns + self._pause_ms * MS

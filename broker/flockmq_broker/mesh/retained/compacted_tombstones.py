@@ -156,6 +156,11 @@ class CompactedTombstones:
             return 0
         return int(_ROW.unpack_from(bucket, _first_to_evict(bucket, TRANSIENT_RESERVE))[0])
 
+    def take_unstored(self) -> list[CompactedTombstone]:
+        """Return the tombstones that were added since the last commit."""
+        unstored, self.unstored = self.unstored, []
+        return unstored
+
     def add(self, tombstone: CompactedTombstone) -> None:
         """Remember a deletion."""
         key = tombstone[1]
