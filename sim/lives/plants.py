@@ -245,11 +245,11 @@ PLANTS: Final = {
     ),
     "lost-write-not-reported": PlantedBug(
         "the status never names a value that has lost by its early date",
-        "homecoming", EarlyWrites, "lost_topics", returns(()), seed=1,
+        "homecoming", EarlyWrites, "lost_topics", returns(()), seed=2,
     ),
     "lost-total-not-reported": PlantedBug(
         "the status never names a counter whose set has lost by its early date",
-        "homecoming", EarlyResets, "review", returns(None), seed=1,
+        "homecoming", EarlyResets, "review", returns(None), seed=2,
     ),
     "fleet-time-not-resumed": PlantedBug(
         "a booting device drops the fleet's time if its system clock is over a day behind",
