@@ -188,7 +188,7 @@ async def test_new_subscriber_of_a_sample_waits_for_the_next_value(is_sample, ha
     local._mesh.muting.has_only_sample = lambda *_: is_sample
     assert not local.defer_initial("other", got.append)
     assert local.defer_initial("t", got.append) == is_sample
-    await asyncio.sleep(0.4)
+    await asyncio.sleep(0.65)
     assert got == []
     clocks["t"] += has_next
     await asyncio.sleep(0.2)
