@@ -16,7 +16,7 @@ from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import AsyncIterator, Callable, Coroutine
 
     from paho.mqtt.client import Client as PahoClient
 
@@ -40,20 +40,27 @@ class _Client(aiomqtt.Client):
         self._loop.call_soon_threadsafe(watch)
 
 
+@contextlib.asynccontextmanager
+async def connected(port: int, name: str) -> AsyncIterator[aiomqtt.Client]:
+    """Connect a client to a device once. Raises `aiomqtt.MqttError` or `TimeoutError`."""
+    no_delay = socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
+    # aiomqtt's own timeouts use `wait_for`, which can swallow a cancellation in Python 3.11.
+    client = _Client(
+        HOST, port, identifier=name, timeout=math.inf, socket_options=[no_delay], logger=_SILENT
+    )
+    async with time_limit(CONNECT_S) as connecting, client:
+        connecting.reschedule(None)
+        yield client
+
+
 async def keep_connected(
     port: int, name: str, *uses: Callable[[aiomqtt.Client], Coroutine[None, None, None]]
 ) -> None:
     """Run functions with a client of a device, and again with a new one whenever the connection has ended."""
-    no_delay = socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
     task = asyncio.current_task()
     assert task is not None, "this runs in a task"
     while not task.cancelling():  # an error while disconnecting replaces the cancellation
-        # aiomqtt's own timeouts use `wait_for`, which can swallow a cancellation in Python 3.11.
-        client = _Client(
-            HOST, port, identifier=name, timeout=math.inf, socket_options=[no_delay], logger=_SILENT
-        )
         with contextlib.suppress(aiomqtt.MqttError, TimeoutError):
-            async with time_limit(CONNECT_S) as connecting, client:
-                connecting.reschedule(None)
+            async with connected(port, name) as client:
                 await run_until_one_ends(*(use(client) for use in uses))
         await asyncio.sleep(RECONNECT_S)

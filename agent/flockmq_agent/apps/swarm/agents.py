@@ -11,13 +11,13 @@ import sys
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import aiomqtt
 import msgspec
 
-from flockmq_agent.apps.demo.ports import HOST
+from flockmq_agent.apps.demo.clients import connected
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.demo.steps import CHECK_S
 from flockmq_agent.apps.swarm.run_until_eof import BROKEN
-from flockmq_agent.cli.connection.device_client import ConnectionEndedError, DeviceClient
 from flockmq_agent.contract.local_topics import AGENTS_TOPIC
 from flockmq_broker.api.errors import FlockmqError
 from flockmq_broker.api.runtime import time_limit
@@ -222,24 +222,15 @@ class Agents:
 
     async def _announce_restart(self, rover: str) -> None:
         """Tell a rover's device that its agents were stopped on purpose, so that edits do not look like crashes."""
-        client = DeviceClient(
-            HOST,
-            self._ports[rover].amqtt,
-            identifier="flockmq-swarm-run",
-            mqtt5=False,
-            timeout=ANNOUNCE_S,
-            tls=None,
-            username=None,
-            password=None,
-        )
-        with contextlib.suppress(ConnectionEndedError, TimeoutError, msgspec.DecodeError):
-            async with time_limit(ANNOUNCE_S), client:
+        port = self._ports[rover].amqtt
+        with contextlib.suppress(aiomqtt.MqttError, TimeoutError, msgspec.DecodeError):
+            async with time_limit(ANNOUNCE_S), connected(port, "launcher") as client:
                 await client.subscribe(AGENTS_TOPIC)
                 message = await anext(client.messages)
                 for agent in msgspec.json.decode(message.payload, type=dict[str, str]):
                     device, _, name = agent.partition("/")
                     if device == rover:
-                        await client.publish(f"local/flockmq/agent/{name}/restarting", b"")
+                        await client.publish(f"local/flockmq/agent/{name}/restarting", qos=1)
 
     async def _wait_for_restart(self) -> None:
         await self._must_restart.wait()
