@@ -73,10 +73,11 @@ class Requires:
             max((observer.scanned_ns for observer in usable), default=-math.inf),
         )
         if name not in self._scanning and (reading := self._world.reading(device, id_for(sensor))):
-            if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
-                return Deadline.missing(flaw)
             if (published_ns := complete_ns(reading)) is not None:
                 at_ns, evidence = published_ns + self._age_ns, (f"the reading {name}", published_ns)
+            # An old reading may be from before a restart, and says nothing about the camera's calibration.
+            if at_ns >= now_ns and basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
+                return Deadline.missing(flaw)
         if at_ns > now_ns:
             ttl_ms = max((observer.report.ttl_ms for observer in usable), default=self._age_ms)
             self._lifetimes_ms[name] = min(self._age_ms, ttl_ms)

@@ -12,6 +12,7 @@ from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.fields import DeviceReport
 from tests.agent.inference.local.rig import Features, Rig, fields, model
 from tests.agent.world.floor_messages import HALL, layout, scan, thing
+from tests.agent.world.world_inputs import resources
 
 pytestmark = pytest.mark.virtual_time
 
@@ -68,6 +69,15 @@ async def test_camera_is_required_from_the_first_start():
     async with rover() as rig:
         assert not await drive(rig, OFF)
         assert "from pi/front since the start" in rig.status.problem
+
+
+async def test_only_a_camera_whose_readings_go_on_is_called_uncalibrated():
+    async with rover() as rig:
+        rig.deliver(now(resources("pi", cameras=("front",))), now(rig.reading(1, name="front")))
+        assert not await drive(rig, OFF, period_s=0.1)
+        assert "is not on the floor" in rig.status.problem
+        assert not await drive(rig, OFF, period_s=2)
+        assert "has come from pi/front" in rig.status.problem
 
 
 async def test_file_without_the_key_keeps_its_results():
