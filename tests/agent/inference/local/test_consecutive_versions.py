@@ -48,7 +48,8 @@ async def test_input_that_the_version_lacks_neither_blocks_nor_triggers_it(sourc
         await asyncio.sleep(30)
         assert len(rig.published) == 1
         assert await rig.send(4) == [4]
-        assert not rig.problems
+        is_from_map = "nearest" in str(source)
+        assert list(rig.problems) == ["inputs.new"] * is_from_map
         assert rig.follower.inputs.keys().unused == ("new",)
 
 
