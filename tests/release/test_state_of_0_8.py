@@ -13,6 +13,7 @@ import flockmq
 from bench.common.archives import unpack
 from flockmq.testing import until
 from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_broker.base.runtime import wall_clock
 from tests.support.paths import DATA
 
 
@@ -23,7 +24,9 @@ def folders(tmp_path):
 
 
 @pytest.mark.virtual_time
-async def test_device_has_its_reading_and_the_count_of_both_starts(folders):
+async def test_device_has_its_reading_and_the_count_of_both_starts(folders, monkeypatch):
+    # Stored readings wait for the right time, which the machine of the test need not have.
+    monkeypatch.setattr(wall_clock, "is_synchronised", lambda: True)
     async with flockmq.Device(folders / "desk.toml") as desk:
         await until(lambda: desk.world.snapshot().counts == {"entry": 12}, "the count")
         await until(lambda: desk.readings.get(("desk", "tank")) == {"level": 7}, "the reading")
