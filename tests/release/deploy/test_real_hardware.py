@@ -48,7 +48,9 @@ def test_board_pretends_until_it_has_real_hardware_and_never_falls_back(tmp_path
         assert "this rover pretends" in board.shell(LOG)
 
         add_real_hardware(folder)
-        assert "BadPinFactory" in board.shell(UPDATE, fails=True)
+        refusal = board.shell(UPDATE, fails=True)
+        assert "the update is undone" in refusal
+        assert "BadPinFactory" in board.shell("sudo journalctl -u flockmq-agent"), refusal
 
         board.shell(MOCK_THE_PINS)
         append(folder / "real_hardware.py", f"import serial\n{WATCH_PINS}{HANG_ONCE}")
