@@ -21,7 +21,9 @@ HEADING: Final = "| if you have | then | flockmq says | what to do |"
 WORDS_MIN: Final = 4
 """A shorter quotation is in the code by chance."""
 _SHIPPED: Final = [Path(__file__).parents[1] / each for each in ("flockmq", "agent", "broker")]
-_INSTALLER: Final = Path(__file__).parents[1] / "deploy/pi/install"
+_SCRIPTS: Final = [
+    Path(__file__).parents[1] / "deploy/pi" / each for each in ("install", "time-server")
+]
 _ADMISSION: Final = re.compile(
     r"(?i)(?:not|n't|never|no)\s+(?:be\s+)?warn\w*|without\s+(?:a\s+|any\s+)?warning|unwarned"
 )
@@ -80,7 +82,8 @@ def is_said(pieces: list[str]) -> bool:
             ]
             if all(any(piece in text for text in texts) for piece in pieces):
                 return True
-    messages = re.findall(r'\b(?:say|fail) "([^"]*)', _INSTALLER.read_text())
+    scripts = "".join(map(Path.read_text, _SCRIPTS))
+    messages = re.findall(r'\b(?:say|fail|echo) "([^"]*)', scripts)
     return any(all(piece in message for piece in pieces) for message in messages)
 
 
