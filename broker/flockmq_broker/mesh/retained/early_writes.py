@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, NamedTuple
+from zlib import crc32
 
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import LostWrite, WritesLost
@@ -77,7 +78,7 @@ class EarlyWrites:
             if len(self._writes) >= RETAINED_ENTRIES_MAX:
                 self._forget(next(iter(self._writes)))
             head = payload[:LOST_VALUE_BYTES_MAX]
-            fingerprint = None if is_large(payload) else hash(payload)
+            fingerprint = None if is_large(payload) else crc32(payload)
             self._writes[topic] = _Write(written_ns, message.clock, head, len(payload), fingerprint)
 
     def on_fetched(self, topic: str, origin: str, stamp: int) -> None:
@@ -119,7 +120,7 @@ class EarlyWrites:
         (origin, stamp), retained = self._replaced[topic], self._state.retained
         entry = retained.get(topic)
         payload = b"" if entry is None else entry.payload
-        is_same = len(payload) == write.size_bytes and hash(payload) == write.fingerprint
+        is_same = len(payload) == write.size_bytes and crc32(payload) == write.fingerprint
         is_dated_earlier = is_step(-self._state.clock.ahead_ms(stamp, write.written_ns))
         was_raised = wall_ms_of(stamp) - wall_ms_of(write.stamp) <= 1
         return is_dated_earlier and not (
