@@ -51,9 +51,11 @@ def merge_swarm(own: dict[str, Any], folder: Path, own_folder: Path = Path()) ->
         if _is_array_of_tables(ours) and _is_array_of_tables(theirs):
             others = [entry for entry in theirs if entry not in ours]
             if key == "sensor":
-                ours = [
-                    merge(entry, _pop_namesake(others, entry), f"sensor.{entry.get('name')}")
-                    for entry in ours
+                # An override keeps the folder's order, in which cameras get an Edge TPU.
+                ours = list(ours)
+                others = [
+                    merge(_pop_namesake(ours, entry), entry, f"sensor.{entry.get('name')}")
+                    for entry in others
                 ]
             return ours + others
         if ours != theirs:

@@ -79,6 +79,16 @@ def test_boards_sensor_overrides_keys_of_the_folders_sensor_with_its_name(board)
     }
 
 
+def test_overridden_camera_keeps_its_place_and_so_its_claim_on_a_coral(board):
+    config = board(camera("front", source=0) + camera("rear", source=1), camera("rear", source=2))
+    assert [sensor.name for sensor in config.sensors] == ["front", "rear"]
+
+
+def test_sensor_that_both_files_have_alike_keeps_the_boards_place(board):
+    config = board(camera("front", source=0) + camera("rear", source=1), camera("rear", source=1))
+    assert [sensor.name for sensor in config.sensors] == ["rear", "front"]
+
+
 @pytest.mark.parametrize(("shared", "own"), [(2, 1), (1, 2)])
 def test_sensor_that_one_file_has_twice_is_refused(board, shared, own):
     with pytest.raises(ConfigError, match="front is configured twice"):
