@@ -110,7 +110,7 @@ class Requires:
 def _flaw_of(observer: Observing, basis: FloorBasis) -> str:
     """Return why an observer's scan is of no use to a model; empty if it is."""
     if observer.report.is_partial:
-        return f"the scans of {observer.name} have objects that were refused, or have no position"
+        return f"{observer.name} cannot see, or its scans have objects that were refused or have no position"
     if observer.is_blind:
         return f"{observer.name} no longer reports which area it covers"
     takes_all = not basis.moments or not all(need.kinds for need in basis.moments)

@@ -50,7 +50,7 @@ async def drive(rig, camera, period_s=0.5, ttl_ms=2_500):
     ("camera", "why"),
     [
         (OFF, "no scan has come from pi/front for 2500 ms"),
-        (BLIND, "pi/front"),
+        (BLIND, "pi/front cannot see"),
         (WRONG_KINDS, "pi/front detects no person"),
     ],
 )
