@@ -27,7 +27,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.config.device_config import Config, DiscoveryConfig, TopologyConfig, load
-from flockmq_agent.core.config.short_forms import SHORT_FORMS
+from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.program_api.arguments import check_name
 from flockmq_broker.api.errors import NotStarted, StoreFailed
 from flockmq_broker.api.node import LINKS_MAX, START, Durability
@@ -383,7 +383,7 @@ def _without_identity(config: Config) -> Config:
 
 def _accepting_unsigned(sensor: SensorConfig) -> SensorConfig:
     """Return a sensor that accepts unsigned versions of its detector, if it is a camera with one."""
-    if sensor.factory != SHORT_FORMS["sensor"]["source"] or "detector" not in sensor.options:
+    if not is_camera(sensor) or "detector" not in sensor.options:
         return sensor
     return replace(sensor, options=sensor.options | {"unsigned": True})
 

@@ -17,12 +17,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from flockmq.earlier_names import current_name
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import beside, whole_numbers
 from flockmq_agent.core.config.file import read_table
 from flockmq_agent.core.config.paths import path_exists
-from flockmq_agent.core.config.short_forms import SHORT_FORMS
+from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.inference.engine.model_kinds import COMPILED_KINDS, SOURCE_KINDS, Kind
 from flockmq_broker.api.topics import is_id
@@ -217,12 +216,10 @@ class FolderModels:
 
 def _cameras_by_detector(config: Config) -> dict[str, list[dict[str, Any]]]:
     """Return the options of the cameras that name each published detector."""
-    camera_module = current_name(SHORT_FORMS["sensor"]["source"].partition(":")[0])
     cameras: dict[str, list[dict[str, Any]]] = {}
     for sensor in config.sensors:
         detector = sensor.options.get("detector")
-        is_camera = current_name(sensor.factory.partition(":")[0]) == camera_module
-        if is_camera and isinstance(detector, str) and is_id(detector):
+        if is_camera(sensor) and isinstance(detector, str) and is_id(detector):
             cameras.setdefault(detector, []).append(sensor.options)
     return cameras
 

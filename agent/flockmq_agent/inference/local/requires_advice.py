@@ -8,11 +8,11 @@ model gives no result without it.
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.floor import kind_name
-from flockmq_agent.core.config.short_forms import SHORT_FORMS
+from flockmq_agent.core.config.short_forms import SHORT_FORMS, is_camera
 from flockmq_agent.core.config.tables.requires import required_names
 from flockmq_agent.inference.local import field_inputs
 from flockmq_agent.world.values.paths import DEVICE
@@ -20,6 +20,11 @@ from flockmq_agent.world.values.paths import DEVICE
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.sensors import SensorConfig
+
+_IF_UNPLACED: Final = (
+    "; also give the camera height_m, tilt_deg and view_deg, "
+    "or the results go on while it is dark or frozen"
+)
 
 
 class Advice(NamedTuple):
@@ -41,19 +46,18 @@ def advise_requires(config: Config) -> list[Advice]:
     except ConfigError:  # the check of the features names this error
         return []
     cameras = [
-        sensor.name
+        sensor
         for sensor in config.sensors
-        if sensor.factory == SHORT_FORMS["sensor"].get("source")
-        and _feeds(sensor, fields, config)
-        and not _is_required(sensor, config)
+        if is_camera(sensor) and _feeds(sensor, fields, config) and not _is_required(sensor, config)
     ]
-    entries = [*model.requires, *(f"{DEVICE}/{name}".rstrip("/") for name in cameras)]
+    entries = [*model.requires, *(f"{DEVICE}/{camera.name}".rstrip("/") for camera in cameras)]
     return [
         Advice(
-            f"if the {f'camera {name}'.rstrip()} fails, the model {model.name} runs on as if nothing were there",
-            f"to stop its results then, write requires = {json.dumps(entries, ensure_ascii=False)} in [model]",
+            f"if the {f'camera {camera.name}'.rstrip()} fails, the model {model.name} runs on as if nothing were there",
+            f"to stop its results then, write requires = {json.dumps(entries, ensure_ascii=False)} in [model]"
+            + ("" if camera.options.keys() & {"floor", "height_m"} else _IF_UNPLACED),
         )
-        for name in cameras
+        for camera in cameras
     ]
 
 
@@ -80,10 +84,12 @@ def _kinds_of(camera: SensorConfig, config: Config) -> set[str]:
 
 def _is_required(camera: SensorConfig, config: Config) -> bool:
     """Return whether the model, or else each command that it drives, already needs the camera's scans."""
+    # A device's name alone is satisfied by any of its observers.
+    is_alone = sum(is_camera(sensor) or "scan" in sensor.options for sensor in config.sensors) == 1
 
     def names_it(requires: tuple[str, ...]) -> bool:
         names = required_names(requires, config.device)
-        return config.device in names or f"{config.device}/{camera.name}" in names
+        return (is_alone and config.device in names) or f"{config.device}/{camera.name}" in names
 
     if config.model and names_it(config.model.requires):
         return True

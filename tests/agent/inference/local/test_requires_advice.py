@@ -8,14 +8,15 @@ from flockmq_agent.inference.local.requires_advice import advise_requires
 
 PERSON = "floor/map/nearest.person.distance_m"
 COMMAND = {"topic": "speed", "fallback": 0}
+CAMERA = {"source": 0, "model": "coco.tflite", "kinds": ["Person"]}
+EARLIER_FACTORY = "flockmq.agent.sensors.camera:make"
 
 
 def advice(source=PERSON, requires=(), camera=None, floor=None, **tables):
-    sensor = {"name": "front", "source": 0, "model": "coco.tflite", "kinds": ["Person"]}
     settings = {
         "device": "r1",
         "floor": {"pose": "pose"} | (floor or {}),
-        "sensor": [sensor | (camera or {})],
+        "sensor": [{"name": "front"} | CAMERA | (camera or {})],
         "model": {"name": "drive", "inputs": {"x": source}, "requires": requires},
     }
     return advise_requires(load(settings | tables))
@@ -33,11 +34,23 @@ def advice(source=PERSON, requires=(), camera=None, floor=None, **tables):
             "floor": {"observers": {"front": {"rename": {"man": "person"}}}},
         },
         {"command": [COMMAND]},
+        {"sensor": [{"name": "front", "factory": EARLIER_FACTORY, "options": CAMERA}]},
     ],
 )
 def test_moving_device_whose_camera_feeds_its_model_is_advised(keys):
     (only,) = advice(**keys)
     assert 'requires = ["{device}/front"] in [model]' in only.do
+
+
+@pytest.mark.parametrize("other", [CAMERA, {"scan": {"topic": "lidar"}}])
+def test_whole_device_requires_none_of_two_observers(other):
+    sensors = [{"name": "front"} | CAMERA, {"name": "rear"} | other]
+    assert '"{device}/front"' in advice(requires=["{device}"], sensor=sensors)[0].do
+
+
+def test_unplaced_camera_is_told_that_requires_misses_its_darkness():
+    assert "dark or frozen" in advice()[0].do
+    assert "dark or frozen" not in advice(camera={"height_m": 0.3})[0].do
 
 
 def test_advice_keeps_the_other_entries():

@@ -73,9 +73,9 @@ class ModelConfig(ConfigTable, frozen=True):
     only on a device without sensors and scans; any other device reports such a reading until this key is set."""
     requires: RequiredNames = ()
     """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
-    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. A reading counts
-    for `state_age_max_ms`. A scan ends sooner if its report expires: after 2.5 s, or three periods of a slow
-    observer."""
+    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. A camera without
+    `height_m` or `floor` still sends readings while it is dark or frozen. A reading counts for `state_age_max_ms`. A
+    scan ends sooner if its report expires: after 2.5 s, or three periods of a slow observer."""
 
     def problem(self, device: str) -> str:
         """Check the rules that types cannot express. Return the first error, or an empty string."""
