@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -36,6 +36,8 @@ _SUFFIXES: Final = tuple(kind.traits.suffix for kind in Kind)
 """`_edgetpu.tflite` comes before `.tflite`, so the first suffix that fits is the whole one."""
 _NUMBER: Final = re.compile(r"[vV]?\d+([._-]\d+)*[a-z]?")
 """Matches versions such as 2, v2, 1.10, 2b and 2027-01-03."""
+_Side: TypeAlias = Annotated[int, msgspec.Meta(ge=32, le=4096)]
+"""The range that a camera allows for its `size`."""
 
 
 class Version(NamedTuple):
@@ -56,7 +58,7 @@ class DetectorKeys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     format: str = ""
     labels: str = ""
-    size: tuple[int, int] | None = None
+    size: tuple[_Side, _Side] | None = None
 
 
 def model_files(folder: Path) -> list[Path]:

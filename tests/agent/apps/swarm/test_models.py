@@ -148,6 +148,9 @@ def test_detector_has_its_own_keys_or_else_those_of_its_cameras(folder):
     (folder / "detect-2.toml").write_text('lables = "coco.txt"')
     with pytest.raises(ConfigError, match=r"detect-2\.toml: .*lables"):
         keys("detect-2")
+    (folder / "detect-2.toml").write_text("size = [640, 0]")
+    with pytest.raises(ConfigError, match=r"detect-2\.toml: .*32.*size"):
+        keys("detect-2")
 
 
 @pytest.mark.slow
