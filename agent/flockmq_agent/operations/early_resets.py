@@ -1,7 +1,8 @@
 """Finds this device's `set`s of counters that may have lost to older ones because its clock lagged.
 
 The mesh does this for retained values (`mesh/retained/early_writes.py`), but the date of a `set` stands in its payload.
-The winning reset shows by its marks whether it had seen this device's. Nothing here is stored.
+The winning reset shows by its marks whether it had seen this device's. If not, the mesh's contacts with its device may
+still show that it is the later one. Nothing here is stored.
 """
 
 from __future__ import annotations
@@ -79,6 +80,7 @@ class EarlyResets:
             winner.total != own.total
             and is_step(own.written_ms + self._offset_ms() - wall_ms_of(winner.clock))
             and not any(mark.includes(own.mark) for mark in winner.seen)
+            and not self._node.has_issued_since(setter, winner.clock, own.written_ms * MS)
         )
 
     def _offset_ms(self) -> int:

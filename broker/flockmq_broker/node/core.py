@@ -479,6 +479,10 @@ class NodeCore:
         """Return how far the clocks of the neighbours that have linked in the last `within_ms` were behind this one."""
         return self._mesh.neighbour_lags_ms(time.monotonic_ns(), within_ms)
 
+    def has_issued_since(self, device: str, stamp: int, since_ns: int) -> bool:
+        """Return whether the contacts under a lagging clock show that a device's stamp is no older than `since_ns`."""
+        return self._mesh.contacts.has_issued_since(device, stamp, since_ns)
+
     @property
     def clock_may_lag(self) -> bool:
         """Whether the clock may have stood still while the machine was off, and has not been set since."""

@@ -130,6 +130,21 @@ def test_replacement_by_a_rover_with_the_same_lag_is_not_reported(other, is_apar
     assert field.retained("a") == {"job": b"done"}
 
 
+def test_replacement_just_after_a_brief_link_is_not_reported():
+    field = Field()
+    field.partition(APART)
+    for name in "ar":
+        field.boot_behind(name, LAG_MS)
+    field.write("a", b"open")
+    field.connect(("a", "r"))
+    field.run(20)
+    field.partition(APART)
+    field.run(1_000)
+    field.write("r", b"done")
+    assert not field.reports_at_home()
+    assert field.retained("a") == {"job": b"done"}
+
+
 @pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "writes",

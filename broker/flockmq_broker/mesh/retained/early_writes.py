@@ -48,11 +48,11 @@ class _Write(NamedTuple):
 class EarlyWrites:
     """The last write to each topic under a clock that may lag, until a later write replaces it."""
 
-    __slots__ = ("_contacts", "_lost", "_offset_ms", "_replaced", "_state", "_unjudged", "_writes")
+    __slots__ = ("_lost", "_offset_ms", "_replaced", "_state", "_unjudged", "_writes", "contacts")
 
     def __init__(self, state: MeshState) -> None:
         self._state = state
-        self._contacts = Contacts()
+        self.contacts = Contacts()
         self._writes: OrderedDict[str, _Write] = OrderedDict()
         self._replaced: dict[str, tuple[str, int]] = {}
         """By topic: the origin and the stamp of the value that has replaced the write."""
@@ -89,7 +89,7 @@ class EarlyWrites:
 
     def on_heard(self, device: str, stamp: int, now_ns: int) -> None:
         """Record a fresh stamp of another device. If that lags, the device is about to adopt this one's time."""
-        self._contacts.note(device, max(stamp, self._state.clock.read(now_ns)), now_ns)
+        self.contacts.note(device, max(stamp, self._state.clock.read(now_ns)), now_ns)
 
     def review(self, now_ns: int) -> None:
         """Judge the new replacements, or all after a step of the clock. Emit `WritesLost` for new losses."""
@@ -124,9 +124,7 @@ class EarlyWrites:
         is_dated_earlier = is_step(-self._state.clock.ahead_ms(stamp, write.written_ns))
         was_raised = wall_ms_of(stamp) - wall_ms_of(write.stamp) <= 1
         return is_dated_earlier and not (
-            is_same
-            or was_raised
-            or self._contacts.has_issued_since(origin, stamp, write.written_ns)
+            is_same or was_raised or self.contacts.has_issued_since(origin, stamp, write.written_ns)
         )
 
     def _is_local(self, origin: str) -> bool:

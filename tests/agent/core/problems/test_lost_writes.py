@@ -69,6 +69,56 @@ def test_yesterdays_writes_do_not_beat_this_mornings_in_silence(gets_time_first)
     run_fleet(story, 1, [release(PRESENT)], tags="")
 
 
+async def morning_without_the_base(fleet, work_of_yesterday):
+    r1, r2, base = await first_day(fleet)
+    await write(fleet, base, 1)
+    for rover in r1, r2:
+        await rover.end("power")
+    fleet.skip_days(1 / 24)
+    await work_of_yesterday(base)
+    await base.end("power")
+    fleet.skip_days(13 / 24)
+    await start(fleet, r1, r2)
+    return r1, r2, base
+
+
+@pytest.mark.parametrize("verb", ["plan/remove", "clear"])
+def test_lost_removal_is_reported_until_it_is_repeated(verb):
+    async def story(fleet):
+        r1, r2, base = await morning_without_the_base(fleet, lambda base: write(fleet, base, 2))
+        await r1.connect_agent((f"table/jobs/{verb}", b""))
+        await fleet.wait(12)
+        await start(fleet, base)
+        await fleet.set_clocks_right()
+        await fleet.wait(15)
+        assert plans(fleet) == {2}
+        (warning,) = base.read(value_warnings)
+        assert "/table/jobs/plan: r1 wrote" in warning
+
+        await r2.connect_agent((f"table/jobs/{verb}", b""))
+        await fleet.wait(42)
+        assert not base.device.records("jobs")
+        assert not base.read(value_warnings)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="")
+
+
+def test_simultaneous_sets_of_linked_rovers_are_not_reported():
+    async def story(fleet):
+        r1, r2, _ = await morning_without_the_base(fleet, lambda _: fleet.wait(1))
+        fleet.split(r1)  # for less time than a link needs to fail, as when a packet is lost
+        await r1.connect_agent(("count/Seeds/set", b"2"))
+        await r2.connect_agent(("count/Seeds/set", b"3"))
+        await fleet.wait(0.2)
+        fleet.heal(r1)
+        await fleet.wait(12)
+        await fleet.set_clocks_right()
+        await fleet.wait(15)
+        assert not r1.read(value_warnings)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="")
+
+
 def test_board_that_ran_on_without_flockmq_takes_the_fleets_time():
     async def story(fleet):
         base, rover, _ = await first_day(fleet)
