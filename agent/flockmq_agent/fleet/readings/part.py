@@ -128,6 +128,7 @@ class ReadingsPart(Part):
         return msgspec.structs.replace(resources, quiet=quiet, absent=self._absent_checksum)
 
     def problems(self) -> Iterator[ProblemFinding]:
+        yield from self._file.problems()
         failed = [mismatch for mismatch in self._mismatches.values() if mismatch.topics]
         if failed:
             topics = {topic for mismatch in failed for topic in mismatch.topics}

@@ -14,11 +14,15 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.downtime import Downtime, SavedClock
+from flockmq_agent.core.problems.disagreement import some_of
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.readings.replica import Reading, Versions, quiet_before
 from flockmq_broker.api.runtime import StoredValue, TokenBucket
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
     from flockmq_agent.core.parts.local_device import LocalDevice
@@ -37,6 +41,8 @@ CHANGES_STORED_MAX: Final = 4
 """The changes in a row that are stored before a sensor counts as a stream: a door that opens and closes twice."""
 UNCERTAIN_AGE_MS: Final = 3 * STATE_AGE_MAX_MS
 """The least age at which readings are restored by a clock that may lag: well above what models accept by default."""
+HELD_BACK_NOTE_S: Final = UNCERTAIN_AGE_MS / 1000 + 10
+"""How long readings wait before the status names them. A board that has a neighbour has restored them by then."""
 
 
 class _Batch(msgspec.Struct):
@@ -111,6 +117,19 @@ class ReadingsFile:
                     self._replica.discard(node.device, {reading.name: reading.version})
                     self._replica.merge(reading, time.monotonic_ns())
         self._is_restored = True
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield a note while stored readings wait for the time, and their sensors have published nothing since."""
+        if names := _versions(*self._waiting()):
+            yield ProblemFinding(
+                "readings",
+                f"stored readings are held back: {some_of(names)}",
+                "their age is unknown, since neither a real-time clock nor a time server has given this machine the "
+                "time since its boot",
+                "provide a time server or a clock battery, or let these sensors publish again",
+                NOTE,
+                after_s=HELD_BACK_NOTE_S,
+            )
 
     async def save_changes(self) -> None:
         """Save the readings outside streams if they have changed and the write rate allows it. Call every second."""

@@ -1,6 +1,7 @@
 """A stored reading keeps its true age when the clock is set."""
 
 import asyncio
+import json
 import time
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import msgspec
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_agent.contract.local_topics import STATUS_TOPIC
 from flockmq_broker.base.runtime import wall_clock
 from tests.broker.node.machine_clocks import MachineClocks
 
@@ -40,6 +42,10 @@ class Cellar:
             self._clocks.reboot()
         await self._fleet.restart("cellar")
         await asyncio.sleep(2)
+
+    def problems(self):
+        ((_, report, _),) = self._fleet.device("cellar").node.retained_matching(STATUS_TOPIC)
+        return [each["what"] for each in json.loads(report)["problems"]]
 
     def stored_file(self):
         state = Path(self._fleet.device("cellar")._config.state)
@@ -147,6 +153,25 @@ async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, la
         await cellar.restart(-lag_s - OFF_S * reboots, reboots=reboots)
         cellar._clocks.is_synchronised = True
         await cellar.set_clock(0)
+
+    assert await cellar_with(story) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("remedy", ["time server", "new reading"])
+async def test_status_names_the_stored_readings_that_wait_for_the_time(cellar_with, remedy):
+    async def story(cellar):
+        cellar._clocks.is_synchronised = cellar._clocks.has_battery = False
+        await cellar.restart(0, reboots=True)
+        assert not cellar.problems()
+        await asyncio.sleep(60)
+        assert cellar.problems() == ["stored readings are held back: door"]
+        if remedy == "time server":
+            cellar._clocks.is_synchronised = True
+        else:
+            await cellar.sense()
+        await asyncio.sleep(30)
+        assert not cellar.problems()
 
     assert await cellar_with(story) == 0
 
