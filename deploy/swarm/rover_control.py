@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import os
 import signal
 import sys
 import threading
@@ -12,6 +13,8 @@ from typing import Any
 
 CHECK_S = 0.05  # the time between two checks for a reason to stop
 END_S = 5  # how long an agent that ends waits for the motors
+EXIT_S = 3  # how long it then waits for drivers to clean up, and for their threads
+SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGTSTP]  # the last is Ctrl-Z
 
 
 class Control:
@@ -39,7 +42,7 @@ class Control:
         return time.monotonic() - min(self._checked_at_s, self._read_at_s) > self._timeout_s
 
     async def read(self, sensor: Callable[[], Any]) -> Any:
-        """Call a sensor in a thread. That of `asyncio.to_thread` would keep the agent from ending."""
+        """Call a sensor in a daemon thread, so that a hanging read cannot keep the agent from ending."""
 
         def call() -> None:
             with self._reading:
@@ -56,7 +59,7 @@ class Control:
         """Run the agent until it returns, a signal comes or any thread fails. Then stop the motors."""
         threading.excepthook = lambda failure: self._ends.append(failure.exc_value)
         has_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
-        for number in [signal.SIGINT, signal.SIGTERM] + ([] if has_nohup else [signal.SIGHUP]):
+        for number in SIGNALS + ([] if has_nohup else [signal.SIGHUP]):
             signal.signal(number, lambda *_: self._ends.append(None))
         motors = threading.Thread(target=self._run_motors, daemon=True)
         program = threading.Thread(target=agent, args=arguments, daemon=True)
@@ -67,6 +70,9 @@ class Control:
         self._ends.append(None)
         motors.join(END_S)
         self._reading.acquire(timeout=1)  # some drivers crash if Python ends during a read
+        forced_exit = threading.Timer(EXIT_S, os._exit, [any(self._ends) or motors.is_alive()])
+        forced_exit.daemon = True
+        forced_exit.start()  # Python would wait for ever for a thread that a driver has started
         for error in filter(None, self._ends):
             raise error
         if motors.is_alive():

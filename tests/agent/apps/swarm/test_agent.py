@@ -69,7 +69,7 @@ class Rover:
     def pose(self): return call("pose") or {"x_m": 0, "y_m": 0}
     def visible_rocks(self): return call("visible_rocks") or {}
 """
-SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
+SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP]
 DEFAULT_SIGNALS = "env", "--default-signal"
 """Starts an agent that inherits no ignored signal from the test."""
 
@@ -268,6 +268,26 @@ async def test_error_of_the_hardware_stops_the_rover_and_ends_the_agent(folder, 
         assert await agent.status() == 1
         assert commands_of(agent)[-1] == "stop()"
         assert agent.output.endswith(f"TimeoutError: {method} is unplugged\n")
+
+
+DRIVERS_THREAD = """
+import threading
+threading.Thread(target=time.sleep, args=[3600]).start()
+"""
+
+
+@slow
+@pytest.mark.parametrize("cause", ["signal", "error"])
+async def test_agent_ends_although_a_driver_has_left_a_thread_running(folder, fleet, cause):
+    append(folder / "hardware.py", DRIVERS_THREAD)
+    async with driving(folder, fleet) as agent:
+        if cause == "signal":
+            agent.process.send_signal(signal.SIGINT)
+        else:
+            (folder / "fail-pose").touch()
+        await agent.status()
+        assert commands_of(agent)[-1] == "stop()"
+        assert ("pose is unplugged" in agent.output) == (cause == "error")
 
 
 @slow
