@@ -1,9 +1,12 @@
-"""The installer learns from the settings whether a board needs OpenCV."""
+"""The installer learns from the settings whether a board needs OpenCV, and says if its rover pretends."""
+
+import shutil
 
 import pytest
 from packaging.requirements import Requirement
 
-from flockmq_agent.cli.board.installer_steps import opencv_requirement
+from flockmq_agent.cli.board.installer_steps import check, opencv_requirement
+from tests.support.paths import ROOT
 from tests.support.program import device_toml
 
 CAMERA = '[[sensor]]\nname = "front"\nsource = 0\nmodel = "detect.tflite"\n'
@@ -39,3 +42,22 @@ def test_boards_own_camera_needs_opencv_with_and_without_a_swarm(swarm, tmp_path
 def test_other_sensors_need_no_opencv(swarm):
     (swarm / "rover.toml").write_text('[sensor]\nfactory = "lidar:make"\noptions.source = 0\n')
     assert opencv_requirement(str(swarm)) == ""
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    ("file", "pretends"),
+    [
+        ("real-hardware.py", True),
+        ("Real_Hardware.py", True),
+        ("real_hardware.py", False),
+        ("real_hardware/__init__.py", False),
+        ("agent.py", False),  # as in a folder of 0.12.0, whose agent knows no such file
+    ],
+)
+def test_check_says_that_a_rover_without_the_real_file_pretends(swarm, capsys, file, pretends):
+    shutil.copy(ROOT / "deploy/swarm/agent.py", swarm)
+    (swarm / file).parent.mkdir(exist_ok=True)
+    (swarm / file).write_text("class Rover: pass")
+    check(str(swarm), "/installed")
+    assert ("has no real_hardware.py" in capsys.readouterr().err) == pretends

@@ -21,6 +21,7 @@ import re
 import sys
 import time
 from importlib import metadata
+from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.doctor.finding import Finding
 
 NEXT_CONFIG: Final = Path("device.toml.next")
+REAL_HARDWARE: Final = "real_hardware"
 
 
 class Accepted(msgspec.Struct, frozen=True):
@@ -119,8 +121,19 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
         sys.stderr.write(
             f"flockmq: {SETTINGS} has {key} = {theirs!r}, but this board keeps {ours!r} from {CONFIG.absolute()}\n"
         )
+    if _pretends(Path(new)):
+        sys.stderr.write(
+            f"flockmq: the folder has no {REAL_HARDWARE}.py, so this rover pretends its motors and sensors\n"
+        )
     _write_next_config(installed)
     return f"{config.device} {(config.amqtt and config.amqtt.port) or config.broker.port}"
+
+
+def _pretends(folder: Path) -> bool:
+    """Return whether a folder's agent looks for real hardware, as the template's does, and will find none."""
+    agent = folder / "agent.py"
+    seeks = agent.is_file() and f'find_spec("{REAL_HARDWARE}")'.encode() in agent.read_bytes()
+    return seeks and PathFinder.find_spec(REAL_HARDWARE, [str(folder)]) is None
 
 
 def _model_findings() -> list[Finding]:
