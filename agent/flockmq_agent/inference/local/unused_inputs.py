@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.inference.local.field_inputs import InputSource
+    from flockmq_agent.world.values.floor_values import FloorField
     from flockmq_agent.world.values.paths import ValuePath
 
 
@@ -28,8 +29,12 @@ class _Origin(NamedTuple):
     name: str
     kinds: frozenset[str] = frozenset()
     """For the map: the kinds of object that are read; empty for all."""
+    is_flag: bool = False
+    """For the map: whether only `watched` is read, which shows no object."""
 
-    def is_like(self, other: _Origin) -> bool:
+    def is_replaced_by(self, other: _Origin) -> bool:
+        if other.is_flag and not self.is_flag:
+            return False
         is_any_kind = not (self.kinds and other.kinds)
         return self.name == other.name and (is_any_kind or bool(self.kinds & other.kinds))
 
@@ -75,13 +80,15 @@ class InputOrigins:
         """Return the names of a key's origins that none of the other keys has."""
         present = [origin for other in others for origin in self._origins[other]]
         return {
-            origin.name for origin in self._origins[key] if not any(map(origin.is_like, present))
+            origin.name
+            for origin in self._origins[key]
+            if not any(map(origin.is_replaced_by, present))
         }
 
 
 def _origins_of(part: InputSource) -> Iterator[_Origin]:
     if isinstance(part, FloorValue):
-        yield _Origin(_MAP, frozenset(filter(None, [part.field.kind])))
+        yield _origin_of_field(part.field)
     elif isinstance(part, FloorSource):
         yield _Origin(_MAP, part.kinds)
     elif isinstance(part, PictureSource):
@@ -94,4 +101,10 @@ def _origins_of(part: InputSource) -> Iterator[_Origin]:
 
 def _origin_of_path(path: ValuePath) -> _Origin:
     """Return a path's topic. The field does not count, since a longer array comes in a second field."""
-    return _Origin(_MAP if path.kind == "floor" else f"{path.kind}/{path.device}/{path.name}")
+    if (field := path.floor_field) is not None:
+        return _origin_of_field(field)
+    return _Origin(f"{path.kind}/{path.device}/{path.name}")
+
+
+def _origin_of_field(field: FloorField) -> _Origin:
+    return _Origin(_MAP, frozenset(filter(None, [field.kind])), field.measure == "watched")

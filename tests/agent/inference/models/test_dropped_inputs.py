@@ -19,6 +19,8 @@ ORIGINS = InputOrigins(
             inputs.near2 = { nearest = 8, kinds = ["person"] }
             inputs.grid = { grid = [8, 8], cell_m = 0.5 }
             inputs.rock_m = "floor/map/nearest.rock.distance_m"
+            inputs.watched = "floor/map/zones.press.watched"
+            inputs.rocks = { last = 4, every_s = 1, of = ["floor/map/nearest.rock.distance_m"] }
             inputs.wanted = "sensor/r1/plan/speed"
             inputs.X = ["sensor/r1/body/a", "sensor/r1/tank/litres", { value = 1.0 }]
             inputs.X2 = ["sensor/r1/body/longer", "sensor/r1/tank/litres", "count/n"]
@@ -41,6 +43,10 @@ def tensors(names):
         ("rock_m wanted", "wanted", "rock_m", "rock_m"),
         ("near wanted", "X wanted", "near", "near"),
         ("near wanted", "rock_m wanted", "near", "near"),
+        ("near wanted", "watched wanted", "near", "near"),
+        ("near wanted", "rocks wanted", "near", "near"),
+        ("rock_m", "rocks", "", ""),
+        ("near watched", "grid", "", ""),
         ("near grid", "grid", "near", "near"),
         ("near wanted", "near", "", "wanted"),
         ("wanted", "body", "", "wanted"),
@@ -67,6 +73,7 @@ def test_input_is_dropped_unless_a_new_one_has_its_source(
 
 
 def test_unused_key_from_the_map_is_named_unless_another_shows_its_objects():
+    """The flag `watched` and a window of rocks are in use, but show no person."""
     assert ORIGINS.unread_from_map(["near", "near2", "grid", "X"]) == ["near", "near2"]
     assert ORIGINS.unread_from_map(["near", "grid", "X"]) == []
 
