@@ -15,6 +15,7 @@ import flockmq
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_agent.operations.agents import LocalAgents
+from tests.support.program import output_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -60,6 +61,10 @@ def mosquitto_pub(port):
     )
 
 
+def flockmq_pub(port):
+    output_of("pub", "-p", port, HEARTBEAT, "60")
+
+
 def program_raises(port):
     with suppress(ZeroDivisionError), flockmq.connect(f"{HOST}:{port}") as fleet:
         fleet.heartbeat("driver", timeout_s=60)
@@ -80,6 +85,7 @@ LIVES = {
     "goodbye as will": (in_thread(paho_is_killed, will=GOODBYE), False),
     "paho for each step": (in_thread(paho_connects_for_each_step), False),
     "mosquitto_pub": (in_thread(mosquitto_pub), False),
+    "flockmq pub": (in_thread(flockmq_pub), False),
 }
 
 
