@@ -24,6 +24,8 @@ TOMLS = [
     for each in blocks(page)
     if each.language == "toml"
 ]
+_, CAMERA = blocks("docs/guide/camera.md", "Add the camera")
+*_, OVERRIDE = blocks("docs/guide/camera.md", "Put it on boards")
 
 
 def test_guide_shows_the_robots_file_and_no_other():
@@ -37,6 +39,10 @@ def test_tables_are_valid(tmp_path):
         path.write_text(text)
         if text.startswith("# hall.toml"):
             read_hall(path)
+        elif text == OVERRIDE.text:
+            (tmp_path / "rover.toml").write_text(CAMERA.text)
+            path.write_text(f'device = "gate"\nswarm = "."\n{text}')
+            load(path)
         elif "inputs" not in text:  # test_models.py and test_first_robot.py run those
             path.write_text(text if "device = " in text else f'device = "gate"\n{text}')
             load(path)
