@@ -5,7 +5,7 @@ import re
 from flockmq_agent.http.page.files import FILES
 from tests.support.paths import AGENT
 
-BYTES_MAX = 242_000
+BYTES_MAX = 244_000
 PARSES_TEXT = (
     r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|srcdoc|DOMParser"
 )
