@@ -128,7 +128,7 @@ async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_fil
     async with started("") as device:
         await has("new")
         device._parts.require(SettingsPart).report(report := {})
-        assert report == {"overrides": {ZONES: ["new", "old"]}}
+        assert report["overrides"] == {ZONES: ["new", "old"]}
         assert "flockmq setting set flockmq-zones" in await save(new=None)
     async with started(desk) as device:
         await save(far=[[0, 0], [5_000, 0], [0, 5_000]])

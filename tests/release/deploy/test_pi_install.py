@@ -74,7 +74,7 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     machine.calls()
     own = "/opt/flockmq/share/flockmq/install"
     assert "left: /var/lib/flockmq," in done(machine.shell(f"{own} --remove"))
-    assert machine.calls()[0] == "systemctl disable --now flockmq"
+    assert machine.calls()[0] == "systemctl disable --now flockmq.service"
     kept = machine.files() - before
     assert "0 /var/lib/flockmq/device.toml" in kept
     assert all("/var/lib/flockmq" in line for line in kept)
