@@ -489,9 +489,6 @@ fleets flood."""
 IHAVE_DELAY_MS: Final = 80
 """Announcements (IHAVE) are collected for this long. That saves frames, and often the neighbour announces the bundle
 first. iroh: 5 ms. An estimate, not measured."""
-IHAVE_JOIN_MS: Final = 30
-"""From this age on, such an announcement joins a frame that goes anyway. Rounded to a tick, IHAVE_DELAY_MS can be as
-short, so no neighbour gets less time to receive the bundle than it must expect."""
 IHAVE_TELEMETRY_DELAY_MS: Final = 400
 """IHAVE delay for best-effort telemetry. The next heartbeat comes soon, so a lost one seldom matters."""
 IHAVE_TELEMETRY_ALONE_MS: Final = 400

@@ -1,10 +1,8 @@
-"""Announcements share the frames of other messages, and are soon sent alone if there are none."""
+"""Announcements of telemetry share the frames of other messages, and are soon sent alone if there are none."""
 
 from __future__ import annotations
 
 from random import Random
-
-import pytest
 
 from flockmq_broker.mesh.limits import IHAVE_TELEMETRY_ALONE_MS, IHAVE_TELEMETRY_DELAY_MS, MS
 from flockmq_broker.mesh.state_machine import Mesh
@@ -15,8 +13,8 @@ from flockmq_broker.mesh.wire.frame import encode_frame
 START_NS = 1_000 * MS
 
 
-def linked_mesh(qos=0, priority=3):
-    """Return a mesh whose neighbour b wants announcements only, and which has just published a message."""
+def linked_mesh():
+    """Return a mesh whose neighbour b wants announcements only, and which has just published a heartbeat."""
     mesh = Mesh("a", Random(1), now_ns=START_NS, wall_ms=1_700_000_000_000)
     other = Mesh("b", Random(2), now_ns=START_NS, wall_ms=1_700_000_000_000)
     mesh.link_up("b", START_NS)
@@ -25,7 +23,7 @@ def linked_mesh(qos=0, priority=3):
         mesh.receive("b", data, START_NS)
     mesh.receive("b", encode_frame([encode_control(GraftPrune([], ["a"]))]), START_NS)
     mesh.frames_to_send("b", 1 << 20, START_NS)
-    mesh.publish("heartbeat", b"x", START_NS, qos=qos, priority=priority)
+    mesh.publish("heartbeat", b"x", START_NS, qos=0, priority=3)
     mesh.finish_bundles(START_NS)
     return mesh
 
@@ -55,15 +53,6 @@ def test_young_announcement_is_not_sent_yet():
     mesh.publish("obstacle", b"x", START_NS, qos=1, priority=1)
     mesh.finish_bundles(START_NS)
     assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS - 1) == [frame.BUNDLE]
-
-
-@pytest.mark.parametrize(("age_ms", "joined"), [(29, []), (30, [frame.IHAVE])])
-def test_announcement_of_a_reliable_bundle_joins_an_earlier_frame(age_ms, joined):
-    mesh = linked_mesh(qos=1, priority=2)
-    assert kinds_sent(mesh, age_ms) == []
-    mesh.publish("obstacle", b"x", START_NS, qos=1, priority=1)
-    mesh.finish_bundles(START_NS)
-    assert kinds_sent(mesh, age_ms) == [*joined, frame.BUNDLE]
 
 
 def test_nothing_is_announced_of_an_incarnation_that_has_no_bundle_yet():
