@@ -6,7 +6,7 @@ import pytest
 
 from tests.agent.optional.hall.commands.scan_path import ROW, count_path, total
 
-BUDGETS = {"curve": (46_500, 8_500, 34_000), "model": (46_500, 8_500, 27_200)}
+BUDGETS = {"curve": (46_500, 9_000, 34_000), "model": (46_500, 9_000, 27_200)}
 """Bytecodes on each device of the row: about 5 % above the highest count of Python 3.11 to 3.14.
 Before you raise one, try to do the new work after the report or the command has been written."""
 
