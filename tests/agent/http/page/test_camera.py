@@ -222,6 +222,7 @@ def test_camera_of_another_device_is_live_only_while_its_dialog_is_open(
                 await page.locator("#camera .view").get_by_text("gate: 0 in, 0 out").wait_for()
                 await until(lambda: asked.count("camera") > 2, "further frames")
                 await user.press("Close")
+                await page.locator("#readings").scroll_into_view_if_needed()  # or it is not polled
                 polls = asked.count("readings")
                 await until(lambda: asked.count("readings") > polls, "the page's next poll")
                 frames, polls = asked.count("camera"), asked.count("readings")
