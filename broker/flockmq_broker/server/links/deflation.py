@@ -36,8 +36,9 @@ from flockmq_broker.topics.contract import classify
 
 DEFLATED: Final = b"\x02"
 """The first byte of a deflated frame, in place of the version."""
-DEFLATED_CLASSES: Final = frozenset(("heartbeat", "resources", "inference", "tracks", "obstacle"))
-"""The classes of topics that may enter a history. Readings are not among them, since their payloads are the user's."""
+DEFLATED_CLASSES: Final = frozenset(("heartbeat", "inference", "tracks", "obstacle"))
+"""The classes of topics that may enter a history. Readings are not among them, since their payloads are the user's.
+Nor are resources, which quote commands, and the topics, keys and client ids in a device's problems."""
 INFLATED_BYTES_MAX: Final = 1_024
 """The longest frame that may be deflated, which is part of the protocol. A rover's frames are shorter. A crowded
 scan's is not, so that no command waits for its compression."""

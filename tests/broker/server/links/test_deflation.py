@@ -43,10 +43,10 @@ def test_similar_frame_shrinks_to_a_quarter():
     assert len(deflater.deflate(moved)) < len(moved) / 4
 
 
-def test_only_five_classes_of_topics_enter_the_history():
+def test_only_four_classes_of_topics_enter_the_history():
     frames = {row.name: encode_frame([record(topic_of(row))]) for row in TABLE}
     deflated = {name for name, data in frames.items() if Deflater().deflate(data) != data}
-    assert deflated == {"heartbeat", "resources", "inference", "tracks", "obstacle"}
+    assert deflated == {"heartbeat", "inference", "tracks", "obstacle"}
 
 
 @pytest.mark.parametrize(
