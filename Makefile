@@ -19,7 +19,7 @@ BENCHMARKS := swarm rovers heal rules loop robot radio placement sites backbone 
   tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
   path reading names detectors
 # The README quotes these, so they run three times.
-HEADLINES := swarm rovers memory
+HEADLINES := swarm rovers memory models mosquitto
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.
 REPLAYS := frames tracker floor calibration
 

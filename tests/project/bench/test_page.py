@@ -170,6 +170,13 @@ def test_each_figure_of_the_manual_names_its_version_and_runs(name):
         assert re.match(rf"`{benchmark}` \(\d+\.\d+.*, .*\bruns?\b", table.origins[cell])
 
 
+@pytest.mark.parametrize("name", [name for name in SOURCES if name != "README.md"])
+def test_each_table_is_measured_and_has_one_origin(name):
+    for source, table, cell in cells_of(name):
+        assert table.figures[cell][0] != "?", source
+        assert len(set(table.origins.values())) == 1, source
+
+
 def test_each_figure_of_the_readme_is_a_median_from_the_benchmarks_page():
     medians = {
         source: table.figures[cell].split()[0]
