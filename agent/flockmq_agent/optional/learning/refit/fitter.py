@@ -96,6 +96,7 @@ class Fitter:
                 np.array([example.features for example in fitted]),
                 np.array([example.target for example in fitted]),
                 layer.matrix(),
+                layer.logit_max,
                 has_bias=layer.bias is not None,
             )
 

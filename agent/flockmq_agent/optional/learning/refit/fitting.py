@@ -3,6 +3,9 @@
 A device minimises the cross-entropy of its examples plus a proximal term, as in FedProx (Li et al. 2020): a quadratic
 *pull* towards the weights with which the round began. Updates are aggregated by the coordinate-wise trimmed mean (Yin
 et al. 2018).
+
+A quantised file cuts its logits off at a ceiling, and classes that reach it tie. So the fit uses the logits as the file
+computes them. It lowers a class that is above the ceiling wrongly, and never raises one further.
 """
 
 from __future__ import annotations
@@ -36,12 +39,15 @@ class TrainingSet:
         features: The layer's input, with a row for each example.
         targets: The probability of each class, with a row for each example.
         weights: The published weights, with a row for each class and the bias as the last column.
+        logit_max: The ceiling of the file's logits.
         has_bias: Whether the bias may change.
     """
 
-    def __init__(self, features: Array, targets: Array, weights: Array, *, has_bias: bool) -> None:
+    def __init__(
+        self, features: Array, targets: Array, weights: Array, logit_max: float, *, has_bias: bool
+    ) -> None:
         self._rows = np.c_[features, np.ones(len(features))]
-        self._logits = self._rows @ weights.T
+        self._logits, self._logit_max = self._rows @ weights.T, logit_max
         self._all_targets = targets
         self._mean_square = float(np.mean(np.sum(np.square(self._rows[:, :-1]), axis=1))) or 1.0
         scales = np.ones(self._rows.shape[1])
@@ -60,20 +66,27 @@ class TrainingSet:
         """
         logits = self._logits[:, classes] + self._rows @ change.T
         # All other classes form one last column.
-        others = np.logaddexp.reduce(np.delete(self._logits, classes, axis=1), axis=1)
-        logits, targets = np.c_[logits, others], self._all_targets[:, classes]
-        targets = np.c_[targets, 1 - targets.sum(axis=1)]
+        unchanged = np.delete(self._logits, classes, axis=1).clip(max=self._logit_max)
+        others, targets = np.logaddexp.reduce(unchanged, axis=1), self._all_targets[:, classes]
         pull = STIFFNESS * self._mean_square * ROUNDS / devices
         step_sizes = 1 / (CURVATURE_MAX * self._singular[:, None] ** 2 + pull)
-        solution = ahead = np.zeros((len(self._singular), logits.shape[1]))
+        solution = ahead = np.zeros((len(self._singular), len(classes) + 1))
         for step in range(STEPS):
-            errors = targets - softmax(logits + self._coordinates @ ahead)
-            gradient = self._coordinates.T @ errors - pull * ahead
+            changed = logits + self._coordinates @ _relative_to_last(ahead)
+            scores = softmax(np.c_[changed.clip(max=self._logit_max), others])
+            errors = targets - scores[:, :-1]
+            errors[(changed > self._logit_max) & (errors > 0)] = 0
+            gradient = self._coordinates.T @ np.c_[errors, -errors.sum(axis=1)] - pull * ahead
             solution, before = ahead + step_sizes * gradient, solution
             ahead = solution + step / (step + 3) * (solution - before)
-        # A softmax ignores a common shift, so the other classes can keep their weights.
-        update: Array = (solution[:, :-1] - solution[:, -1:]).T @ self._basis
+        update: Array = _relative_to_last(solution).T @ self._basis
         return update
+
+
+def _relative_to_last(columns: Array) -> Array:
+    """Subtract the last column from the rest. A softmax ignores that, so the other classes can keep their weights."""
+    relative: Array = columns[:, :-1] - columns[:, -1:]
+    return relative
 
 
 def softmax(logits: Array) -> Array:

@@ -17,6 +17,8 @@ SHAPE = (1, 16, 16, 3)
 FEATURES = 32
 COPIES = CHANGE_VALUES_MAX // len(NAMES) // FEATURES
 """Copies of the features that make a change as large as it may be."""
+LOGIT_MAX, LIFT = 6, 7
+"""The students that saturate have logits up to the first number, and biases that are higher by the second."""
 MODEL_OPTIONS = ModelOptions(classes=Classes.of(0, NAMES), pixels=((128.0,), (128.0,)))
 OP = schema.BuiltinOperator
 
@@ -69,6 +71,7 @@ def tflite(
     end=OP.SOFTMAX,
     relu=False,
     signed=True,
+    saturates=False,
 ):
     """Return a student.
 
@@ -80,6 +83,7 @@ def tflite(
         end: The operator behind the last layer, or None.
         relu: Whether the last layer has an activation function.
         signed: Whether the file has a signature, as those since 2021 do.
+        saturates: Whether integer logits end at `LOGIT_MAX`, instead of far above all that occur.
     """
     made = Builder()
     is_integer = dtype in {"int8", "uint8"}
@@ -140,9 +144,11 @@ def tflite(
     last = activation("features", (1, FEATURES), 1 / 64, -128)
     linear("hidden", image, 1 / 128, HIDDEN, np.zeros(FEATURES), last, is_last=False)
     last = reshape(last, (1, 1, 1, FEATURES), 1 / 64, -128) if conv else last
-    logits = activation("logits", (1, 1, 1, 4) if conv else (1, 4), 1 / 6)
-    linear("last", last, 1 / 64, WEIGHTS, BIAS if bias == "own" else None, logits, is_last=True)
-    last = reshape(logits, (1, 4), 1 / 6) if conv else logits
+    zero = 127 - 6 * LOGIT_MAX if saturates else 0
+    logits = activation("logits", (1, 1, 1, 4) if conv else (1, 4), 1 / 6, zero)
+    biases = BIAS + LIFT * saturates if bias == "own" else None
+    linear("last", last, 1 / 64, WEIGHTS, biases, logits, is_last=True)
+    last = reshape(logits, (1, 4), 1 / 6, zero) if conv else logits
     if bias == "added":
         constant = made.tensor("added", (4,), np.float32, data=BIAS)
         logits, last = last, made.tensor("sum", (1, 4), np.float32)
@@ -192,6 +198,15 @@ def onnx(layout="gemm", end="Softmax", weights=WEIGHTS):
         zeros = helper.make_tensor("zeros", TensorProto.INT8, [4], [0] * 4)
         last.insert(0, node("DequantizeLinear", ["w8", "scales", "zeros"], ["w"], axis=0))
         last.insert(0, node("Constant", [], ["zeros"], value=zeros))
+    elif layout == "saturates":
+        constants |= {"b": BIAS + LIFT, "step": np.float32(1 / 6)}
+        zero = helper.make_tensor("zero", TensorProto.UINT8, [], [255 - 6 * LOGIT_MAX])
+        last = [
+            node("Constant", [], ["zero"], value=zero),
+            node("Gemm", ["features", "w", "b"], ["raw"], transB=1),
+            node("QuantizeLinear", ["raw", "step", "zero"], ["integers"]),
+            node("DequantizeLinear", ["integers", "step", "zero"], ["logits"]),
+        ]
     nodes = [
         node("Flatten", ["image"], ["pixels"]),
         node("MatMul", ["pixels", "hidden"], ["sums"]),
@@ -223,6 +238,12 @@ FILES = {
     "onnx with LogSoftmax": lambda: onnx(end="LogSoftmax"),
 }
 """Makes a student in each kind of file."""
+SATURATING_FILES = {
+    "int8": lambda: tflite("int8", per_channel=True, saturates=True),
+    "uint8 conv": lambda: tflite("uint8", conv=True, saturates=True),
+    "int8 with logits": lambda: tflite("int8", end=None, saturates=True),
+    "onnx": lambda: onnx("saturates"),
+}
 
 
 def teacher():

@@ -18,6 +18,7 @@ from flockmq_agent.optional.learning.refit.outcome import NoRefitError, Outcome
 from tests.agent.optional.learning.refit.classifiers import (
     FILES,
     NAMES,
+    SATURATING_FILES,
     accuracy,
     input_of,
     package,
@@ -69,6 +70,18 @@ def test_seven_devices_improve_the_model_and_work_in_parallel(tmp_path, small):
     assert gain(fleet) > 0.2
     assert fleet.now_s < 7 * 70
     assert fleet.has_said("round 5 of 5: 7 of 7 devices") and not fleet.has_said(UNPROTECTED)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SATURATING_FILES)
+@pytest.mark.parametrize("devices", [1, 4])
+def test_classes_do_not_tie_where_quantised_logits_saturate(tmp_path, name, devices):
+    small = package(tmp_path, SATURATING_FILES[name]())
+    outcome = VirtualFleet(tmp_path, small, devices, 160 // devices).refit()
+
+    ((kind, data),) = next_version(small, "2", outcome.classes, outcome.change).contents.items()
+
+    assert accuracy(load(data, "new", kind)) > 0.9
 
 
 @pytest.mark.slow

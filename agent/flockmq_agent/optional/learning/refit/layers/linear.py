@@ -65,6 +65,8 @@ class LinearLayer(NamedTuple):
     """Whether the bias's scale must remain the product of the scales of features and weights."""
     gives_probabilities: bool
     """Whether the file applies a softmax to the logits."""
+    logit_max: float
+    """The value at which the file's logits saturate; infinity unless they are quantised."""
     features_model: bytes
     """A model file whose output number `features_output` is the layer's input."""
     features_output: int

@@ -6,7 +6,9 @@ since the package `onnx` is not installed on devices, and would not keep the fil
 
 from __future__ import annotations
 
+import math
 from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
@@ -40,7 +42,7 @@ TENSOR_SHAPE, TENSOR_TYPE, TENSOR_FLOATS, TENSOR_INTEGERS, TENSOR_NAME, TENSOR_R
     8,
     9,
 )
-TYPES: Final = {1: "<f4", 2: "u1", 3: "i1", 5: "<i2", 6: "<i4", 10: "<f2"}
+TYPES: Final = {1: "<f4", 2: "u1", 3: "i1", 4: "<u2", 5: "<i2", 6: "<i4", 10: "<f2"}
 
 LINEAR: Final = frozenset({"Gemm", "MatMul", "Conv"})
 CONVERTING: Final = frozenset({"Identity", "Cast", "QuantizeLinear", "DequantizeLinear"})
@@ -58,14 +60,16 @@ def onnx_layer(model: bytes, output: int) -> LinearLayer:
     """Return the layer that computes an output, on a copy of the file. Raises NoLinearLayerError."""
     data = bytearray(model)
     graph = _Graph(data)
-    node = graph.source_of(graph.outputs[output])
+    logits = graph.outputs[output]
+    node = graph.source_of(logits)
     has_softmax = node.kind == "Softmax"
     if node.kind in {"Softmax", "LogSoftmax"}:
-        node = graph.source_of(node.inputs[0])
+        logits = node.inputs[0]
+        node = graph.source_of(logits)
     added = []
     if node.kind == "Add" and any(map(graph.is_constant, node.inputs)):
-        logits, *added = sorted(node.inputs, key=graph.is_constant)
-        node = graph.source_of(logits)
+        products, *added = sorted(node.inputs, key=graph.is_constant)
+        node = graph.source_of(products)
     if node.kind not in LINEAR or not all(map(graph.is_constant, node.inputs[1:])):
         raise NoLinearLayerError(f"it ends in {node.kind}, and not in a linear layer")
     features, weights, *biases = (*node.inputs, *added)
@@ -83,7 +87,10 @@ def onnx_layer(model: bytes, output: int) -> LinearLayer:
     if features in graph.outputs:
         exposed = b""
     position = [*graph.outputs, features].index(features)
-    return LinearLayer(data, stored, bias, not added, has_softmax, model + exposed, position)
+    logit_max = graph.ceiling_of(logits)
+    return LinearLayer(
+        data, stored, bias, not added, has_softmax, logit_max, model + exposed, position
+    )
 
 
 class _Graph:
@@ -118,6 +125,15 @@ class _Graph:
         """Return whether a tensor's values are stored in the file."""
         return self._trace(tensor, CONVERTING)[0] in self._constants
 
+    def ceiling_of(self, tensor: str) -> float:
+        """Return the largest value that a tensor can have after its conversions; infinity if no constant limits it."""
+        ceilings = [math.inf]
+        for node in self._trace(tensor, CONVERTING | RESHAPING)[1]:
+            if node.kind == "QuantizeLinear":
+                with suppress(NoLinearLayerError):  # a scale that is computed, or an unusual type
+                    ceilings.append(self._largest_quantised(*node.inputs[1:]))
+        return min(ceilings)
+
     def stored(
         self, tensor: str, *, is_transposed: bool = False, is_bias: bool = False
     ) -> StoredTensor:
@@ -143,6 +159,12 @@ class _Graph:
             values, scales, *(zero_point.astype(np.int64) for zero_point in zero_points)
         )
 
+    def _largest_quantised(self, scale: str, zero_point: str = "") -> float:
+        """Return the largest number that a QuantizeLinear keeps for any class. Raises NoLinearLayerError."""
+        zeros = self._array(zero_point) if zero_point else np.zeros(1, np.uint8)
+        steps = np.iinfo(zeros.dtype).max - zeros.astype(np.int64)
+        return float((steps * self._array(scale)).max())
+
     def _trace(self, tensor: str, kinds: frozenset[str]) -> tuple[str, list[_Node]]:
         """Follow a tensor back through nodes of some kinds. Return where that ends, and those nodes."""
         nodes = []
@@ -161,7 +183,7 @@ class _Graph:
         if len(raw) == 1:
             values = np.frombuffer(raw[0], dtype)
         else:
-            values = np.array(integers_of(tensor, TENSOR_INTEGERS))
+            values = np.array(integers_of(tensor, TENSOR_INTEGERS)).astype(dtype)
             values.flags.writeable = False
         return values.reshape(integers_of(tensor, TENSOR_SHAPE))
 

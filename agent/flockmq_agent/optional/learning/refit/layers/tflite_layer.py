@@ -35,15 +35,17 @@ def tflite_layer(model: bytes, output: int) -> LinearLayer:
         RuntimeUnavailable: LiteRT is not installed.
     """
     graph = _Graph(bytearray(model))
-    name, operator = graph.source_of(graph.main.Outputs(output))
+    logits = graph.main.Outputs(output)
+    name, operator = graph.source_of(logits)
     has_softmax = name == "SOFTMAX"
     if name in {"SOFTMAX", "LOG_SOFTMAX"}:
-        name, operator = graph.source_of(operator.Inputs(0))
+        logits = operator.Inputs(0)
+        name, operator = graph.source_of(logits)
     added = -1
     if name == "ADD" and not graph.has_activation(name, operator):
-        logits, added = sorted(map(operator.Inputs, (0, 1)), key=graph.is_constant)
+        products, added = sorted(map(operator.Inputs, (0, 1)), key=graph.is_constant)
         if graph.is_constant(added):
-            name, operator = graph.source_of(logits)
+            name, operator = graph.source_of(products)
     if name not in LINEAR or not graph.is_constant(operator.Inputs(1)):
         raise NoLinearLayerError(f"it ends in {name}, and not in a linear layer")
     if graph.has_activation(name, operator):
@@ -68,6 +70,7 @@ def tflite_layer(model: bytes, output: int) -> LinearLayer:
         graph.stored(biases[0], classes) if biases else None,
         added < 0,
         has_softmax,
+        graph.ceiling_of(logits),
         bytes(exposed.data),
         output,
     )
@@ -124,10 +127,19 @@ class _Graph:
         """Return the number of a tensor's values."""
         return int(np.prod(self.main.Tensors(tensor).ShapeAsNumpy()))
 
+    def ceiling_of(self, tensor: int) -> float:
+        """Return the largest value that a tensor can have after its conversions; infinity if none is quantised."""
+        ceilings = [math.inf]
+        for each in map(self.main.Tensors, self._conversions(tensor)):
+            dtype, quantised = self._dtype_of(each), each.Quantization()
+            if dtype in TYPES and "int" in dtype and quantised and quantised.ZeroPointLength():
+                ceilings.append((np.iinfo(dtype).max - quantised.ZeroPoint(0)) * quantised.Scale(0))
+        return min(ceilings)
+
     def stored(self, index: int, classes: int) -> StoredTensor:
         """Return a constant with a row for each class. Raises NoLinearLayerError."""
         tensor = self.main.Tensors(self._unconverted(index))
-        dtype = _name_in(self._schema.TensorType, tensor.Type()).lower()
+        dtype = self._dtype_of(tensor)
         if dtype not in TYPES or tensor.Sparsity() is not None:
             form = "sparse" if dtype in TYPES else dtype
             raise NoLinearLayerError(f"its last layer has {form} weights")
@@ -144,9 +156,18 @@ class _Graph:
 
     def _unconverted(self, tensor: int) -> int:
         """Return the tensor from which another is reshaped or converted."""
+        return self._conversions(tensor)[-1]
+
+    def _conversions(self, tensor: int) -> list[int]:
+        """Return a tensor, and then each from which the previous one is reshaped or converted."""
+        chain = [tensor]
         while tensor in self._producers and self._name_of(self._producers[tensor]) in CONVERTING:
             tensor = self._producers[tensor].Inputs(0)
-        return tensor
+            chain.append(tensor)
+        return chain
+
+    def _dtype_of(self, tensor: Any) -> str:
+        return _name_in(self._schema.TensorType, tensor.Type()).lower()
 
     def _buffer_of(self, tensor: int) -> int:
         return int(self.main.Tensors(tensor).Buffer())
