@@ -193,8 +193,8 @@ def _warn_of_forgetting(outcome: Outcome, draft: Draft) -> int:
     if others:
         print_line(
             f"warning: only {len(refitted)} of {len(names):,} classes are refitted, so expect the new version to "
-            f"forget the other classes: {listed(others)}. In trials, a third to nine tenths of the right answers for "
-            "such classes were lost; label examples of each class that matters"
+            f"forget the other classes: {listed(others)}. In trials, a sixth to three quarters of the right answers "
+            "for such classes were lost; label examples of each class that matters"
         )
     return len(others)
 
