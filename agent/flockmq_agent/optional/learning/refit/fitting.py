@@ -4,8 +4,8 @@ A device minimises the cross-entropy of its examples plus a proximal term, as in
 *pull* towards the weights with which the round began. Updates are aggregated by the coordinate-wise trimmed mean (Yin
 et al. 2018).
 
-A quantised file cuts its logits off at a ceiling, and classes that reach it tie. So the fit uses the logits as the file
-computes them. It lowers a class that is above the ceiling wrongly, and never raises one further.
+A quantised file cuts its logits off at a ceiling, and classes that reach it tie. So the fit cuts them off, too. An
+example can lower a logit that is above the ceiling, but does not push it higher.
 """
 
 from __future__ import annotations

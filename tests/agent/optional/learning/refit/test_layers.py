@@ -1,5 +1,6 @@
 import numpy as np
 import pytest
+from onnx import TensorProto, helper
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import kind_of
@@ -7,6 +8,7 @@ from flockmq_agent.inference.engine.model_options import AS_DECLARED
 from flockmq_agent.inference.models.packing.builder import load
 from flockmq_agent.optional.learning.refit.classifier import open_layer
 from flockmq_agent.optional.learning.refit.next_version import check_layers
+from tests.agent.inference.engine.onnx_models import build
 from tests.agent.optional.learning.refit.classifiers import (
     FEATURES,
     FILES,
@@ -65,6 +67,54 @@ def test_other_classes_keep_their_weights(name):
         np.testing.assert_allclose(after[2, :-1], np.abs(WEIGHTS).max(), rtol=1e-3)
     else:
         np.testing.assert_allclose(after[2], before[2] + 9, atol=0.1)
+
+
+def saturating(scale, zero=(), element=TensorProto.FLOAT, **attributes):
+    """Return an ONNX file whose two logits are its input and the negative, quantised with a scale and a zero point."""
+    node, names = helper.make_node, ["scale", *(each.name for each in zero)]
+    nodes = [
+        *(node("Constant", [], [each.name], value=each) for each in (scale, *zero)),
+        node("MatMul", ["x", "w"], ["raw"]),
+        node("Cast", ["raw"], ["cast"], to=element),
+        node("QuantizeLinear", ["cast", *names], ["integers"], **attributes),
+        node("DequantizeLinear", ["integers", *names], ["rounded"]),
+        node("Cast", ["rounded"], ["logits"], to=TensorProto.FLOAT),
+    ]
+    ends = [("x", TensorProto.FLOAT, [1, 1])], [("logits", TensorProto.FLOAT, [1, 2])]
+    return build(nodes, *ends, [("w", np.float32([[1, -1]]))], [helper.make_opsetid("", 21)])
+
+
+SCALE = helper.make_tensor("scale", TensorProto.FLOAT, [], [0.25])
+HALF_SCALE = helper.make_tensor("scale", TensorProto.FLOAT16, [], [0.25])
+
+
+@pytest.mark.parametrize(
+    "file",
+    [
+        lambda: saturating(SCALE),
+        lambda: saturating(SCALE, output_dtype=TensorProto.INT16),
+        lambda: saturating(SCALE, [helper.make_tensor("zero", TensorProto.INT8, [], [-30])]),
+        lambda: saturating(SCALE, [helper.make_tensor("zero", TensorProto.UINT16, [], [60_000])]),
+        lambda: saturating(HALF_SCALE, element=TensorProto.FLOAT16),
+    ],
+)
+def test_ceiling_is_the_largest_logit_that_the_runtime_gives(file):
+    data = file()
+
+    logits = load(data, "it", kind_of(data)).invoke(np.float32([[30_000]]))
+
+    assert opened(data).logit_max == logits.max() < 30_000
+
+
+def test_scale_that_cannot_be_read_does_not_prevent_a_refit():
+    values = np.float32([0.25, 0.5])
+    scale = helper.make_tensor("scale", TensorProto.FLOAT, [2], values.tolist())
+    packed = b"\x22\x08" + values.tobytes()
+    # The same field of the same length, as two entries instead of one list.
+    data = saturating(scale).replace(packed, b"".join(b"\x25" + each.tobytes() for each in values))
+    load(data, "it", kind_of(data))
+
+    assert opened(data).logit_max == np.inf
 
 
 @pytest.mark.parametrize(

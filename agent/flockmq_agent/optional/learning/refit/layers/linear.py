@@ -66,7 +66,7 @@ class LinearLayer(NamedTuple):
     gives_probabilities: bool
     """Whether the file applies a softmax to the logits."""
     logit_max: float
-    """The value at which the file's logits saturate; infinity unless they are quantised."""
+    """The largest logit that a quantised file can give; infinity if the file has no such ceiling, or it is unknown."""
     features_model: bytes
     """A model file whose output number `features_output` is the layer's input."""
     features_output: int

@@ -43,6 +43,7 @@ TENSOR_SHAPE, TENSOR_TYPE, TENSOR_FLOATS, TENSOR_INTEGERS, TENSOR_NAME, TENSOR_R
     9,
 )
 TYPES: Final = {1: "<f4", 2: "u1", 3: "i1", 4: "<u2", 5: "<i2", 6: "<i4", 10: "<f2"}
+UINT8: Final = 2
 
 LINEAR: Final = frozenset({"Gemm", "MatMul", "Conv"})
 CONVERTING: Final = frozenset({"Identity", "Cast", "QuantizeLinear", "DequantizeLinear"})
@@ -75,9 +76,9 @@ def onnx_layer(model: bytes, output: int) -> LinearLayer:
     features, weights, *biases = (*node.inputs, *added)
     if len(biases) > 1:
         raise NoLinearLayerError("it ends in Add, and not in a linear layer")
-    if _is_set(node, "transA") or any(_factor(node, name) != 1 for name in ("alpha", "beta")):
+    if _integer(node, "transA") or any(_factor(node, name) != 1 for name in ("alpha", "beta")):
         raise NoLinearLayerError("its last Gemm has transA, alpha or beta")
-    has_class_rows = node.kind == "Conv" or _is_set(node, "transB")
+    has_class_rows = node.kind == "Conv" or _integer(node, "transB")
     stored = graph.stored(weights, is_transposed=not has_class_rows)
     bias = graph.stored(biases[0], is_bias=True) if biases else None
     if bias is not None and len(bias.values) != len(stored.values):
@@ -130,8 +131,8 @@ class _Graph:
         ceilings = [math.inf]
         for node in self._trace(tensor, CONVERTING | RESHAPING)[1]:
             if node.kind == "QuantizeLinear":
-                with suppress(NoLinearLayerError):  # a scale that is computed, or an unusual type
-                    ceilings.append(self._largest_quantised(*node.inputs[1:]))
+                with suppress(ValueError):  # a scale that is computed, or stored in an unusual way
+                    ceilings.append(self._largest_quantised(node))
         return min(ceilings)
 
     def stored(
@@ -159,9 +160,13 @@ class _Graph:
             values, scales, *(zero_point.astype(np.int64) for zero_point in zero_points)
         )
 
-    def _largest_quantised(self, scale: str, zero_point: str = "") -> float:
-        """Return the largest number that a QuantizeLinear keeps for any class. Raises NoLinearLayerError."""
-        zeros = self._array(zero_point) if zero_point else np.zeros(1, np.uint8)
+    def _largest_quantised(self, node: _Node) -> float:
+        """Return the largest number that a QuantizeLinear keeps for any class. Raises ValueError."""
+        _, scale, *zero_point = node.inputs
+        if zero_point:
+            zeros = self._array(zero_point[0])
+        else:
+            zeros = np.zeros(1, _dtype_of(_integer(node, "output_dtype") or UINT8))
         steps = np.iinfo(zeros.dtype).max - zeros.astype(np.int64)
         return float((steps * self._array(scale)).max())
 
@@ -176,14 +181,13 @@ class _Graph:
     def _array(self, name: str) -> Array:
         """Return a constant: a view of the file, or a read-only copy if it consists of varints."""
         tensor = self._constants.get(name, memoryview(b""))
-        dtype = TYPES.get(sum(integers_of(tensor, TENSOR_TYPE)))
-        if dtype is None:
-            raise NoLinearLayerError("its last layer has numbers of an unusual type")
+        dtype = _dtype_of(sum(integers_of(tensor, TENSOR_TYPE)))
         raw = [*contents_of(tensor, TENSOR_RAW), *contents_of(tensor, TENSOR_FLOATS)]
         if len(raw) == 1:
             values = np.frombuffer(raw[0], dtype)
         else:
-            values = np.array(integers_of(tensor, TENSOR_INTEGERS)).astype(dtype)
+            bits = np.array(integers_of(tensor, TENSOR_INTEGERS), np.int64)  # also of float16
+            values = bits.astype(f"<u{np.dtype(dtype).itemsize}").view(dtype)
             values.flags.writeable = False
         return values.reshape(integers_of(tensor, TENSOR_SHAPE))
 
@@ -193,8 +197,16 @@ def _names(node: memoryview, number: int) -> list[str]:
     return [bytes(name).decode(errors="replace") for name in contents_of(node, number) if name]
 
 
-def _is_set(node: _Node, name: str) -> bool:
-    return name in node.attributes and any(integers_of(node.attributes[name], ATTRIBUTE_INT))
+def _dtype_of(number: int) -> str:
+    """Return numpy's name for a type of ONNX. Raises NoLinearLayerError."""
+    if number not in TYPES:
+        raise NoLinearLayerError("its last layer has numbers of an unusual type")
+    return TYPES[number]
+
+
+def _integer(node: _Node, name: str) -> int:
+    """Return an attribute of a node; 0 if it is not set."""
+    return sum(integers_of(node.attributes[name], ATTRIBUTE_INT)) if name in node.attributes else 0
 
 
 def _factor(node: _Node, name: str) -> float:
