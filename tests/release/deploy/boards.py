@@ -1,10 +1,11 @@
 """Boards that boot Debian with systemd, and a laptop, in a network of their own. `tools/boot_board.sh` makes them.
 
 That network reaches no package registry, so a card gets pip's packages beforehand. A card takes minutes to make; with
-BOARDS set to a folder, they are kept there for the next run.
+BOARDS set to a folder, they are kept there for the next run, and parallel tests take turns.
 """
 
 import contextlib
+import fcntl
 import json
 import os
 import shutil
@@ -145,9 +146,12 @@ def board_network():
     """Yield a network, and afterwards shut its boards down and delete them."""
     with tempfile.TemporaryDirectory(dir="/var/tmp") as temporary:  # sudo does not work in /dev/shm
         network = Network(Path(os.environ.get("BOARDS", temporary)))
-        try:
-            yield network
-        finally:
-            network.tool("clean")
-            for board in network.boards:
-                shutil.rmtree(network.folder / board.name)
+        network.folder.mkdir(parents=True, exist_ok=True)
+        with (network.folder / "lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                yield network
+            finally:
+                network.tool("clean")
+                for board in network.boards:
+                    shutil.rmtree(network.folder / board.name)
