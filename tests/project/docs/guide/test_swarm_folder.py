@@ -1,6 +1,7 @@
 """The quotations and first commands of docs/guide/swarm.md. tests/release/docker/test_swarm.py runs the next ones."""
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -114,4 +115,6 @@ async def test_pages_motors_and_bumper_work_on_mock_pins(my_swarm):
 @pytest.mark.long
 def test_its_test_fails_without_the_neighbours_rock(my_swarm):
     edit(my_swarm / "test_swarm.py", '"boulder", "rock"', '"boulder", "flower"')
-    assert "at r2; the last one was" in run_its_test(my_swarm)
+    printed = run_its_test(my_swarm)
+    assert "at r1; the last one was" in printed
+    assert re.search(r"in story\n.*< 0\.05", printed), "it did not fail at the wait for a slow r1"
