@@ -25,10 +25,14 @@ FILTERS = {"all": "#", "some": "t/+", "rare": "t/0", "other": "u/#"}
 
 
 class Client(Nowhere):
-    """Collects messages at QoS 1. One that comes again with its packet id counts once."""
+    """Collects messages at QoS 1. One that comes again with its packet id counts once.
+
+    Like a real client, it acknowledges only the packets of its current connection. Those that are sent again after a
+    reconnect arrive a turn later if the broker's time slice is over.
+    """
 
     def __init__(self):
-        self.received, self.unacknowledged = [], {}
+        self.received, self.unacknowledged, self.to_acknowledge = [], {}, []
 
     def retained_matching(self, topic_filter):
         return []
@@ -39,6 +43,7 @@ class Client(Nowhere):
             if self.unacknowledged.get(packet_id) != payload:
                 self.received.append(payload)
             self.unacknowledged[packet_id] = payload
+            self.to_acknowledge.append(packet_id)
 
 
 class Device:
@@ -62,12 +67,13 @@ class Device:
 
     def acknowledge(self, name, client):
         session = self.router.sessions[name]
+        packet_ids, client.to_acknowledge = client.to_acknowledge, []
         if session.output is None:
             self.router.open_session(name, client, clean=False)
             return
-        for packet_id in client.unacknowledged:
+        for packet_id in packet_ids:
             session.on_acknowledgement(packets.PUBACK, packet_id)
-        client.unacknowledged.clear()
+            del client.unacknowledged[packet_id]
         self.router.writes.touch(session)
 
     def kill(self):
