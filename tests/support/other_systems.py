@@ -14,6 +14,8 @@ for module, names in {
 }.items():
     for name in names.split():
         vars(module).pop(name, None)
+if hasattr(os, "process_cpu_count"):  # from Python 3.13 on; it uses sched_getaffinity on Linux
+    os.process_cpu_count = os.cpu_count
 
 def symbol(library, name, find=ctypes.CDLL.__getitem__):
     if name in {"memfd_create", "adjtimex", "mallopt", "malloc_trim"}:

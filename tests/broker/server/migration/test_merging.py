@@ -503,7 +503,9 @@ async def test_resent_qos2_message_is_published_again_if_its_first_device_could_
     watcher = await site.subscribed("a", 2, name="w", address="127.0.0.1")
     await watcher.leave()
     client, field = await site.subscribed("a", 1, "u"), packets.string_field("t")
-    site["a"]._commits._store.unusable = "the disk is full"
+    store = site["a"]._commits._store
+    store._database.close()  # an unusable store has none open, and opens one at its next checkpoint
+    store.unusable = "the disk is full"
     client.send(packets.publish_frame(4, field, b"x", 1))
     await asyncio.sleep(0.1)
     await client.leave()
