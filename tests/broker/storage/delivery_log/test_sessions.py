@@ -27,8 +27,8 @@ FILTERS = {"all": "#", "some": "t/+", "rare": "t/0", "other": "u/#"}
 class Client(Nowhere):
     """Collects messages at QoS 1. One that comes again with its packet id counts once.
 
-    Like a real client, it acknowledges only the packets of its current connection. Those that are sent again after a
-    reconnect arrive a turn later if the broker's time slice is over.
+    Like a real client, it acknowledges only the packets of its current connection. After a reconnect, the broker
+    resends the unacknowledged ones, but a turn later if its time slice is over.
     """
 
     def __init__(self):
