@@ -37,13 +37,15 @@ _PATHS: Final = frozenset(
     {"state", "identity", "file", "directory", "edge_tpu_library", "operator"}
 )
 """Keys with the path of a file or folder, besides those that end in `_file`."""
+_CAMERA_PATHS: Final = ("camera", "film")
+"""The same for a camera in a model's `inputs`."""
 _PATH_OPTIONS: Final = {
     **{
         feature.full_name(name): paths
         for feature in FEATURES
         for name, paths in feature.factories.items()
     },
-    SHORT_FORMS["model"]["inputs"]: ("inputs.*.camera",),
+    SHORT_FORMS["model"]["inputs"]: tuple(f"inputs.*.{key}" for key in _CAMERA_PATHS),
     MQTT_FACTORY: ("scan.camera.lens",),
 }
 """The options of each factory that are paths of files or folders, with dots for nested tables and * for any key."""
@@ -167,14 +169,27 @@ def _normalize_seeds(table: dict[str, Any], *, tls: bool) -> None:
             seeds[number] = str(address)
 
 
-def missing_files(sensor: dict[str, Any], folder: Path) -> Iterator[str]:
-    """Yield the keys of a sensor's short form whose files would not be found, given the folder of device.toml."""
-    for selecting_key, factory in SHORT_FORMS["sensor"].items():
-        for key in _path_options(factory) if selecting_key in sensor else ():
-            path = sensor.get(key, "")
+def missing_files(table: dict[str, Any], folder: Path) -> Iterator[tuple[dict[str, Any], str]]:
+    """Yield each table and key of a short form whose file would not be found, given the folder of device.toml."""
+    for entry, keys in _short_forms_with_paths(table):
+        for key in keys:
+            path = entry.get(key, "")
             is_plain = _is_path(path) and not _needs_expansion(path)
             if is_plain and not exists(_option_path(path, folder)):
-                yield key
+                yield entry, key
+
+
+def _short_forms_with_paths(
+    table: dict[str, Any],
+) -> Iterator[tuple[dict[str, Any], tuple[str, ...]]]:
+    """Yield the sensors and the model's inputs, each with the keys that may be paths."""
+    for _, sensor in _tables(table, "sensor"):
+        for selecting_key, factory in SHORT_FORMS["sensor"].items():
+            if selecting_key in sensor:
+                yield sensor, _path_options(factory)
+    for _, model in _tables(table, "model"):
+        for _, inputs in _tables(model, "inputs"):
+            yield from ((entry, _CAMERA_PATHS) for _, entry in _tables(inputs, *inputs))
 
 
 def _path_options(factory: str) -> tuple[str, ...]:

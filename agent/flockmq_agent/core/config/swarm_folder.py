@@ -39,7 +39,7 @@ def merge_swarm(own: dict[str, Any], folder: Path, own_folder: Path = Path()) ->
     """
     read = read_table(folder / SETTINGS, advice="correct or remove `swarm` in device.toml")
     shared = _for_this_machine(read, "", folder)
-    _expect_files_in(folder, shared.get("sensor"), own_folder)
+    _expect_files_in(folder, shared, own_folder)
     replaced = replaced_by(shared, own)
     overridden = {}
 
@@ -77,11 +77,10 @@ def _pop_namesake(sensors: list[dict[str, Any]], sensor: dict[str, Any]) -> dict
     return sensors.pop(names.index(name)) if name and name in names else {}
 
 
-def _expect_files_in(folder: Path, sensors: Any, own_folder: Path) -> None:
-    """Resolve the sensors' paths that name no file, such as those with `{device}`, against the swarm's folder."""
-    for sensor in sensors if isinstance(sensors, list) else [sensors]:
-        for key in missing_files(sensor, own_folder) if isinstance(sensor, dict) else ():
-            sensor[key] = str(folder / sensor[key].removeprefix(_IN_COMPOSE))
+def _expect_files_in(folder: Path, settings: dict[str, Any], own_folder: Path) -> None:
+    """Resolve the paths that name no file, such as those with `{device}`, against the swarm's folder."""
+    for entry, key in missing_files(settings, own_folder):
+        entry[key] = str(folder / entry[key].removeprefix(_IN_COMPOSE))
 
 
 def _for_this_machine(value: Any, key: str, folder: Path) -> Any:

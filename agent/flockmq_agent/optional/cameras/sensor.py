@@ -21,14 +21,12 @@ import time
 from collections import Counter
 from contextlib import asynccontextmanager
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.contract.text.typed_values import exists
 from flockmq_agent.core.config.pretending import is_pretending
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -38,7 +36,7 @@ from flockmq_agent.inference.loop import Decision, InferenceLoop
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
-from flockmq_agent.optional.cameras.capture.source import SourceKind, for_device, source_of
+from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
 from flockmq_agent.optional.cameras.detection.letterbox import Masks, refitted
 from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
 from flockmq_agent.optional.cameras.detection.remote_detector import SharedDetector
@@ -57,6 +55,7 @@ from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
+    from pathlib import Path
 
     from flockmq_agent.contract.payloads.resources import ModelUse
     from flockmq_agent.core.interfaces.backend import InputArray
@@ -97,14 +96,9 @@ def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
 
 def _with_own_source(options: Options, device: str) -> Options:
     """Return the options with the source that this device reads. Raises SensorError."""
-    if not (options.film and is_pretending()):
-        return replace(options, source=for_device(options.source, device))
-    film = options.film.replace("{device}", device)
-    if not exists(Path(film)):
-        raise SensorError(
-            f"film in [sensor]: there is no file {film}; save a video or a photo under that name"
-        )
-    return replace(options, source=film, resolution=None)
+    resolution = None if options.film and is_pretending() else options.resolution
+    source = own_source(options.source, options.film, device)
+    return replace(options, source=source, resolution=resolution)
 
 
 class CameraSensor:

@@ -107,6 +107,11 @@ def test_missing_files_of_a_camera_are_expected_in_the_folder(board, tmp_path):
     }
 
 
+def test_film_of_a_models_camera_is_expected_in_the_folder(board, tmp_path):
+    model = board("[model]\nname = 'm'\ninputs.x = { camera = 0, film = '{device}.mp4' }").model
+    assert model.picture_inputs["x"] == {"camera": 0, "film": str(tmp_path / "swarm/{device}.mp4")}
+
+
 def test_own_factory_gets_its_placeholder_unchanged(board):
     (sensor,) = board("[sensor]\nfactory = 'own:make'\noptions.film = '{device}.mp4'").sensors
     assert sensor.options == {"film": "{device}.mp4"}

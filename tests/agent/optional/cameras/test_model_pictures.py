@@ -60,6 +60,29 @@ async def test_model_sees_only_the_crop(workbench, monkeypatch, source, crop, co
         assert means(await show(pi, wide_picture())) == list(colour)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("pretends", "colour"), [("1", GREEN), ("", RED)])
+async def test_film_replaces_the_camera_only_on_pretended_hardware(
+    workbench, monkeypatch, pretends, colour
+):
+    monkeypatch.setenv("FLOCKMQ_PRETEND", pretends)
+    film(workbench.folder / "board.avi", [np.full((8, 8, 3), RED, np.uint8)] * 3)
+    film(workbench.folder / "pi.avi", [np.full((8, 8, 3), GREEN, np.uint8)] * 3)
+    table = '{ camera = "board.avi", film = "{device}.avi" }'
+    async with workbench.device(f"{MODEL}inputs.input = {table}") as pi:
+        await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        assert means((await pi.results(1))[0]) == list(colour)
+
+
+async def test_missing_film_is_named(workbench, monkeypatch):
+    monkeypatch.setenv("FLOCKMQ_PRETEND", "1")
+    with pytest.raises(ConfigError, match=r"inputs.input: film: there is no file .*/pi.avi"):
+        async with workbench.device(
+            f'{MODEL}inputs.input = {{ camera = 0, film = "{{device}}.avi" }}'
+        ):
+            pass
+
+
 @pytest.mark.parametrize(
     "crop",
     [

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.text.typed_values import exists
+from flockmq_agent.core.config.pretending import is_pretending
 
 SCHEMES: Final = ("rtsp", "rtsps", "http", "https")
 PI_CAMERA: Final = "picamera"
@@ -47,6 +48,22 @@ def for_device(where: int | str, device: str) -> int | str:
     if isinstance(where, int) or "://" in where or exists(Path(where.strip())):
         return where
     return where.replace("{device}", device)
+
+
+def own_source(where: int | str, film: str, device: str) -> int | str:
+    """Return what a device reads: its `film` while the hardware is pretended, and otherwise `where`.
+
+    Raises:
+        SensorError: The film does not exist.
+    """
+    if not (film and is_pretending()):
+        return for_device(where, device)
+    film = film.replace("{device}", device)
+    if not exists(Path(film)):
+        raise SensorError(
+            f"film in [sensor]: there is no file {film}; save a video or a photo under that name"
+        )
+    return film
 
 
 def source_of(where: int | str) -> Source:

@@ -27,7 +27,7 @@ from flockmq_agent.inference.part import InferencePart
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.scaling import region_at_size
-from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
+from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
 from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
 from flockmq_agent.optional.cameras.motion_gate import CELL, MotionGate
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
@@ -77,7 +77,9 @@ class ModelPicturesPart(Part):
         """Whether the device asks other models, which take other sizes."""
         try:
             if isinstance(self._config, CameraInput):
-                self._source = source_of(self._config.camera)
+                self._source = source_of(
+                    own_source(self._config.camera, self._config.film, context.config.device)
+                )
                 self._open = opener_for(self._source.kind)
                 if self._keeps_originals:
                     self._open = partial(self._open, whole_side=SIDE_MAX)
@@ -86,7 +88,9 @@ class ModelPicturesPart(Part):
             else:
                 self._objects = self._watch_objects(context, self._config)
         except SensorError as error:
-            reason = str(error).replace("source in [sensor]", "camera")
+            reason = (
+                str(error).replace("source in [sensor]", "camera").replace(" in [sensor]:", ":")
+            )
             raise ConfigError(f"[model]: {self._setting}: {reason}") from None
 
     def runs(self) -> PartTasks:
