@@ -270,6 +270,13 @@ def test_device_toml_of_release_0_12_0_has_the_same_meaning():
     assert (agent.restart_after_s, agent.start_s) == (10, 90)
 
 
+def test_device_toml_of_release_0_13_0_has_the_same_meaning():
+    config = load(DATA / "release-0.13.0" / "device.toml")
+    (camera,) = (sensor.options for sensor in config.sensors)
+    assert config.model.requires == ("{device}/front",)
+    assert (camera["source"], camera["height_m"], camera["tilt_deg"]) == (0, 0.3, 2)
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -305,6 +312,7 @@ def manual_of(release, folder):
         ("0.10.0", 54),
         ("0.11.0", 54),
         ("0.12.0", 55),
+        ("0.13.0", 56),
     ],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
