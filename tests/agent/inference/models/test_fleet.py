@@ -92,6 +92,22 @@ def test_fetch_is_rate_limited_on_a_fast_link_and_uses_all_of_a_slow_one():
     assert slow <= 4 * 1.2
 
 
+def test_long_path_is_not_taken_for_a_queue():
+    assert run(fleet([("d0", "d1")], NAMES[:2], bandwidth=2 * MB, latency_ms=150))["d1"] <= 7
+
+
+@pytest.mark.parametrize("latency_ms", [1, 150])
+def test_slow_path_gets_few_chunks_at_a_time_so_that_no_queue_grows(latency_ms):
+    flock = fleet([("d0", "d1")], NAMES[:2], data=SMALL, bandwidth=100_000, latency_ms=latency_ms)
+    puller, chunks = flock.devices["d1"].puller, range(flock.content.count)
+
+    def is_whole():
+        assert sum(puller.is_awaiting("d0", index) for index in chunks) <= 2
+        return puller.whole
+
+    flock.run(is_whole)
+
+
 @pytest.mark.slow
 def test_largest_model_is_fetched_in_20_s():
     data = bytes(MODEL_BYTES_MAX)

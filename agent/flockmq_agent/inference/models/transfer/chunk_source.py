@@ -39,6 +39,7 @@ class ChunkSource:
         "_avoided_times",
         "_declined",
         "_latency_ns",
+        "_least_rtt_ns",
         "_service_ns",
         "_strikes",
         "avoided_until_ns",
@@ -70,6 +71,8 @@ class ChunkSource:
         self.avoided_until_ns = now_ns
         self._service_ns = SERVICE_MIN_NS
         self._latency_ns: int | None = None
+        self._least_rtt_ns: int | None = None
+        """The shortest time from a query to its reply. A chunk's latency would include the time to transmit it."""
         self._strikes = self._declined = self._avoided_times = self._asked_times = 0
 
     def usable(self, now_ns: int) -> bool:
@@ -89,6 +92,14 @@ class ChunkSource:
         self.awaiting_reply = True
         self._asked_ns = now_ns
         self._asked_times += 1
+
+    def on_reply(self, now_ns: int) -> None:
+        """Record the reply to the last query."""
+        self.awaiting_reply = False
+        rtt_ns = now_ns - self._asked_ns
+        self._least_rtt_ns = (
+            rtt_ns if self._least_rtt_ns is None else min(self._least_rtt_ns, rtt_ns)
+        )
 
     @property
     def due_ns(self) -> int:
@@ -125,9 +136,10 @@ class ChunkSource:
         past_ns = latency_ns if self._latency_ns is None else self._latency_ns
         self._latency_ns = past_ns + (latency_ns - past_ns) // _WEIGHT
         self._service_ns += (latency_ns // in_flight - self._service_ns) // _WEIGHT
-        if latency_ns <= QUEUE_NS:
+        queued_ns = latency_ns - (self._least_rtt_ns or 0)
+        if queued_ns <= QUEUE_NS:
             self.window = min(self.window + 1, ASK_CHUNKS_MAX)
-        elif latency_ns > 2 * QUEUE_NS:
+        elif queued_ns > 2 * QUEUE_NS:
             self.window = max(1, self.window - 1)
 
     def on_declined(self, now_ns: int, *, is_advertised: bool) -> None:
