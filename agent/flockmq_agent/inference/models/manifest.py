@@ -70,6 +70,8 @@ LABELS_MAX: Final = 1_500
 STAGES_MAX: Final = 8
 """Maximum number of stages. Each boundary costs a message between devices, about 1 ms, while an inference takes from
 0.2 ms to tens of milliseconds. The value is an estimate, not measured."""
+EARLIER_MAX: Final = 32
+"""Maximum number of earlier versions that a manifest lists: as many as an operator's own history holds."""
 EXPIRY_DAYS_MAX: Final = 400
 """Maximum lifetime of a manifest: a year and a month, enough for an operator who publishes once a year. This limits how
 long a stolen key with an expired certificate can still be used."""
@@ -78,6 +80,7 @@ Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 Value: TypeAlias = Annotated[float, Meta(ge=-1e30, le=1e30)]
 AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=AT_MS_MAX)]
 TensorName: TypeAlias = Annotated[str, Meta(max_length=TENSOR_NAME_MAX)]
+ShortDigest: TypeAlias = Annotated[str, Meta(max_length=64)]
 Dimension: TypeAlias = Annotated[int, Meta(ge=1, le=VALUES_MAX)]
 
 
@@ -293,6 +296,20 @@ class Detection(msgspec.Struct, frozen=True, kw_only=True):
     """The class names, in order; an empty name means an unknown class."""
 
 
+class VersionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What tells a version from all others. Only operators' commands read it (`publishing/lineage.py`)."""
+
+    version: Version
+    file: ShortDigest
+    """The digest of its first file."""
+    usage: ShortDigest
+    """The digest of its options, its class names and its learned labels."""
+    shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)] = ()
+    """The shape of a detector's input."""
+    detection: Detection | None = None
+    """None if it is that of the manifest which lists this version."""
+
+
 class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """A version's description before it is published."""
 
@@ -441,6 +458,10 @@ class Manifest(Draft, frozen=True, kw_only=True):
     release signed this manifest."""
     cases_since: Annotated[int, Meta(ge=0, le=COUNTER_MAX)] = 0
     """The counter at which an operator last replaced the test cases. Cases of earlier manifests no longer apply."""
+    earlier: (
+        Annotated[tuple[VersionRecord, ...], Meta(max_length=EARLIER_MAX)] | msgspec.UnsetType
+    ) = msgspec.UNSET
+    """The versions that the fleet has run, the latest last. Releases up to 0.13.0 ignore this field, and omit it."""
 
     def __post_init__(self) -> None:
         """Refuse an inconsistent draft, and an expiry that is not within EXPIRY_DAYS_MAX after signing."""

@@ -19,6 +19,7 @@ from flockmq_agent.contract.errors import ModelUnusable, NoDevice
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.file_digests import sha256_of
+from flockmq_agent.inference.models.publishing.lineage import Lineage
 from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
 from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.package import Package
     from flockmq_agent.inference.models.publishing.signing import SignedVersion
 
-__all__ = ["PublishResult", "PublishSettings", "publish", "rollback"]
+__all__ = ["PublishResult", "PublishSettings", "fetch_lineage", "publish", "rollback"]
 
 UNSIGNED: Final = "not signed, since there is no --identity; only devices with unsigned = true in [model] accept it"
 
@@ -119,6 +120,12 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
     if settings.devices:
         published.running = _wait(signed, target, settings.devices, settings.wait_s)
     return published
+
+
+def fetch_lineage(name: str, target: Target) -> Lineage:
+    """Ask a device which versions of a model its fleet has run. Raises NoDevice."""
+    fleet = asyncio.run(fetch_retained(target, topics_of(name)))
+    return Lineage(name, fleet, Signer(target.identity, fleet.of_all_sites))
 
 
 def _wait(signed: SignedVersion, target: Target, devices: int, wait_s: float) -> int:

@@ -20,10 +20,10 @@ from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.publishing.history import REJECTED, read_published
+from flockmq_agent.inference.models.publishing.lineage import current_manifest
 from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,
     SignedVersion,
-    current_manifest,
     publish_signed,
     sign_version,
     topics_of,
@@ -260,8 +260,8 @@ def _is_rejected(version: PublishedVersion, history: list[PublishedVersion]) -> 
 
 
 def _used_files(manifest: Manifest) -> tuple[object, ...]:
-    """Return what determines the results of a version: its variants, its labels and its options."""
-    return manifest.variants, manifest.labels, manifest.options
+    """Return what determines the results of a version: its variants, labels, options and format."""
+    return manifest.variants, manifest.labels, manifest.options, manifest.detection
 
 
 def _package_of(old: Manifest, folder: Path | None) -> Package | None:

@@ -9,35 +9,33 @@ This machine's clock must be right.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.core.signed_documents.retained import publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, trust_of
 from flockmq_agent.inference.models.cases import CASES_MAX, merge_cases
 from flockmq_agent.inference.models.manifest import (
-    InvalidManifestError,
+    MANIFEST_BYTES_MAX,
     Manifest,
     encode_manifest,
     manifest_from_draft,
     read_manifest,
 )
 from flockmq_agent.inference.models.publishing.history import note_states, remember
+from flockmq_agent.inference.models.publishing.lineage import Lineage
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS
-from flockmq_broker.api.topics import classify, model_topic, parse
+from flockmq_broker.api.topics import model_topic
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_agent.contract.messages import ModelState
     from flockmq_agent.core.signed_documents.access import FleetAccess
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.core.signed_documents.signer import Signer
@@ -85,14 +83,6 @@ def topics_of(name: str) -> list[str]:
     ]
 
 
-def current_manifest(signer: Signer, site: str, name: str) -> Manifest | None:
-    """Return the manifest that is published now; None without one, or if its signature is invalid."""
-    current = signer.current(model_topic(site=site, name=name))
-    with contextlib.suppress(InvalidManifestError):
-        return None if current is None else read_manifest(current.data)
-    return None
-
-
 def sign_version(
     draft: Draft,
     fleet: FleetSnapshot,
@@ -129,7 +119,8 @@ def sign_version(
         raise ModelUnusable(
             f"--counter {counter} is not above the current {current_counter}; devices accept only higher ones"
         )
-    current = current_manifest(signer, fleet.site, draft.name)
+    lineage = Lineage(draft.name, fleet, signer)
+    current = lineage.current
     cases_since = counter if replace_cases else 0
     if current is not None and not replace_cases:
         draft, cases_since = _with_cases_of(current, draft), current.cases_since
@@ -143,12 +134,16 @@ def sign_version(
             replaces=signer.replaces(topic),
             cases_since=cases_since,
         )
+        room_bytes = MANIFEST_BYTES_MAX - len(encode_manifest(manifest)) - len(',"earlier":')
+        manifest = msgspec.structs.replace(
+            manifest, earlier=lineage.earlier_than(draft, room_bytes)
+        )
         data = encode_manifest(manifest)
     except ValueError as error:
         raise ModelUnusable(f"{draft.name} version {draft.version}: {error}") from None
     payload = signer.sign(topic, data, now_ms)
     if signer.identity is not None and current is not None:
-        note_states(signer.identity, current, _states(fleet, current.name, manifest.replaces))
+        note_states(signer.identity, current, lineage.states)
     return SignedVersion(manifest, data, payload, signer)
 
 
@@ -161,18 +156,6 @@ def _with_cases_of(current: Manifest, draft: Draft) -> Draft:
             f"is {CASES_MAX}; publish with --replace-cases"
         )
     return msgspec.structs.replace(draft, cases=cases)
-
-
-def _states(fleet: FleetSnapshot, name: str, digest: str) -> list[ModelState]:
-    """Return each device's state for a manifest; `missing` if its status is about another manifest."""
-    states: list[ModelState] = []
-    for topic, payload in fleet.retained.items():
-        if classify(topic).name == "model-status" and parse(topic)["name"] == name:
-            with contextlib.suppress(PayloadInvalid):
-                status = decode("model-status", payload)
-                assert isinstance(status, ModelStatus)
-                states.append(status.state if status.manifest == digest else "missing")
-    return states
 
 
 async def publish_signed(

@@ -1,0 +1,154 @@
+"""Knows which versions of a model a fleet has run, and so whether a publication goes back to one of them.
+
+Each manifest lists the versions that ran before it. Its successor inherits that list, and adds the manifest's own
+version if the devices report that they run it. Every operator therefore has the same list, with or without an
+identity, and whatever release the devices run. Commands up to release 0.13.0 pass no list on, so the operator's
+own history (`history.py`) supplies the versions that they have replaced.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
+from flockmq_agent.inference.models.file_digests import sha256_of
+from flockmq_agent.inference.models.manifest import (
+    EARLIER_MAX,
+    InvalidManifestError,
+    VersionRecord,
+    read_manifest,
+)
+from flockmq_agent.inference.models.publishing.history import read_published
+from flockmq_agent.inference.models.rollout.canaries.selection import BAD, RUNNING
+from flockmq_broker.api.topics import classify, model_topic, parse
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.contract.messages import ModelState
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.core.signed_documents.signer import Signer
+    from flockmq_agent.inference.models.manifest import Draft, Manifest
+
+EARLIER_BYTES_MAX: Final = 32 * 1024
+"""Maximum size of a manifest's list of earlier versions. A version takes about 130 bytes, plus its labels if the
+manifest has others: 1 KB for COCO's, and 20 KB for those of LVIS."""
+DIGEST_CHARACTERS: Final = 16
+"""Length of the digests in that list. They only tell an operator's own versions apart, and no device trusts them."""
+
+
+def short_digest(value: object) -> str:
+    """Return a digest of anything that a manifest can hold."""
+    return sha256_of(msgspec.json.encode(value, order="sorted"))[:DIGEST_CHARACTERS]
+
+
+def record_of(draft: Draft) -> VersionRecord:
+    """Return what tells a version from all others."""
+    classes = draft.options.classes
+    options = replace(draft.options, classes=None)  # their compressed form depends on the machine
+    return VersionRecord(
+        version=draft.version,
+        file=draft.variants[0].content.sha256[:DIGEST_CHARACTERS],
+        usage=short_digest([options, classes and classes.names(), draft.labels]),
+        shape=draft.inputs[0].shape if draft.detection.format and draft.inputs else (),
+        detection=draft.detection,
+    )
+
+
+class Lineage:
+    """What a fleet's retained values say about the versions of one model.
+
+    Args:
+        name: The model.
+        fleet: A device's retained messages on the model's topics (`signing.topics_of`).
+        signer: The operator.
+    """
+
+    def __init__(self, name: str, fleet: FleetSnapshot, signer: Signer) -> None:
+        topic = model_topic(site=fleet.site, name=name)
+        self.current = current_manifest(signer, fleet.site, name)
+        """The manifest that is published now."""
+        statuses, digest = list(_statuses(fleet, name)), signer.replaces(topic)
+        self.states: list[ModelState] = [
+            status.state if status.manifest == digest else "missing" for status in statuses
+        ]
+        """Each device's state for the current manifest; `missing` if its status is about another manifest."""
+        # A new robot runs a version that drops an input, since it has nothing to compare it with. That is no consent.
+        lacks_consent = any(
+            status.manifest == digest
+            and status.state in BAD
+            and "--ignore-readers" in status.reason
+            for status in statuses
+        )
+        self.is_current_running = bool(RUNNING.intersection(self.states)) and not lacks_consent
+        """Whether the fleet has taken the current version."""
+        records = list(_replaced_by_earlier_releases(signer.identity, fleet.site, name))
+        if (current := self.current) is not None:
+            records += (
+                replace(record, detection=record.detection or current.detection)
+                for record in current.earlier or ()
+            )
+            if self.is_current_running:
+                records.append(record_of(current))
+        self.records = list(dict.fromkeys(reversed(records)))[::-1]
+        """The versions that have run, the latest last."""
+
+    def has_run(self, draft: Draft) -> bool:
+        """Return whether the fleet runs or has run this version, with the same name, file, labels and options."""
+        return record_of(draft) in self.records
+
+    def is_going_back(self, draft: Draft) -> bool:
+        """Return whether a version has run, and another has been published since."""
+        is_current = self.current is not None and record_of(self.current) == record_of(draft)
+        return self.has_run(draft) and not is_current
+
+    def earlier_than(self, draft: Draft, room_bytes: int) -> tuple[VersionRecord, ...]:
+        """Return the list for a new version's manifest, without the oldest versions if it needs more room."""
+        records = [
+            replace(record, detection=None) if record.detection == draft.detection else record
+            for record in self.records[-EARLIER_MAX:]
+        ]
+        while records and len(msgspec.json.encode(records)) > min(room_bytes, EARLIER_BYTES_MAX):
+            del records[0]
+        return tuple(records)
+
+
+def current_manifest(signer: Signer, site: str, name: str) -> Manifest | None:
+    """Return the manifest that is published now; None without one, or if its signature is invalid."""
+    current = signer.current(model_topic(site=site, name=name))
+    with suppress(InvalidManifestError):
+        return None if current is None else read_manifest(current.data)
+    return None
+
+
+def _statuses(fleet: FleetSnapshot, name: str) -> Iterator[ModelStatus]:
+    for topic, payload in fleet.retained.items():
+        if classify(topic).name == "model-status" and parse(topic)["name"] == name:
+            with suppress(PayloadInvalid):
+                status = decode("model-status", payload)
+                assert isinstance(status, ModelStatus)
+                yield status
+
+
+def _replaced_by_earlier_releases(
+    identity: Path | None, site: str, name: str
+) -> Sequence[VersionRecord]:
+    """Return the versions that ran when this operator replaced them with a command of release 0.13.0 or earlier."""
+    try:
+        history = read_published(identity, site, name) if identity is not None else []
+    except ModelMissing:
+        return []
+    unlisted = {
+        old.manifest.counter - 1 for old in history if old.manifest.earlier is msgspec.UNSET
+    }
+    return [
+        record_of(old.manifest)
+        for old in history
+        if old.manifest.counter in unlisted and not old.unused
+    ]
