@@ -70,10 +70,12 @@ class PictureSource:
         return layout
 
     def values(self, tensor: TensorInfo | None) -> Array:
-        """Return the newest picture as a model's input. Raises InputRefused."""
+        """Return the newest picture as a model's input, or without a model as it is. Raises InputRefused."""
         picture = self.picture
-        if picture is None or tensor is None:
+        if picture is None:
             raise InputIncomplete(f"{self.setting}: no picture has arrived yet")
+        if tensor is None:
+            return picture
         self.layout_for(tensor)
         return picture_as_input(picture, tensor)
 

@@ -1,7 +1,8 @@
 """Feeds a device's own model with the frames of a camera, the pictures on a topic, or detected objects (`objects.py`).
 
-Threads decode the pictures, and resize them for the running version. Without one, the camera stays closed. The motion
-gate sees a picture after it is cropped, so what moves outside the region does not run the model.
+Threads decode the pictures, and resize them for the running version. Without one, the camera stays closed unless it is
+recorded (`recording.py`). The motion gate sees a picture after it is cropped, so what moves outside the region does not
+run the model.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -29,6 +30,7 @@ from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.scaling import region_at_size
 from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
 from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
+from flockmq_agent.optional.cameras.model_pictures.recording import PictureRecording
 from flockmq_agent.optional.cameras.motion_gate import CELL, MotionGate
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
@@ -64,6 +66,9 @@ class ModelPicturesPart(Part):
             inputs.picture.setting,
         )
         self._gate = MotionGate(inputs.picture.rest_ms * 1_000_000)
+        is_own = not isinstance(self._config, PicturesInput)
+        self._recording = PictureRecording(context.node) if is_own else None
+        """Pictures on a topic are in a recording anyway."""
         self._objects: ObjectPictures | None = None
         self._capture: Capture | None = None
         self._superseded = 0
@@ -111,7 +116,10 @@ class ModelPicturesPart(Part):
             )  # fmt: skip
 
     def _size(self) -> tuple[int, int] | None:
-        """Return the height and the width that the running version takes; None if none runs."""
+        """Return the height and the width that the running version takes, or else a recorder; None if neither does."""
+        return self._size_for_version() or (self._recording and self._recording.size)
+
+    def _size_for_version(self) -> tuple[int, int] | None:
         info = self._model.in_use
         layout = None if info is None else self._inputs.picture_layout(info)
         return None if layout is None else (layout.height, layout.width)
@@ -151,7 +159,14 @@ class ModelPicturesPart(Part):
         self._submit(picture if is_new else None, captured_ns, original)
 
     def _submit(self, picture: Picture | None, captured_ns: int, original: Original | None) -> None:
+        recording, source = self._recording, self._inputs.picture
+        assert source is not None
+        if recording is not None and recording.size and not self._size_for_version():
+            recording.publish(picture)  # it was captured only for the recorder
+            return
         self._inputs.take_picture(picture, captured_ns, original if self._keeps_originals else None)
+        if recording is not None:
+            recording.publish(source.picture)
 
     def _watch_objects(self, context: PartContext, config: ObjectsInput) -> ObjectPictures:
         """Attach the model to a camera. Raises SensorError."""

@@ -1,0 +1,38 @@
+"""What a device publishes only for `flockmq messages record`: its model's pictures, and the messages from before."""
+
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+
+from flockmq_broker.api.mqtt import KIB, MESSAGE_BYTES_MAX
+
+RECORD_TOPIC: Final = "local/flockmq/record"
+"""Request topic: a `PictureRequest` makes the device publish its model's pictures for `REQUEST_S`."""
+PICTURE_TOPIC: Final = "local/flockmq/picture"
+"""Each picture that the model gets from a camera of this device, cropped and resized, as PNG. Only on request."""
+NEWEST_TOPIC: Final = "local/flockmq/newest"
+"""A list of `EarlierMessage`. Built only for a client that subscribes to exactly this topic."""
+REQUEST_S: Final = 3.0
+"""How long a request for pictures holds. The recorder repeats it, so the pictures end even if it is killed."""
+PAYLOAD_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 16 * KIB
+"""Maximum size of a picture's pixels, and of the list. The rest of a message is for PNG's structure and the topic."""
+PIXELS_MAX: Final = PAYLOAD_BYTES_MAX // 3
+SIDE_MAX: Final = 4096
+"""Maximum side of a requested picture, as for a camera's `size`."""
+
+_Side: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=SIDE_MAX)]
+
+
+class PictureRequest(msgspec.Struct, frozen=True):
+    """A request for the pictures of a device's model."""
+
+    size: tuple[_Side, _Side] | None = None
+    """Width and height of the pictures while no version takes any. A version that does gets its own size."""
+
+
+class EarlierMessage(msgspec.Struct, frozen=True):
+    """The newest message on a topic that is not retained, such as a reading, a scan or a heartbeat."""
+
+    topic: str
+    payload: str
+    age_ms: Annotated[int, msgspec.Meta(ge=0, le=2**53)]
