@@ -168,11 +168,15 @@ class LocalSwarm(LocalFleet):
         first = (running or self.names)[0]
         reached = sum(self._network.reaches(first, rover) for rover in running)
         awaited = reached if version.model in self._models.on_rovers else 0
-        await run_flockmq(
+        warnings = await run_flockmq(
             "swarm", "publish", str(self._swarm.path), version.stem, *options,
             "--host", HOST, "--port", str(self.device(first).port),
             "--wait-for", str(awaited), "--within", str(DEADLINE_S),
         )  # fmt: skip
+        misnamed = self._models.misnamed()  # `start` has named these
+        for warning in warnings:
+            if warning not in misnamed:
+                write_line(f"Warning: {warning}")
         self._published.add(version.model)
 
     async def _run_agent(self, rover: str, device: Device) -> None:

@@ -80,9 +80,9 @@ class EditWatcher:
     def _read_revisions(self) -> dict[Path, tuple[int, int]]:
         self._continue_search()
         models = model_files(self._folder)
-        detector_keys = (file.with_suffix(".toml") for file in models)
+        options = (file.with_suffix(".toml") for file in models)
         cases = self._folder.glob("cases*.toml")
-        others = self._folder / REQUIREMENTS, *models, *detector_keys, *cases
+        others = self._folder / REQUIREMENTS, *models, *options, *cases
         revisions = {}
         for file in (*self._device_files, *self._python_files(), *others):
             with contextlib.suppress(OSError):

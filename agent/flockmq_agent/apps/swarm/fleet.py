@@ -82,9 +82,9 @@ class SwarmFleet(OperatedFleet):
         for rover in self._ports:
             _write_toml(self.directory / f"{rover}.toml", self._own_settings(rover))
 
-    async def publish(self, version: str, *options: str) -> None:
+    async def publish(self, version: str, *options: str) -> list[str]:
         """Pack and sign a version, such as `drive-2`, and publish it at the first rover; see `operate`."""
-        await self.operate(self._first, *self._publish_arguments(version), *options)
+        return await self.operate(self._first, *self._publish_arguments(version), *options)
 
     def publishing_line(self, version: str) -> str:
         """Return the shell's line with which a user publishes a version."""

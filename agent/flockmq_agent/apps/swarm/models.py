@@ -3,7 +3,7 @@
     drive-2.tflite, drive-2.onnx   version 2 of the model "drive"
     drive-2_edgetpu.tflite         the same version, compiled for an accelerator
     cases-2.toml, else cases.toml  its cases, if "drive" is the model of [model]
-    detect-2.toml                  for any other model: `format`, `labels` and `size`, in place of those of its camera
+    drive-2.toml                   its options of `flockmq model pack`; a detector's replace those of its camera
 
 A version may have any name. But a copy such as `drive-1-old.tflite` cannot be told from a version, so those that are
 not numbers count as the lowest or highest only if there are no others.
@@ -13,16 +13,17 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
+from flockmq_agent.apps.swarm.pack_options import CAMERA_KEYS, PackOptions, pack_options_of
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_agent.contract.text.typed_values import beside, whole_numbers
 from flockmq_agent.core.config.file import read_table
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.config.swarm_folder import SETTINGS
+from flockmq_agent.core.config.tables.inputs import is_picture_table
 from flockmq_agent.inference.engine.model_kinds import COMPILED_KINDS, SOURCE_KINDS, Kind
 from flockmq_broker.api.topics import is_id
 
@@ -36,8 +37,6 @@ _SUFFIXES: Final = tuple(kind.traits.suffix for kind in Kind)
 """`_edgetpu.tflite` comes before `.tflite`, so the first suffix that fits is the whole one."""
 _NUMBER: Final = re.compile(r"[vV]?\d+([._-]\d+)*[a-z]?")
 """Matches versions such as 2, v2, 1.10, 2b and 2027-01-03."""
-_Side: TypeAlias = Annotated[int, msgspec.Meta(ge=32, le=4096)]
-"""The range that a camera allows for its `size`."""
 
 
 class Version(NamedTuple):
@@ -52,13 +51,10 @@ class Version(NamedTuple):
         """The name of its files without their suffixes, such as `drive-2`."""
         return f"{self.model}-{self.name}"
 
-
-class DetectorKeys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The keys of a camera that describe its detector's file. The format of any other model is empty."""
-
-    format: str = ""
-    labels: str = ""
-    size: tuple[_Side, _Side] | None = None
+    @property
+    def options_file(self) -> Path:
+        """The file with its options, such as `drive-2.toml`, which need not exist."""
+        return self.files[0].with_name(f"{self.stem}.toml")
 
 
 def model_files(folder: Path) -> list[Path]:
@@ -81,6 +77,9 @@ class FolderModels:
         self._cameras = _cameras_by_detector(config)
         self.main = config.model.name if config.model else ""
         """The model of `[model]`; empty if there is none."""
+        inputs = config.model.inputs if config.model else {}
+        self.picture_keys = [key for key, table in inputs.items() if is_picture_table(table)]
+        """The inputs of that model which take pictures."""
         ask = config.ask
         own_detectors = (
             name
@@ -142,7 +141,7 @@ class FolderModels:
         )
 
     def misnamed(self) -> list[str]:
-        """Return a sentence about each model file whose name does not fit."""
+        """Return a sentence about each file of a model or of its options whose name does not fit."""
         version_of = {file: version for version in self.versions() for file in version.files}
         sentences = []
         for file in model_files(self._folder):
@@ -155,28 +154,29 @@ class FolderModels:
                     f"{file.name} is published only if you name it, since its version is not a number; "
                     f"the form is NAME-VERSION{file.suffix}, such as {version.model}-2{file.suffix}"
                 )
-        return sentences
+        used = {*self._named_files, *(version.options_file for version in version_of.values())}
+        return sentences + [
+            f"{file.name} is not used, since it is not called NAME-VERSION.toml after a version in the folder"
+            for file in sorted(self._folder.glob("[!.]*"))
+            if file not in used and self._looks_like_options(file.name)
+        ]
 
-    def cases(self, version: Version) -> Path | None:
-        """Return the file with a version's own cases, or else the common one.
+    def pack_options(self, version: Version, *, is_bare: bool = False) -> PackOptions:
+        """Return the options in a version's own file, and for the rest those of the cameras that name its model.
 
-        A version with a new input needs cases of its own, since earlier versions could not run those that name it.
-        """
-        names = (f"cases-{version.name}.toml", CASES) if version.model == self.main else ()
-        return next(filter(path_exists, (self._folder / name for name in names)), None)
-
-    def detector_keys(self, version: Version) -> DetectorKeys:
-        """Return the keys in a version's own file, and for the rest those of the cameras that name its model.
+        Args:
+            version: The version.
+            is_bare: Whether to leave its own file out.
 
         Raises:
             ConfigError: A key is invalid, or two cameras disagree.
         """
-        file = self._folder / f"{version.stem}.toml"
-        has_file = version.model != self.main and path_exists(file)
-        table = read_table(file, "a detector's keys", "save it again") if has_file else {}
-        _checked(table, file)
+        file = version.options_file
+        has_file = not is_bare and path_exists(file)
+        table = read_table(file, "a version's options", "save it again") if has_file else {}
         cameras = self._cameras.get(version.model, [])
-        for key in DetectorKeys.__struct_fields__:
+        inherited = {}
+        for key in CAMERA_KEYS:
             values = [camera[key] for camera in cameras if key in camera]
             if key in table or not values:
                 continue
@@ -185,10 +185,28 @@ class FolderModels:
                     f'the cameras with detector = "{version.model}" differ in "{key}"; '
                     f"make them agree, or write that key into {file}"
                 )
-            table[key] = values[0]
-        keys = _checked(table, self._folder / SETTINGS)
-        labels = keys.labels and str(beside(self._folder, keys.labels))
-        return DetectorKeys(keys.format or ("ssd" if cameras else ""), labels, keys.size)
+            inherited[key] = values[0]
+        pack_options_of(inherited, self._folder / SETTINGS)  # an error must name the right file
+        options = pack_options_of(inherited | table, file)
+        return replace(
+            options,
+            format=options.format or ("ssd" if cameras else ""),
+            cases=options.cases or self._cases(version),
+        )
+
+    def _cases(self, version: Version) -> str:
+        """Return the path of a version's own cases, or else of the common ones; empty if there are none.
+
+        A version with a new input needs cases of its own, since earlier versions could not run those that name it.
+        """
+        names = (f"cases-{version.name}.toml", CASES) if version.model == self.main else ()
+        return str(next(filter(path_exists, (self._folder / name for name in names)), ""))
+
+    def _looks_like_options(self, name: str) -> bool:
+        """Return whether a user may have meant a file for a version, as `drive.toml` or `drive_2.toml.txt`."""
+        stems = "|".join((*self._names, r"(?!cases).+-\d+"))
+        pattern = rf"({stems})([\W_\d].*)?\.toml(\.txt)?"
+        return name not in {SETTINGS, CASES} and bool(re.fullmatch(pattern, name.lower()))
 
     def _model_of(self, stem: str) -> str:
         """Return the model with whose name a stem begins, or "". `drive-eyes-1` is rather of drive-eyes than drive."""
@@ -224,15 +242,6 @@ def _cameras_by_detector(config: Config) -> dict[str, list[dict[str, Any]]]:
         if is_camera(sensor) and isinstance(detector, str) and is_id(detector):
             cameras.setdefault(detector, []).append(sensor.options)
     return cameras
-
-
-def _checked(table: dict[str, Any], file: Path) -> DetectorKeys:
-    try:
-        return msgspec.convert(whole_numbers(table), DetectorKeys)
-    except msgspec.ValidationError as error:
-        raise ConfigError(
-            f'{file}: {error}; describe a detector like format = "yolo", labels = "coco.txt" and size = [640, 360]'
-        ) from None
 
 
 def _distinct(*names: str | None) -> tuple[str, ...]:

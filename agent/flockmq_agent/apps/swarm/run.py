@@ -158,7 +158,10 @@ class _LiveSwarm:
             version = fleet.models.lowest(model)
             write_line(f"Publishing version {version.name} of {model}.")
             async with self._operating:
-                await fleet.publish(version.stem, "--first")
+                warnings = await fleet.publish(version.stem, "--first")
+            for warning in warnings:
+                if warning not in self._warnings:
+                    write_line(f"Warning: {warning}")
             self._published.add((fleet.site, model))
 
     def _warn_of_names(self, models: FolderModels) -> None:

@@ -11,7 +11,7 @@ import pytest
 from flockmq import ConfigError
 from flockmq.testing import LocalFleet
 from flockmq_agent.apps.swarm.folder import SwarmFolder
-from flockmq_agent.apps.swarm.models import DetectorKeys
+from flockmq_agent.apps.swarm.pack_options import PackOptions
 from flockmq_agent.apps.swarm.template import create_swarm
 from flockmq_agent.cli.commands.swarm import publish
 from flockmq_agent.inference.models.packages.package import read_package
@@ -123,23 +123,21 @@ def test_folder_of_an_earlier_release_need_not_hold_its_detector(folder, keys):
 
 def test_version_takes_its_own_cases_or_else_the_common_ones(folder):
     models = models_with(folder, "cases-2.toml", "detect-2.onnx", settings=CAMERA)
-    cases = [models.cases(models.find(text)) for text in ("1", "2", "detect-2")]
-    assert cases == [folder / "cases.toml", folder / "cases-2.toml", None]
+    cases = [models.pack_options(models.find(text)).cases for text in ("1", "2", "detect-2")]
+    assert cases == [f"{folder}/cases.toml", f"{folder}/cases-2.toml", ""]
     (folder / "cases.toml").unlink()
-    assert models.cases(models.find("1")) is None
+    assert not models.pack_options(models.find("1")).cases
 
 
 def test_detector_has_its_own_keys_or_else_those_of_its_cameras(folder):
     def keys(text):
-        return models.detector_keys(models.find(text))
+        return models.pack_options(models.find(text))
 
     camera = CAMERA + 'format = "yolox"\nlabels = "coco.txt"'
     models = models_with(folder, "detect-1.onnx", "detect-2.onnx", "coco.txt", settings=camera)
     (folder / "detect-2.toml").write_text('\ufeffformat = "yolo"\r\nsize = [640.0, 360]')
-    (folder / "drive-2.toml").write_text("epochs = 3")
-    assert keys("detect-1") == DetectorKeys("yolox", f"{folder}/coco.txt")
-    assert keys("detect-2") == DetectorKeys("yolo", f"{folder}/coco.txt", (640, 360))
-    assert keys("drive-2") == DetectorKeys()
+    assert keys("detect-1") == PackOptions("yolox", f"{folder}/coco.txt")
+    assert keys("detect-2") == PackOptions("yolo", f"{folder}/coco.txt", (640, 360))
 
     models = models_with(folder, settings=CAMERA.replace("front", "rear") + 'format = "detr"')
     assert keys("detect-2").format == "yolo"
@@ -149,7 +147,7 @@ def test_detector_has_its_own_keys_or_else_those_of_its_cameras(folder):
     with pytest.raises(ConfigError, match=r"detect-2\.toml: .*lables"):
         keys("detect-2")
     (folder / "detect-2.toml").write_text("size = [640, 0]")
-    with pytest.raises(ConfigError, match=r"detect-2\.toml: .*32.*size"):
+    with pytest.raises(ConfigError, match=r"detect-2\.toml: .*size.* >= 1"):
         keys("detect-2")
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import subprocess
 import sys
 import time
@@ -30,8 +31,8 @@ _NO_LOGIN: Final = {"FLOCKMQ_IDENTITY": "", "FLOCKMQ_USER": "", "FLOCKMQ_PASSWOR
 """Overrides the user's default credentials, which belong to a real fleet."""
 
 
-async def run_flockmq(*arguments: str) -> None:
-    """Run `flockmq` with these arguments.
+async def run_flockmq(*arguments: str) -> list[str]:
+    """Run `flockmq` with these arguments, and return the warnings that it has printed.
 
     Raises:
         DeviceCommandError: The command failed.
@@ -40,19 +41,20 @@ async def run_flockmq(*arguments: str) -> None:
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         env=os.environ | _NO_LOGIN,
         start_new_session=True,
     )
     try:
-        _, errors = await process.communicate()
+        output, errors = await process.communicate()
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
     if process.returncode:
         raise DeviceCommandError(errors.decode(errors="replace").strip().removeprefix("flockmq: "))
+    return re.findall(r"(?m)^warning: (.*)", output.decode(errors="replace"))
 
 
 class OperatedFleet:
@@ -145,13 +147,13 @@ class OperatedFleet:
         self._restarts_s.pop(name, None)
         self.processes.start(name)
 
-    async def operate(self, device: str, *arguments: str) -> None:
-        """Run `flockmq` with these arguments, as an operator who is connected to a device.
+    async def operate(self, device: str, *arguments: str) -> list[str]:
+        """Run `flockmq` with these arguments, as an operator who is connected to a device. Return its warnings.
 
         Raises:
             DeviceCommandError: The command failed.
         """
-        await run_flockmq(*arguments, *self.operator_options(device))
+        return await run_flockmq(*arguments, *self.operator_options(device))
 
     def operator_options(self, device: str) -> list[str]:
         """Return the options with which a command connects to a device as the operator."""

@@ -96,8 +96,9 @@ def publish(
     """Pack a version from a swarm's folder, and publish it.
 
     A version is NAME-VERSION.tflite or NAME-VERSION.onnx, with NAME-VERSION_edgetpu.tflite if that exists. NAME is a
-    model of rover.toml. That of [model] must pass cases-VERSION.toml, or else cases.toml. A detector is packed with the
-    keys format, labels and size of its camera, unless NAME-VERSION.toml has others.
+    model of rover.toml. That of [model] must pass cases-VERSION.toml, or else cases.toml. NAME-VERSION.toml may have the
+    options of `flockmq model pack` as keys, such as mean = 0, deviation = 255 or size = [160, 120]. A detector takes
+    format, labels and size from its camera, unless that file has others.
 
     The options are those of `flockmq model publish`. `flockmq swarm run` prints those that reach its swarm.
     """

@@ -6,25 +6,22 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import shlex
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_agent.apps.swarm.folder import SwarmFolder
-from flockmq_agent.cli.commands.model.pack import DetectorOptions, pack
 from flockmq_agent.cli.commands.model.publish import publish
+from flockmq_agent.cli.commands.swarm.packing import pack_version
 from flockmq_agent.cli.output.text import print_line
-from flockmq_agent.contract.errors import ConfigError, ModelUnusable, NoDevice
+from flockmq_agent.contract.errors import ConfigError, NoDevice
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.core.signed_documents.retained import fetch_retained
-from flockmq_agent.inference.models.manifest import RolloutPolicy
-from flockmq_agent.inference.models.packing.builder import VersionDescription
-from flockmq_agent.inference.models.packing.case_file import read_cases
 from flockmq_broker.api.topics import model_topic
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from flockmq_agent.apps.swarm.models import FolderModels, Version
     from flockmq_agent.cli.commands.model.publish import PublishResult, PublishSettings
     from flockmq_agent.cli.connection.connect import Target
@@ -37,7 +34,7 @@ def publish_from_folder(
 
     Raises:
         ConfigError: A file of the folder is missing or broken.
-        AgentError: See `pack` and `publish`.
+        AgentError: See `pack_version` and `publish`.
     """
     models = SwarmFolder(folder).models()
     for warning in models.misnamed():
@@ -86,31 +83,5 @@ def _publish(
     models: FolderModels, version: Version, target: Target, settings: PublishSettings
 ) -> PublishResult:
     with temporary_folder() as directory:
-        _pack(models, version, directory / "package")
+        pack_version(models, version, directory / "package")
         return publish(str(directory / "package"), target, settings)
-
-
-def _pack(models: FolderModels, version: Version, package: Path) -> None:
-    keys, cases = models.detector_keys(version), models.cases(version)
-    labels = Path(keys.labels) if keys.labels else None
-    names = ", ".join(file.name for file in (*version.files, labels, cases) if file)
-    print_line(f"packing version {version.name} of {version.model} from {names}")
-    description = VersionDescription(
-        version.model, version.name, task=version.model, rollout=RolloutPolicy(),
-        low=0.0, high=1.0, seed=1, tolerance=None, cases=read_cases(cases) if cases else (),
-    )  # fmt: skip
-    detector = DetectorOptions(keys.format, labels, keys.size)
-    try:
-        pack(version.files, description, package, detector=detector, is_temporary=True)
-    except ModelUnusable as error:
-        problem = str(error)
-        if keys.format and re.search(r"\b(format|labels|size)\b", problem):
-            problem = re.sub(r"--size (\d+) (\d+)", r"size = [\1, \2]", problem)
-            problem = re.sub(r"--(?=format|labels|size)", "", problem)
-            problem += (
-                f"; write format, labels and size into the camera's table in {SETTINGS}, "
-                f"or for this version alone into {version.stem}.toml"
-            )
-        elif re.search(r"\s--\w", problem):
-            problem += "; a model that needs such options is packed with `flockmq model pack`"
-        raise ModelUnusable(problem) from None
