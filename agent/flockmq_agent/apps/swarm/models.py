@@ -23,7 +23,6 @@ from flockmq_agent.core.config.file import read_table
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.config.swarm_folder import SETTINGS
-from flockmq_agent.core.config.tables.inputs import is_picture_table
 from flockmq_agent.inference.engine.model_kinds import COMPILED_KINDS, SOURCE_KINDS, Kind
 from flockmq_broker.api.topics import is_id
 
@@ -77,8 +76,7 @@ class FolderModels:
         self._cameras = _cameras_by_detector(config)
         self.main = config.model.name if config.model else ""
         """The model of `[model]`; empty if there is none."""
-        inputs = config.model.inputs if config.model else {}
-        self.picture_keys = [key for key, table in inputs.items() if is_picture_table(table)]
+        self.picture_keys = list(config.model.picture_inputs) if config.model else []
         """The inputs of that model which take pictures."""
         ask = config.ask
         own_detectors = (
@@ -174,8 +172,8 @@ class FolderModels:
         file = version.options_file
         has_file = not is_bare and path_exists(file)
         table = read_table(file, "a version's options", "save it again") if has_file else {}
+        pack_options_of(table, file)  # an error in it must name this file
         cameras = self._cameras.get(version.model, [])
-        inherited = {}
         for key in CAMERA_KEYS:
             values = [camera[key] for camera in cameras if key in camera]
             if key in table or not values:
@@ -185,9 +183,8 @@ class FolderModels:
                     f'the cameras with detector = "{version.model}" differ in "{key}"; '
                     f"make them agree, or write that key into {file}"
                 )
-            inherited[key] = values[0]
-        pack_options_of(inherited, self._folder / SETTINGS)  # an error must name the right file
-        options = pack_options_of(inherited | table, file)
+            table[key] = values[0]
+        options = pack_options_of(table, self._folder / SETTINGS)
         return replace(
             options,
             format=options.format or ("ssd" if cameras else ""),

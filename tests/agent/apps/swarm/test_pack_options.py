@@ -83,8 +83,8 @@ async def test_rover_scales_its_pictures_as_the_file_says(folder, model, options
     save_pilot(folder, model, options)
     async with LocalSwarm(folder, devices=1) as swarm:
         await swarm.publish_model(1)
-        async with swarm["r1"].messages("flock/v1/+/inference/r1/drive") as results:
-            await swarm["r1"].publish("front", png)
+        async with swarm.device("r1").messages("flock/v1/+/inference/r1/drive") as results:
+            await swarm.device("r1").publish("front", png)
             result = (await anext(results)).json()
     assert result["outputs"]["scores"] == [pytest.approx([0.8, 0.4, 0.2], abs=0.01)]
 

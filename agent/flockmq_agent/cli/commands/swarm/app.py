@@ -96,7 +96,7 @@ def publish(
     """Pack a version from a swarm's folder, and publish it.
 
     A version is NAME-VERSION.tflite or NAME-VERSION.onnx, with NAME-VERSION_edgetpu.tflite if that exists. NAME is a
-    model of rover.toml. That of [model] must pass cases-VERSION.toml, or else cases.toml. NAME-VERSION.toml may have the
+    model of rover.toml. That of [model] must pass cases-VERSION.toml, or else cases.toml. NAME-VERSION.toml takes the
     options of `flockmq model pack` as keys, such as mean = 0, deviation = 255 or size = [160, 120]. A detector takes
     format, labels and size from its camera, unless that file has others.
 

@@ -73,7 +73,8 @@ def _publish_lacking(
         try:
             results.append(_publish(models, models.lowest(model), target, only_first))
         except ConfigError as error:
-            if model in models.required or models.numbered(model):
+            # The rovers may be driven by hand before the model of [model] has been trained.
+            if (model in models.required and model != models.main) or models.numbered(model):
                 raise
             print_line(f"warning: {model} is not published: {error}")
     return results

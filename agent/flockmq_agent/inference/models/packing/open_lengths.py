@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 def has_open_length(data: bytes, kind: Kind) -> bool:
     """Return whether an uncompiled model file has an input with a dynamic dimension."""
-    return not kind.traits.source and bool(_open_shapes(data, kind))
+    return not kind.traits.source and bool(open_shapes(data, kind))
 
 
 def with_length(
@@ -38,7 +38,7 @@ def with_length(
         return data, options  # the compiler has fixed its shapes
     shapes = {
         name: shape
-        for name, shape in _open_shapes(data, kind).items()
+        for name, shape in open_shapes(data, kind).items()
         if name not in options.feedback
     }
     if not shapes:
@@ -58,14 +58,19 @@ def with_length(
         except InferenceError:
             return data, msgspec.structs.replace(options, shapes=fixed)
         return rewritten, options
+    return with_tflite_shapes(data, fixed), options
+
+
+def with_tflite_shapes(data: bytes, fixed: dict[str, tuple[int, ...]]) -> bytes:
+    """Return a TFLite file in which the named inputs have these shapes. Raises ModelUnusable."""
     changed = bytearray(data)
     for name, tensor in _tflite_inputs(changed).items():
         if name in fixed:
             tensor.ShapeAsNumpy()[:] = tensor.ShapeSignatureAsNumpy()[:] = fixed[name]
-    return bytes(changed), options
+    return bytes(changed)
 
 
-def _open_shapes(data: bytes, kind: Kind) -> dict[str, tuple[int, ...]]:
+def open_shapes(data: bytes, kind: Kind) -> dict[str, tuple[int, ...]]:
     """Return the shapes of the inputs that have open dimensions, which are 0."""
     if kind is Kind.ONNX:
         shapes = facts_of(data).inputs

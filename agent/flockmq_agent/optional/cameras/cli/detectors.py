@@ -12,12 +12,15 @@ from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.inference.models.manifest import Detection
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
+from flockmq_agent.inference.models.packing.builder import IMAGE_DIMENSIONS
+from flockmq_agent.inference.models.packing.open_lengths import open_shapes, with_tflite_shapes
 from flockmq_agent.optional.cameras.capture.libraries import OPENCV
 from flockmq_agent.optional.cameras.detection.formats import JOINED, Format, ImageFit
 from flockmq_agent.optional.cameras.detection.model import ClassSelection, DetectionModel
 from flockmq_agent.optional.cameras.detection.model_files import (
     ImageSizeError,
     as_detector,
+    fixed_shape,
     has_image_input,
     labels_in,
     suits,
@@ -64,12 +67,29 @@ def _with_fixed_size(name: str, data: bytes, size: tuple[int, int] | None) -> by
     """Fix the image size of a model that is not a detector, if a size is given. Raises ModelUnusable."""
     if size is None:
         return data
-    if kind_of(data) is not Kind.ONNX or not has_image_input(data):
-        raise ModelUnusable(f"--size is for ONNX files with image input, and {name} is not one")
+    kind = kind_of(data)
+    if kind.traits.source:
+        return data  # the compiler has fixed its shapes
     try:
+        if kind is Kind.TFLITE:
+            return _tflite_with_size(name, data, size)
+        if not has_image_input(data):
+            raise ModelUnusable(f"--size is for ONNX files with image input, and {name} is not one")
         return with_image_size(data, size)
     except ImageSizeError as error:
         raise _size_error(name, error) from None
+
+
+def _tflite_with_size(name: str, data: bytes, size: tuple[int, int]) -> bytes:
+    """Fix the size that a TFLite file leaves open. Raises ImageSizeError, ModelUnusable."""
+    fixed = {
+        input_name: fixed_shape(shape, size, in_cells=False)
+        for input_name, shape in open_shapes(data, Kind.TFLITE).items()
+        if len(shape) == IMAGE_DIMENSIONS
+    }
+    if not fixed:
+        raise ModelUnusable(f"{name} has no image input of variable size; remove --size")
+    return with_tflite_shapes(data, fixed)
 
 
 def _size_error(name: str, error: ImageSizeError) -> ModelUnusable:

@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 
 YOLO_CELL: Final = 32
 """The sides of a YOLO's input must be multiples of this, or for some models of twice this."""
+CHANNEL_COUNTS: Final = (1, 3)
+"""Of a grey and of a colour image. They show whether an input has its channels first or last."""
 PIXEL_MASK: Final = "pixel_mask"
 """The second input of some DETR files: 1 for each pixel that belongs to the image."""
 NAMES: Final = "names"
@@ -199,7 +201,7 @@ def with_image_size(data: bytes, size: tuple[int, int] | None, *, in_cells: bool
     if image_input is None:
         return data  # the loader will report why it cannot be used
     takes = facts.inputs[image_input]
-    shape = _fixed_shape(takes, size, in_cells=in_cells)
+    shape = fixed_shape(takes, size, in_cells=in_cells)
     constants: dict[str, npt.NDArray[np.int64]] = {}
     if TARGET_SIZE in facts.inputs:
         constants[TARGET_SIZE] = np.array([[shape[3], shape[2]]])  # width comes first
@@ -210,10 +212,15 @@ def with_image_size(data: bytes, size: tuple[int, int] | None, *, in_cells: bool
     return with_inputs(data, {image_input: shape}, constants)
 
 
-def _fixed_shape(
+def fixed_shape(
     takes: tuple[int, ...], size: tuple[int, int] | None, *, in_cells: bool
 ) -> tuple[int, ...]:
     """Return a model's input shape with its dynamic dimensions fixed to `size`. Raises ImageSizeError."""
+    if takes[3] in CHANNEL_COUNTS and takes[1] not in CHANNEL_COUNTS:
+        batch, channels, *grid = fixed_shape(
+            (takes[0], takes[3], *takes[1:3]), size, in_cells=in_cells
+        )
+        return (batch, *grid, channels)
     sides = takes[2:]  # height and width, 0 if they are dynamic
     if size is None:
         if not all(sides):
