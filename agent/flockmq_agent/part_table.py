@@ -102,6 +102,11 @@ _ESSENTIAL_PARTS: Final = (
     ),
     _PartSpec("readers", "inference.consumer_check:ConsumerCheckPart", _may_read_results),
     _PartSpec("rules", "rules:RulesPart", lambda context: context.config.rule),
+    _PartSpec(
+        "stop signal",
+        "fleet.stop_signal:StopSignalPart",
+        lambda context: context.config.swarm or context.config.model,
+    ),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
     _PartSpec("merged values", "fleet.merged_values:MergedValuesPart"),
     _PartSpec("floor", "sensors.floor:FloorPart"),

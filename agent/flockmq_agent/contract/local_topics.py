@@ -12,6 +12,7 @@ __all__ = [
     "FLOOR_TOPIC",
     "LABELS_TOPIC",
     "LABEL_TOPIC",
+    "MODEL_CAUSE",
     "NODE_TOPIC",
     "OBSTACLES_TOPIC",
     "READERS_TOPIC",
@@ -23,6 +24,7 @@ __all__ = [
     "SETTINGS_TOPIC",
     "SETTING_TOPIC",
     "STATUS_TOPIC",
+    "STOP_TOPIC",
     "TAUGHT_TOPIC",
     "TEACH_TOPIC",
     "VERSIONS_TOPIC",
@@ -62,6 +64,10 @@ AGENTS_TOPIC: Final = "local/flockmq/agents"
 """The state of each agent in the fleet, retained."""
 CATCH_UP_TOPIC: Final = "local/flockmq/catch-up"
 """Whether the device is catching up, has caught up with a neighbour, or is alone; retained."""
+STOP_TOPIC: Final = "local/flockmq/stop"
+"""Why the device's robot must stand, by cause; retained. It may drive while the object is empty."""
+MODEL_CAUSE: Final = "model"
+"""The cause on that topic while the model lacks a source that it requires."""
 LABELS_TOPIC: Final = "local/flockmq/labels"
 """The labels that the device knows, and who taught them. Built only for a client that subscribes to exactly this topic.
 """

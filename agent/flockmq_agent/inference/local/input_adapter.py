@@ -124,6 +124,8 @@ class InputAdapter(ABC):
     """Whether any input is a sliding window of readings."""
     picture: PictureSource | None = None
     """The input that takes pictures, if there is one."""
+    takes_picture = False
+    """Whether the running version has that input."""
     takes_objects = False
     """Whether the running version runs once for each object that a camera sees."""
     keys = InputKeys()

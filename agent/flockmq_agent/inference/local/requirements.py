@@ -1,38 +1,101 @@
-"""Checks `requires` of `[model]`, so that a device whose own sensors fail does not rely on those of others."""
+"""Decides whether the device's own model may give results, and tells its agents when it lacks a required source.
+
+With `requires` of `[model]`, a device whose own sensors fail does not rely on those of others. A model that moves a
+robot also requires its own pictures, since its other inputs would keep it running on the last one.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.local_topics import MODEL_CAUSE
 from flockmq_agent.core.config.tables.requires import required_names
+from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.required_sources import Requires
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_agent.core.config.tables.models import ModelConfig
-    from flockmq_agent.inference.local.input_adapter import FilledInput
+    from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter
     from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.reducer import World
 
+CHECK_S: Final = 0.25
+"""Interval at which `requires` is checked between two runs, since no message announces that a source has expired."""
+
 
 class ModelRequirements:
-    """The observers and readings that the device's own model requires. `frame` is that of the device's `[floor]`."""
+    """What the device's own model needs to give results.
 
-    def __init__(self, config: ModelConfig, frame: str | None, world: World) -> None:
-        self._world = world
+    Args:
+        config: `[model]` of device.toml.
+        frame: That of the device's `[floor]`, if it has one.
+        world: The device's world.
+        inputs: The model's inputs.
+        is_running: Returns whether a version runs. Until then a robot is not stopped, since it may be driven by hand.
+        emit: Emits events to other parts.
+    """
+
+    def __init__(
+        self,
+        config: ModelConfig,
+        frame: str | None,
+        world: World,
+        inputs: InputAdapter,
+        is_running: Callable[[], bool],
+        emit: Callable[[object], None],
+    ) -> None:
+        self._world, self._inputs, self._is_running, self._emit = world, inputs, is_running, emit
         self._names = required_names(config.requires, world.device)
         self._requires = Requires(self._names, config.state_age_max_ms, frame, world)
         self._needs: tuple[Need, ...] = ()
         """What the last input has read from the floor."""
+        self.blind_picture = ""
+        """Why the pictures of a model that moves a robot are of no use; empty if they are good."""
+        self._stops: dict[str, str] = {}
+        """The reason for each other cause of a stop; empty once it has ended."""
+        self._signalled = ""
+
+    async def run(self) -> None:
+        """Keep the stop signal up to date, until cancelled."""
+        while self._names or self._inputs.picture:
+            self.check()
+            await asyncio.sleep(CHECK_S)
+
+    def check(self) -> str:
+        """Update the stop signal, and return why the model may give no result now; empty if it may."""
+        return self._verdict(self.missing())
 
     def checked(self, filled: FilledInput) -> FilledInput:
-        """Return an input, marked as incomplete if a required source is missing from it."""
-        if not self._names:
-            return filled
-        self._needs = tuple(filled.basis.moments) if filled.basis else ()
-        lacks = self._missing_from(filled.basis) if filled.basis else self.missing()
+        """Return an input, marked as incomplete if the model may give no result on it."""
+        if self._names:
+            self._needs = tuple(filled.basis.moments) if filled.basis else ()
+        lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled
+
+    def note_stop(self, stop: StopEvent) -> None:
+        """Record a stop that another part has asked for, or its end."""
+        self._stops[stop.cause] = stop.why
+
+    @property
+    def held(self) -> str:
+        """Why the model gives no results, if another part reports that in the status: its pictures, or a stop."""
+        return self._lacking_picture or next(filter(None, self._stops.values()), "")
+
+    @property
+    def _lacking_picture(self) -> str:
+        return self.blind_picture if self._inputs.takes_picture else ""
+
+    def _verdict(self, missing: str) -> str:
+        why = (self._lacking_picture or missing) if self._is_running() else ""
+        if why != self._signalled:
+            self._signalled = why
+            self._emit(StopEvent(MODEL_CAUSE, why))
+        return self.held or missing
 
     def missing(self) -> str:
         """Describe the first required source that is missing now; empty if there is none."""

@@ -27,6 +27,7 @@ NEEDED = {
     "local/flockmq/set/tasks": None,
     "local/flockmq/agents": None,
     "local/flockmq/catch-up": None,
+    "local/flockmq/stop": None,
     "local/flockmq/floor/map/objects": None,
     **{f"{SITE}/{topic}": Right.OWN for topic in OWN},
     **{f"{SITE}/{topic.replace('/a', '/b', 1)}": None for topic in OWN},

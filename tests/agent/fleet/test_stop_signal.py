@@ -1,0 +1,31 @@
+"""A device retains the reasons for which its robot must stand."""
+
+import json
+import sys
+
+import pytest
+
+from flockmq_agent.contract.local_topics import STOP_TOPIC
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.parts.events import StopEvent
+from flockmq_agent.device import Device
+
+
+@pytest.mark.virtual_time
+async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    (tmp_path / "rover.toml").write_text("[broker]\nport = 0\n")
+    config = load({"device": "r1", "swarm": str(tmp_path), "state": str(tmp_path / "state")})
+    async with Device(config) as device:
+
+        async def signal_after(*stops):
+            for stop in stops:
+                device._parts.emit(StopEvent(*stop))
+            await device.node.publish("local/turn", b"")
+            return json.loads(device.node.retained_entry(STOP_TOPIC).payload)
+
+        assert await signal_after() == {}
+        both = {"model": "it is dark", "operator": "lunch"}
+        assert await signal_after(*both.items()) == both
+        assert await signal_after(("model", "")) == {"operator": "lunch"}
+        assert await signal_after(("operator", "")) == {}
