@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.inference_client import InferenceClient
     from flockmq_agent.inference.engine.results import ModelInfo
 
-    Check = Callable[[InferenceClient, ModelInfo], Awaitable[str]]
+    Check = Callable[[InferenceClient, InferenceClient, ModelInfo], Awaitable[str]]
 
 
 class ModelFile(NamedTuple):
@@ -29,4 +29,5 @@ class LoadedVersion(NamedTuple):
     compiled: ModelFile | None
     """The version's Edge TPU file, if it has one."""
     check: Check
-    """Checks the Edge TPU file once the accelerator has loaded it. Returns the problem, or an empty string."""
+    """Checks the Edge TPU file once the accelerator has loaded it. Takes the clients of the CPU and of the Edge TPU,
+    and returns the problem, or an empty string."""

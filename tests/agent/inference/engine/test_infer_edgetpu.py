@@ -186,7 +186,7 @@ async def test_version_with_only_a_compiled_model_is_rejected(tpu):
 async def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_processor(tpu):
     tried = []
 
-    async def differs(client, info):
+    async def differs(cpu, compiled, info):
         tried.append(info.kind)
         return "the sample differs"
 
@@ -204,7 +204,7 @@ async def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_proces
 async def test_exception_in_the_supervision_is_logged_and_retried(tpu, caplog):
     tried = []
 
-    async def defective(client, info):
+    async def defective(cpu, compiled, info):
         tried.append(info.kind)
         raise ZeroDivisionError("a defect")
 

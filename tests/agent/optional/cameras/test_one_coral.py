@@ -62,7 +62,7 @@ async def test_status_names_the_detector_that_has_the_edge_tpu(workbench, tpu, c
         assert not await pi.publish(draft)
         has_it = "Edge TPU USB 2-1: runs the detector detector.tflite"
         status = await status_with(workbench, pi, has_it, "m has no Edge TPU: ")
-    assert "no Edge TPU in use" not in status and "instead of the Edge TPU" not in status
+    assert "instead of the Edge TPU" not in status
 
 
 async def test_detector_that_edge_tpu_has_displaced_is_a_problem(workbench, tpu):
@@ -90,6 +90,33 @@ async def test_compiled_file_of_another_detector_is_not_used(workbench, tpu, mon
         )
         await until(lambda: pi.device.report()["sensor"]["counters"]["decided"], "a detection")
     assert "Edge TPU USB 2-1: runs" not in status
+
+
+async def test_status_says_why_the_compiled_file_of_a_published_detector_is_refused(
+    workbench, tpu, monkeypatch
+):
+    draft = doubling(workbench, compiled=False)
+    monkeypatch.setattr(make_tiny_models, "DETECTOR_COLOURS", tiny_models.DETECTOR_COLOURS[::-1])
+    (workbench.folder / "compiled.tflite").write_bytes(make_tiny_models.detector(compiled=True))
+    detector = workbench.version(
+        DETECTOR.read_bytes(),
+        f"{workbench.folder}/compiled.tflite --format ssd --name detect",
+        ["person", "car"],
+    )
+    async with workbench.device(
+        f'{MODEL}inputs.x = "sensor/pi/s/x"\nedge_tpu_library = "{tpu.library}"\n'
+        '[sensor]\nsource = "film.avi"\ndetector = "detect"\n'
+    ) as pi:
+        assert not await pi.publish(draft)
+        assert not await pi.publish(detector)
+        await status_with(
+            workbench,
+            pi,
+            "model detect: version 2 on the CPU",
+            "the detector detect runs on the CPU instead of the Edge TPU",
+            "its file for the Edge TPU is refused: on test pictures, it differs from the CPU's",
+            "m has no Edge TPU: the version has no file",
+        )
 
 
 @pytest.mark.parametrize("is_detector_first", [True, False])

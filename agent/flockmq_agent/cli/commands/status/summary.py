@@ -342,12 +342,8 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
     if report.runtime:
         console.print(_worker_line(report.runtime, report.worker))
         if report.edge_tpu:
-            what = (
-                f"{escaped(report.follows or '')} has no Edge TPU"
-                if report.edge_tpus
-                else "no Edge TPU in use"
-            )
-            console.print(f"{what}: {escaped(report.edge_tpu)}")
+            model = escaped(report.follows or "[model]")
+            console.print(f"{model} has no Edge TPU: {escaped(report.edge_tpu)}")
     for accelerator, model in (report.edge_tpus or {}).items():
         console.print(f"Edge TPU {escaped(accelerator)}: runs {escaped(model)}")
     if report.together is not None:

@@ -264,7 +264,7 @@ class EdgeTpuRunner:
                     client = self._client = self._new_client()
                     await client.start()
             info = await client.load(*version.compiled, Kind.EDGETPU, like=version.info)
-            wrong = await version.check(client, info)
+            wrong = await version.check(version.client, client, info)
         except InterfaceMismatchError as mismatch:
             wrong = mismatch.reason
         except Exception as problem:  # noqa: BLE001 - the supervision must go on; unexpected ones are logged

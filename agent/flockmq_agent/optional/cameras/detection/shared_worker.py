@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -12,12 +11,11 @@ from weakref import WeakValueDictionary
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError, LoadTimeoutError, ModelRejected
 from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
+from flockmq_agent.inference.engine.edge_tpu.picture_check import agree_on_pictures
 from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
-from flockmq_agent.optional.cameras.detection.compiled_check import check_compiled
-from flockmq_agent.optional.cameras.detection.formats import Format
 from flockmq_agent.optional.cameras.detection.model_files import read_files
 from flockmq_broker.api.runtime import get_logger
 
@@ -26,6 +24,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.inference.engine.inference_client import InferenceClient
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
     from flockmq_agent.inference.engine.tensors.image_input import Pixels
@@ -187,15 +186,27 @@ class LocalModel:
         if not self._files:  # the cameras are restarting
             self._files = await asyncio.to_thread(read_files, self._options)
         try:
-            version = await self._client.prepare(self._files, late_tries=late_tries)
+            version = await self._client.prepare(
+                self._files, self._check_compiled, late_tries=late_tries
+            )
         except ModelRejected as error:
             raise SensorError(
                 f"the model {self._options.model} cannot be used: {error.reason}"
             ) from None
-        check = partial(check_compiled, version.client, Format(self._options.format))
-        self._client.use(version._replace(check=check))
+        self._client.use(version)
         self._files = {}
         return version.info
+
+    async def _check_compiled(
+        self, cpu: InferenceClient, compiled: InferenceClient, info: ModelInfo
+    ) -> str:
+        """Describe why the file that an accelerator has loaded is refused; empty if it is the CPU's model."""
+        if await agree_on_pictures(cpu, compiled, info, self._pixels):
+            return ""
+        return (
+            "edge_tpu_model gives other results than model, by more than rounding explains, and is refused; compile "
+            "the file that model names"
+        )
 
 
 _IN_USE: Final[WeakValueDictionary[tuple[object, ...], LocalModel]] = WeakValueDictionary()
