@@ -1,8 +1,8 @@
 """Test cases: inputs that an operator chooses, each with the range in which the model's outputs must lie.
 
-The sample shows that a device computes what the operator's machine computed. Cases show that this is what the operator
-wants, such as a low speed near a person. They are part of the signed manifest, and are run by `flockmq model pack` and
-in each device's trial. Inputs are stored as the operator wrote them, so they also fit a later version with more rows.
+The digest shows that a device has the operator's file. Cases show that it computes what the operator wants there, such
+as a low speed near a person. They are part of the signed manifest, and are run by `flockmq model pack` and in each
+device's trial. Inputs are stored as the operator wrote them, so they also fit a later version with more rows.
 """
 
 from __future__ import annotations

@@ -15,6 +15,7 @@ from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind
 from flockmq_agent.inference.loop import InferenceLoop
+from flockmq_agent.inference.models.cases import Case, Expectation
 from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import (
     RolloutPolicy,
@@ -102,6 +103,10 @@ tflite.TfliteBackend.__init__, tflite.TfliteBackend.invoke = ill_made, ill_invok
 def inject_faults(monkeypatch, folder):
     """Make models fail as the end of their bytes says. `later`: once there is a file for the fault in the folder."""
     on_every_start(monkeypatch, folder, f"folder = {str(folder)!r}\n{FAULTS}")
+
+
+UNMET_CASES = (Case(name="huge", inputs={}, expect=(Expectation(output="y", min=1e9),)),)
+"""A version with these cases fails its trial."""
 
 
 def faulty(faults):

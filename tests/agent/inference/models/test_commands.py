@@ -132,7 +132,11 @@ def test_changed_version_fails_verification(here, call):
     written = json.loads((folder / "package.json").read_bytes())
     written["draft"]["sample"]["expected"][0] += 1
     (folder / "package.json").write_text(json.dumps(written))
-    assert_one_line(call("model", "verify", folder), "the sample's output is off by 1")
+    status, out, _ = call("model", "verify", folder)
+    assert status == 0
+    assert "the sample's output is off by 1, as it may be on another processor" in " ".join(
+        out.split()
+    )
     written["draft"]["inputs"][0]["shape"] = [4, 1]
     (folder / "package.json").write_text(json.dumps(written))
     assert_one_line(

@@ -14,9 +14,9 @@ from flockmq_agent.inference.models.rollout.acceptance import ManifestValidator
 from flockmq_agent.inference.models.rollout.canaries import gate as canary_gate
 from flockmq_agent.inference.models.rollout.follower_context import FleetStatus
 from tests.agent.inference.models.follow import (
-    DENSE,
     OTHER,
     TOPIC,
+    UNMET_CASES,
     Desk,
     begin,
     faulty,
@@ -69,7 +69,7 @@ async def test_failure_stays_published_however_long_the_disk_takes_for_it(
 ):
     """The notice of a long trial is due while the failure is stored. Other devices must still learn of it."""
     monkeypatch.setattr(follower, "NOTICE_S", 3_600.5)
-    bad = package(models, "2", OTHER, DENSE)  # its sample is another's
+    bad = good(models, "2", OTHER, cases=UNMET_CASES)
 
     loop, notices, stored = asyncio.get_running_loop(), [], asyncio.Event()
     call_later = loop.call_later

@@ -34,6 +34,7 @@ from tests.agent.inference.models.follow import (
     DENSE,
     OTHER,
     TOPIC,
+    UNMET_CASES,
     Desk,
     FollowerHarness,
     begin,
@@ -217,7 +218,7 @@ async def beginning_late(tmp_path, models, monkeypatch):
     Yields the follower, and a function that makes the files available from a neighbour.
     """
     monkeypatch.setattr(follower_module, "START_TIMEOUT_S", 0.2)
-    first, second = good(models), package(models, "2", OTHER, DENSE)
+    first, second = good(models), good(models, "2", OTHER, cases=UNMET_CASES)
     stands = payload(second, 2)
     async with running_follower(tmp_path, models) as it:
         await begin(it, first)

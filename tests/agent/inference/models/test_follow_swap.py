@@ -20,6 +20,7 @@ from flockmq_agent.inference.models.rollout import trial_runner, version_fetcher
 from tests.agent.inference.models.follow import (
     DENSE,
     OTHER,
+    UNMET_CASES,
     WIDE,
     begin,
     faulty,
@@ -52,6 +53,19 @@ async def test_versions_are_replaced_without_losing_a_reading(tmp_path, models):
 
 
 @pytest.mark.slow
+async def test_version_runs_although_its_sample_gave_another_output_where_it_was_packed(
+    tmp_path, models, caplog
+):
+    caplog.set_level("INFO", "flockmq")
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, good(models))
+        assert "the sample's output differs" not in caplog.text
+        it.follower.on_manifest(payload(package(models, "2", OTHER, DENSE), 2))
+        assert not (await it.wait_for_status("2", "active", "2")).refused
+    assert "version 2: the sample's output differs" in caplog.text
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "reason"),
     [
@@ -64,7 +78,7 @@ async def test_versions_are_replaced_without_losing_a_reading(tmp_path, models):
         ("spoils input", "trial failed"),
         ("slow", "slow"),
         ("truncated", "does not load"),
-        ("sample differs", "sample"),
+        ("fails its case", "case"),
         ("gives another shape", "wrong shape"),
     ],
 )
@@ -76,8 +90,8 @@ async def test_version_that_fails_its_trial_is_not_used(
     match what:
         case "truncated":
             second = package(models, "2", OTHER[:-40], OTHER)
-        case "sample differs":
-            second = package(models, "2", OTHER, DENSE)
+        case "fails its case":
+            second = good(models, "2", OTHER, cases=UNMET_CASES)
         case "gives another shape":
             second = package(models, "2", WIDE, OTHER)
         case _:

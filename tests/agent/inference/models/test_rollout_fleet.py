@@ -13,8 +13,8 @@ from flockmq_agent.inference.models.rollout.canaries import gate as canary_gate
 from flockmq_agent.inference.models.rollout.follower import IDLE
 from tests.agent.inference.models.devices import device, pair, running
 from tests.agent.inference.models.follow import (
-    DENSE,
     OTHER,
+    UNMET_CASES,
     faulty,
     good,
     inject_faults,
@@ -113,7 +113,7 @@ async def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_pa
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
     rollout = RolloutPolicy(canary_share=0.25, health_window_s=1.0)
-    second = package(models, "2", OTHER, DENSE, rollout=rollout)  # its sample is another's
+    second = good(models, "2", OTHER, rollout=rollout, cases=UNMET_CASES)
 
     async with fleet(tmp_path, models) as (devices, told):
         await devices[1].publish_model(payload(second, 2))
@@ -123,7 +123,7 @@ async def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_pa
         )
         (canary,) = {name for name, *said in told if said == ["2", "failed"]}
         for each in devices:
-            assert reason(each).startswith(("sample: ", f"failed on {canary}: sample: "))
+            assert reason(each).startswith(("case: ", f"failed on {canary}: case: "))
         # An operator's rollback frees all of them at once.
         await devices[3].publish_model(payload(good(models), 3))
         for each in devices:

@@ -10,7 +10,7 @@ from flockmq_agent.contract.messages import ModelStatus
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_broker.topics.contract import parse
 from tests.agent.inference.models.devices import one
-from tests.agent.inference.models.follow import TOPIC, good, payload
+from tests.agent.inference.models.follow import TOPIC, UNMET_CASES, good, payload
 
 STATUS = msgspec.json.encode(
     ModelStatus(
@@ -21,18 +21,16 @@ STATUS = msgspec.json.encode(
 """Published on a topic without a valid device."""
 
 
-async def story(tmp_path, devices, wait_s, *, off_by=0.0):
+async def story(tmp_path, devices, wait_s, *, cases=()):
     """Publish a version that the only device has in its folder, and wait for it."""
 
     models = tmp_path / "models"
-    draft = good(models)
-    expected = tuple(value + off_by for value in draft.sample.expected)
-    sample = msgspec.structs.replace(draft.sample, expected=expected)
+    draft = good(models, cases=cases)
     async with one(tmp_path, models=models) as (_, at):
         await publish_retained(
             at, f"flock/v1/NOWHERE/model-status/{draft.name}/{draft.name}", STATUS
         )
-        await publish_retained(at, TOPIC, payload(msgspec.structs.replace(draft, sample=sample), 1))
+        await publish_retained(at, TOPIC, payload(draft, 1))
         return await wait_for_version(at, parse(TOPIC)["site"], "occupancy", devices, wait_s)
 
 
@@ -62,4 +60,4 @@ async def test_too_few_devices_in_time_is_an_error(tmp_path):
 async def test_wait_ends_early_for_a_version_that_failed(tmp_path, monkeypatch):
     monkeypatch.setattr(model_wait, "GIVE_UP_S", 0.2)
     with pytest.raises(ModelUnusable, match=r"0 of 1 devices run it; a: 1 failed ."):
-        await story(tmp_path, 1, 50, off_by=9.0)
+        await story(tmp_path, 1, 50, cases=UNMET_CASES)

@@ -298,7 +298,7 @@ def verify(package: str, target: Target | None) -> dict[str, Any]:
     for kind, path in loaded.paths.items():
         data = loaded.read(kind)
         with without_info_lines() as errors, waiting(f"testing {path}", errors):
-            trial = check_sample(loaded.draft, kind, data, str(path))
+            trial = check_sample(loaded.draft, kind, data, str(path), is_packed_here=False)
         print_line(f"{kind}: digest correct, {trial}")
     for delta in loaded.draft.deltas:
         loaded.read_content(delta.content.sha256)
@@ -310,7 +310,9 @@ def verify(package: str, target: Target | None) -> dict[str, Any]:
         for variant in stage.variants:
             data = loaded.read_content(variant.content.sha256)
             with without_info_lines() as errors, waiting(f"testing stage {stage.name}", errors):
-                trial = check_sample(part, variant.kind, data, f"stage {stage.name}")
+                trial = check_sample(
+                    part, variant.kind, data, f"stage {stage.name}", is_packed_here=False
+                )
             print_line(f"stage {stage.name}, {variant.kind}: digest correct, {trial}")
     if loaded.draft.labels is not None:
         check_labels = load_hook("check labels", "a package that was packed with --examples")

@@ -64,8 +64,8 @@ SPAN_TOLERATED: Final = 0.02
 """Tolerance of a float output, as a fraction of the range of the expected values. It is an estimate, not measured.
 """
 EDGETPU_UNTRIED: Final = (
-    "not tried here, because it was compiled for an Edge TPU. A device with an Edge TPU tries the sample before it "
-    "uses the file, and `flockmq model status` shows the result, so publish with --canary-share first"
+    "not tried here, because it was compiled for an Edge TPU. A device compares it with the CPU's file before it "
+    "uses it, and `flockmq model status` shows the result, so publish with --canary-share first"
 )
 IMAGE_DIMENSIONS: Final = 4
 """The rank of an image tensor: batch, channels, height and width."""
@@ -254,11 +254,15 @@ def _tensor_names(backend: Backend) -> tuple[tuple[str, str], ...]:
     ]
 
 
-def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
+def check_sample(
+    draft: Draft, kind: Kind, data: bytes, what: str, *, is_packed_here: bool = True
+) -> str:
     """Run the sample and the cases on a variant if this machine can, and return a human-readable result.
 
+    As in a device's trial, a CPU need not reproduce the output of a version that another machine may have packed.
+
     Raises:
-        ModelUnusable: The variant does not load or run, its output differs from the expected one, or a case fails.
+        ModelUnusable: The variant does not load or run, its output is wrong or not finite, or a case fails.
     """
     if kind.traits.has_own_worker:
         return EDGETPU_UNTRIED
@@ -269,14 +273,20 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             return f"not tried here: {error.reason}"
     backend = load(data, what, kind, draft.options)
     deviation, tolerance = difference(draft, backend), draft.sample.tolerance
-    if not deviation <= tolerance:
+    if not math.isfinite(deviation):
+        raise ModelUnusable(f"{what}: the sample's output is not finite")
+    if deviation <= tolerance:
+        verdict = f"; {tolerance:.3g} is allowed"
+    elif not is_packed_here and not kind.traits.accelerator:
+        verdict = ", as it may be on another processor than the one that packed it"
+    else:
         raise ModelUnusable(
             f"{what}: the sample's output is off by {deviation:.3g}, but only {tolerance:.3g} is allowed; pack the "
             f"version again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
     run_cases(draft.cases, backend, what)
     cases_note = f"; cases passed: {len(draft.cases)}" if draft.cases else ""
-    return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed{cases_note}"
+    return f"the sample's output is off by {deviation:.3g}{verdict}{cases_note}"
 
 
 def difference(draft: Draft, backend: Backend) -> float:
