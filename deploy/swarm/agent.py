@@ -11,10 +11,12 @@ import os
 import socket
 import sys
 import time
+from collections.abc import Awaitable, Callable
 from importlib.util import find_spec
 
 import aiomqtt
-from rover_control import Control
+
+from rover_control import Control  # flockmq supplies this module
 
 if os.environ.get("FLOCKMQ_PRETEND") == "1" or not find_spec("real_hardware"):
     from hardware import Rover
@@ -30,10 +32,14 @@ to_json = json.JSONEncoder(default=lambda value: value.tolist()).encode  # takes
 
 
 async def step(mqtt: aiomqtt.Client, control: Control, readings: str) -> None:
-    """Tell the device that the agent is alive, and what the rover's sensors measure."""
-    if not control.hangs():
+    """Tell the device that the agent is alive, and where the rover is."""
+    if not control.hangs():  # otherwise the heartbeats cease, so the fleet notices
         await mqtt.publish("local/flockmq/agent/driver/heartbeat")
     await mqtt.publish(f"{readings}/pose", to_json(await control.read(control.rover.pose)))
+
+
+async def report_rocks(mqtt: aiomqtt.Client, control: Control) -> None:
+    """Tell the device which rocks the rover sees."""
     for name, (x_m, y_m) in (await control.read(control.rover.visible_rocks)).items():
         rock = to_json({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 60, "shared": True})
         await mqtt.publish(f"local/flockmq/obstacle/{name}/report", rock)
@@ -41,10 +47,10 @@ async def step(mqtt: aiomqtt.Client, control: Control, readings: str) -> None:
         await mqtt.publish("local/flockmq/count/sightings/add", sighting)  # QoS 1 awaits the disk
 
 
-async def keep_reporting(mqtt: aiomqtt.Client, control: Control, readings: str) -> None:
-    """Report at a steady rate. If the hardware hangs, the heartbeats cease, so the fleet notices."""
+async def repeat(report: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    """Report at a steady rate. Each report has a loop of its own, so a slow sensor delays no other."""
     while True:
-        await step(mqtt, control, readings)
+        await report(*arguments)
         await asyncio.sleep(STEP_S)
 
 
@@ -60,6 +66,7 @@ async def follow_model(mqtt: aiomqtt.Client, control: Control) -> None:
 async def drive(control: Control, arguments: list[str]) -> None:
     """Ask the device for its name and site, and drive until the connection is lost."""
     async with client(*arguments) as mqtt:
+        await control.obey(mqtt)  # stand for a blind camera, and for `flockmq swarm stop`
         await mqtt.subscribe(DEVICE)
         device = json.loads((await anext(mqtt.messages)).payload)
         await mqtt.unsubscribe(DEVICE)
@@ -67,8 +74,11 @@ async def drive(control: Control, arguments: list[str]) -> None:
         await mqtt.subscribe(REFUSED)
         await mqtt.subscribe(f"flock/v1/{site}/inference/{name}/{MODEL}")
         print(f"this is {name} of site {site}")
-        readings = f"flock/v1/{site}/sensor/{name}"
-        await asyncio.gather(follow_model(mqtt, control), keep_reporting(mqtt, control, readings))
+        await asyncio.gather(
+            follow_model(mqtt, control),
+            repeat(step, mqtt, control, f"flock/v1/{site}/sensor/{name}"),
+            repeat(report_rocks, mqtt, control),
+        )
 
 
 def keep_driving(control: Control, arguments: list[str]) -> None:

@@ -43,6 +43,9 @@ x-agent: &agent
   user: "10001"
   network_mode: none
   entrypoint: [python3, /swarm/agent.py]
+  environment: {FLOCKMQ_PRETEND: "1", PYTHONPATH: /supplied}
+  volumes: [*folder, *sockets, "supplied:/supplied:ro"]
+  depends_on: {supply: {condition: service_completed_successfully, restart: true}}
 
 services:
   r1: {<<: *device, command: [r1, r2], networks: [west], volumes: [*folder, *sockets, "r1:/var/lib/flockmq"]}
@@ -56,6 +59,17 @@ services:
   agent-3: {<<: *agent, command: [r3]}
   agent-4: {<<: *agent, command: [r4]}
   agent-5: {<<: *agent, command: [r5]}
+
+  # Gives the agents the module rover_control of the devices' release. If that has none, the earlier copy stays.
+  supply:
+    <<: *container
+    user: root
+    network_mode: none
+    volumes: ["supplied:/supplied"]
+    entrypoint: [sh, -c]
+    command: ["install -C -m 644 /opt/flockmq/lib/*/site-packages/rover_control.py /supplied || ls /supplied/*.py"]
+    healthcheck: {disable: true}
+    restart: "no"
 
   # Publishes the lowest version of each model that the rovers lack, signed by the operator.
   # `docker compose run --rm model drive-2` publishes that version.
@@ -118,5 +132,6 @@ volumes:
   ca: {}
   operator: {}
   relay: {}
+  supplied: {}
   sockets:                      # whoever mounts it is a local program of every rover
     driver_opts: {type: tmpfs, device: tmpfs, o: "size=64k,uid=10001,mode=700"}

@@ -1,7 +1,7 @@
 """A pretended rover, which drives in a circle among three rocks. `swarm run`, pytest and Compose always use it.
 
 Write a class with the same four public methods into real_hardware.py, and boards use that instead. The agent calls
-`drive` and `stop` from one thread, and meanwhile `pose` and `visible_rocks` from others, so a shared port needs a lock.
+`drive` and `stop` from one thread, and meanwhile `pose` and `visible_rocks` from two more. A shared port needs a lock.
 Give real motors a timeout of their own, since an agent that is killed cannot stop them.
 """
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 FILES: Final = (
-    "README.md", AGENT, "rover_control.py", "hardware.py", REQUIREMENTS, "requirements-board.txt", SETTINGS,
+    "README.md", AGENT, "hardware.py", REQUIREMENTS, "requirements-board.txt", SETTINGS,
     "drive-1.tflite", "drive-2.tflite", CASES, "test_swarm.py", "pytest.ini", COMPOSE, "Dockerfile",
     ".dockerignore", ".env",
 )  # fmt: skip

@@ -17,6 +17,8 @@ import time
 import pytest
 
 from flockmq.testing import LocalFleet
+from rover_control import STOP_TOPIC
+from sim.devices.releases import COMMITS
 from tests.agent.apps.swarm.live import RunningAgent
 from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
@@ -101,6 +103,10 @@ def restore_timeout(folder):
     edit(folder / "agent.py", "RESULT_S = 3600", "RESULT_S = 1.5")
 
 
+def set_constant(folder, assignment):
+    append(folder / "hardware.py", f"import rover_control\nrover_control.{assignment}")
+
+
 async def hold(agent, folder, method):
     (folder / f"hold-{method}").touch()
     await agent.drive_until(1, f"{method} is held")
@@ -171,9 +177,50 @@ async def test_hanging_read_stops_rover_and_heartbeats_although_results_come(fol
 
 
 @slow
+async def test_slow_sensor_does_not_delay_the_pose(folder, fleet):
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, "visible_rocks")
+        for _ in range(2):
+            await agent.read("pose() ends")
+
+
+@slow
+async def test_device_stops_the_rover_at_once_and_also_after_a_restart_of_the_agent(folder, fleet):
+    async def give_reasons(reasons):
+        await fleet.device("r1").node.publish(STOP_TOPIC, reasons, retained=True)
+
+    async with driving(folder, fleet) as agent:
+        await give_reasons(b'{"model": "it is dark"}')
+        await agent.read("the rover stops, since it is dark")
+        assert commands_of(agent)[-1] == "stop()"
+    async with RunningAgent(folder, fleet.device("r1")) as agent:
+        for _ in range(2):
+            await agent.drive_until(2, "pose() ends")
+        await give_reasons(b"{}")
+        assert set(commands_of(agent)) == {"stop()"}
+        await agent.drive_until(3, "drive(3) ends")
+
+
+@slow
+@pytest.mark.parametrize("keeps_its_copy", [False, True])
+async def test_agent_of_0_13_0_drives_with_its_own_copy_or_else_the_supplied_one(
+    folder, fleet, keeps_its_copy
+):
+    for name in "agent.py", "rover_control.py":
+        command = ["git", "show", f"{COMMITS['0.13.0']}:deploy/swarm/{name}"]
+        (folder / name).write_bytes(subprocess.check_output(command, cwd=ROOT))
+    if not keeps_its_copy:
+        (folder / "rover_control.py").unlink()
+    append(folder / "hardware.py", "import rover_control\nprint(rover_control.__file__)")
+    async with driving(folder, fleet) as agent:
+        await agent.read("the rover stops, since the model's results have ceased")
+        assert (f"{folder}/rover_control.py" in agent.output) == keeps_its_copy
+
+
+@slow
 async def test_hanging_command_ends_the_heartbeats_and_is_not_interrupted(folder, fleet):
     restore_timeout(folder)
-    edit(folder / "rover_control.py", "END_S = 5", "END_S = 0.1")
+    set_constant(folder, "END_S = 0.1")
     async with driving(folder, fleet) as agent:
         await hold(agent, folder, "drive")
         await until_agent_is("lost", fleet.device("r1"), agent)
@@ -196,7 +243,7 @@ async def test_signal_stops_the_rover_quietly_while_a_read_hangs(folder, fleet, 
 
 @slow
 async def test_signals_wait_for_the_running_command_and_drop_the_next(folder, fleet):
-    edit(folder / "rover_control.py", "END_S = 5", "END_S = 3600")
+    set_constant(folder, "END_S = 3600")
     async with driving(folder, fleet) as agent:
         await hold(agent, folder, "drive")
         await agent.give(2)
@@ -321,9 +368,11 @@ async def test_step_takes_numpys_types_and_waits_for_no_disk(folder, monkeypatch
     append(folder / "hardware.py", NUMPY_HARDWARE)
     monkeypatch.syspath_prepend(folder)
     agent = runpy.run_path(str(folder / "agent.py"))
-    del sys.modules["hardware"], sys.modules["rover_control"]
+    del sys.modules["hardware"]
     mqtt = UnacknowledgingClient()
-    await agent["step"](mqtt, agent["Control"](agent["Rover"]("r1"), 3600), "readings")
+    control = agent["Control"](agent["Rover"]("r1"), 3600)
+    await agent["step"](mqtt, control, "readings")
+    await agent["report_rocks"](mqtt, control)
     sent = dict(mqtt.sent)
     assert sent["readings/pose"] == {"x_m": 0.5, "y_m": 2, "wheels": [1, 1]}
     rocks = [sent[f"local/flockmq/obstacle/{name}/report"] for name in "7b"]

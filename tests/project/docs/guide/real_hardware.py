@@ -12,7 +12,7 @@ def watch(shown=None):
         time.sleep(0.02)
         if len(getattr(Device.pin_factory, "pins", ())) < 7:  # the rover is still starting
             continue
-        states = [float(Device.pin_factory.pin(number).state) for number in (4, 14, 17, 18)]
+        states = [float(Device.pin_factory.pin(number).state) for number in (23, 24, 17, 18)]
         if states != shown:
             os.write(1, f"pins {states}\\n".encode())
         shown = states
