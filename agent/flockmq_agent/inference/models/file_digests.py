@@ -23,6 +23,7 @@ from flockmq_agent.inference.models.limits import (
     CHUNKS_MAX,
     MODEL_BYTES_MAX,
 )
+from flockmq_agent.inference.models.wrong_downloads import describe_wrong_download
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -95,7 +96,7 @@ def read_model(path: Path, bytes_max: int = MODEL_BYTES_MAX) -> bytes:
     """Read a model file.
 
     Raises:
-        ModelMissing: It cannot be read, or is too large for any device.
+        ModelMissing: It cannot be read, is too large for any device, or is something else, such as a web page.
     """
     try:
         with path.open("rb") as file:
@@ -107,6 +108,8 @@ def read_model(path: Path, bytes_max: int = MODEL_BYTES_MAX) -> bytes:
             f"{path} is larger than {bytes_max >> 20} MiB, the largest model that devices load; quantise it, or "
             "check that this is the right file"
         )
+    if wrong := describe_wrong_download(data):
+        raise ModelMissing(f"{path} {wrong}")
     return data
 
 

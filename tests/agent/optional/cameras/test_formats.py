@@ -269,7 +269,7 @@ async def test_names_that_begin_at_one_are_reported_if_the_model_has_no_number_o
 
 
 @pytest.mark.parametrize("format_", ["yolo", "ssd"])
-@pytest.mark.parametrize("data", [b"PK\x03\x04 of PyTorch", b"<!DOCTYPE html>", b"", yolo()[:-100]])
+@pytest.mark.parametrize("data", [b"PK\x03\x04 of PyTorch", b"", yolo()[:-100]])
 def test_file_that_is_no_model_is_explained(camera_model, format_, data):
     with pytest.raises(
         SensorError, match=r"not an ONNX or TFLite file, or is damaged; .* \(\.pt\)"

@@ -46,7 +46,7 @@ class _Library(NamedTuple):
 OPENCV: Final = _Library(
     "OpenCV",
     "flockmq_agent.optional.cameras.capture.opencv",
-    "OpenCvSource",
+    "RepeatingSource",
     by_hand="pip install opencv-python-headless",
     installer_argument="'.[camera]'",
     in_container="rebuild flockmq's image with `docker compose up -d --build`, or add "

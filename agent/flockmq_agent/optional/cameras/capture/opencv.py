@@ -14,13 +14,14 @@ pixel rate needs. Their number can only be set before a stream is opened, so a l
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import math
 import os
 import socket
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import urlsplit
 
 os.environ.setdefault("OPENCV_FFMPEG_LOGLEVEL", "-8")  # FFmpeg reads it once, at its first use
@@ -32,6 +33,7 @@ os.environ.setdefault("OPENCV_FFMPEG_CAPTURE_OPTIONS", "rtsp_flags;prefer_tcp|fp
 import cv2
 
 from flockmq_agent.optional.cameras.capture.crop import cropped
+from flockmq_agent.optional.cameras.capture.photo import PhotoCapture, open_photo
 from flockmq_agent.optional.cameras.capture.reader import SourceLost
 from flockmq_agent.optional.cameras.capture.source import SourceKind
 from flockmq_agent.optional.cameras.detection.formats import ImageFit
@@ -55,7 +57,7 @@ DAMAGED_MAX: Final = 300
 PORTS: Final = {"rtsp": 554, "rtsps": 322, "http": 80, "https": 443}
 """The default port of each URL scheme."""
 PIXELS_MAX: Final = 3840 * 2160
-"""Maximum frame size: 4K, which takes 25 MB per frame."""
+"""Maximum frame size: 4K, which takes 25 MB per frame. A larger photo is shrunk."""
 USUAL_FPS: Final = 25.0
 """The frame rate assumed for a source that does not state a plausible one."""
 FPS_RANGE: Final = (1.0, 240.0)
@@ -194,8 +196,58 @@ class OpenCvSource:
         return float(self._capture.get(name))
 
 
-def _open(source: Source, threads: int) -> cv2.VideoCapture:
+class RepeatingSource(OpenCvSource):
+    """An open source whose file begins again without a pause, unless it has been changed.
+
+    The file is rewound and not opened anew, since FFmpeg takes seconds to prepare the colours of an HDR film.
+    """
+
+    def __init__(self, source: Source, width: int, height: int, **options: Any) -> None:
+        self._source = source
+        self._revision = self._read_revision()
+        self._start_ms: float | None = None
+        """The time stamp of the first frame, which shows whether rewinding has worked."""
+        self._has_delivered = False
+        super().__init__(source, width, height, **options)
+
+    def grab(self) -> bool:
+        """Wait for the next frame. Return False if the source has ended, or a file must be opened anew."""
+        if super().grab():
+            if self._start_ms is None:
+                self._start_ms = self._number(cv2.CAP_PROP_POS_MSEC)
+            return True
+        return (
+            self._has_delivered
+            and self._revision is not None
+            and self._revision == self._read_revision()
+            and self._capture.set(cv2.CAP_PROP_POS_FRAMES, 0)
+            and super().grab()
+            and self._number(cv2.CAP_PROP_POS_MSEC) == self._start_ms
+        )
+
+    def picture(self) -> Picture | None:
+        """Return the grabbed frame, RGB; None if it is damaged."""
+        picture = super().picture()
+        self._has_delivered |= picture is not None
+        return picture
+
+    def _read_revision(self) -> tuple[int, int, int] | None:
+        """Return what changes when the file is saved or replaced; None if there is no file."""
+        if self._source.kind is not SourceKind.FILE:
+            return None
+        try:
+            status = Path(str(self._source.where)).stat()
+        except OSError:
+            return None
+        return status.st_ino, status.st_ctime_ns, status.st_size
+
+
+def _open(source: Source, threads: int) -> cv2.VideoCapture | PhotoCapture:
     """Open a source with a number of decoder threads. Raises SourceLost."""
+    if source.kind is SourceKind.FILE:
+        with contextlib.suppress(OSError):  # it is diagnosed below
+            if photo := open_photo(Path(str(source.where)), PIXELS_MAX):
+                return photo
     if source.kind is SourceKind.DEVICE:
         capture = cv2.VideoCapture(source.where, cv2.CAP_V4L2)
         capture.set(cv2.CAP_PROP_BUFFERSIZE, 1)  # deliver the newest frame, not four old ones
@@ -206,6 +258,9 @@ def _open(source: Source, threads: int) -> cv2.VideoCapture:
             *(cv2.CAP_PROP_N_THREADS, threads),
         ]
         capture = cv2.VideoCapture(source.where, cv2.CAP_FFMPEG, limits)
+        capture.set(
+            cv2.CAP_PROP_ORIENTATION_AUTO, 1
+        )  # OpenCV 4.11 does not turn a phone's film by default
     if not capture.isOpened():
         raise SourceLost(_diagnose_open_failure(source))
     return capture
