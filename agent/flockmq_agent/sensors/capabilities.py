@@ -41,6 +41,14 @@ class CountsObjects(Protocol):
 
 
 @runtime_checkable
+class MayBeBlind(CountsObjects, Protocol):
+    """A camera that knows when its scans and readings are no evidence. Optional."""
+
+    def report_blindness_to(self, report: Callable[[str], None]) -> None:
+        """Call `report` now and at each change, with a word such as `dark`, or an empty one while the camera sees."""
+
+
+@runtime_checkable
 class DropsReadings(Protocol):
     """A sensor whose queue may overflow. Optional."""
 

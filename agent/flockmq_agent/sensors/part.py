@@ -31,7 +31,12 @@ from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.optional_names.fleet_models import HasFleetModels
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import ProgramReadingEvent, SilentReadingsEvent
+from flockmq_agent.core.parts.events import (
+    ProgramReadingEvent,
+    ResourcesChangedEvent,
+    SightEvent,
+    SilentReadingsEvent,
+)
 from flockmq_agent.core.parts.protocols import OverridesConfig, ReadsClientTopics
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.capabilities import (
@@ -41,6 +46,7 @@ from flockmq_agent.sensors.capabilities import (
     DynamicFieldSensor,
     FindsProblems,
     HasDetector,
+    MayBeBlind,
     MayBeUnplaced,
 )
 from flockmq_agent.sensors.expected_readings import RegularReadings
@@ -120,6 +126,7 @@ class SensorsPart(Part, ReadsClientTopics):
         self._messages = ClientMessages(context.node, subscribers) if subscribers else None
         if keep_s := max((sensor.keep_s for sensor in context.config.sensors), default=0):
             ReadingsLog(context.node, context.calls, keep_s)
+        self._is_started = False
         self._install_cameras()
         self._unplaced = self._watch_unplaced_cameras()
         if (shared := context.parts.find(HasFleetModels)) is not None:
@@ -131,6 +138,9 @@ class SensorsPart(Part, ReadsClientTopics):
         alerts = {"alert": self._keep_field} if self._forgetting else {}
         readings = {"sensor": self._program_readings.hear} if self._has_features else {}
         return {"obstacle": self._resume, "local": self._on_local, **alerts, **readings}
+
+    async def start(self) -> None:
+        self._is_started = True
 
     def runs(self) -> PartTasks:
         runs = {
@@ -175,6 +185,20 @@ class SensorsPart(Part, ReadsClientTopics):
                 self._parts.require(OverridesConfig).follow(
                     camera_setting(name), sensor.override_options
                 )
+            if isinstance(sensor, MayBeBlind):
+                sensor.report_blindness_to(partial(self._note_blindness, name, sensor))
+
+    def _note_blindness(self, name: str, camera: MayBeBlind, state: str) -> None:
+        """Tell this device's model and commands, and then other devices, that a camera is blind or sees again."""
+        blind = self._context.world.blind_cameras
+        for key in name, camera.counting_reading():
+            if state:
+                blind[key] = state
+            else:
+                blind.pop(key, None)
+        if self._is_started:
+            self._parts.emit(SightEvent())
+            self._parts.emit(ResourcesChangedEvent())
 
     def _watch_unplaced_cameras(self) -> UnplacedCameras | None:
         sensors = self._context.sensors.items()
@@ -334,8 +358,14 @@ class SensorsPart(Part, ReadsClientTopics):
             sensor.describe_detector() for sensor in sensors if isinstance(sensor, HasDetector)
         ]
         models = {model.name: model for model in (*detectors, *resources.other_models)}
+        own = self._context.world.blind_cameras
+        blind = {camera: own[camera] for camera in cameras if camera in own}
         return msgspec.structs.replace(
-            resources, sensors=states, cameras=cameras, other_models=tuple(models.values())
+            resources,
+            sensors=states,
+            cameras=cameras,
+            blind=blind,
+            other_models=tuple(models.values()),
         )
 
     def report(self, report: dict[str, Any]) -> None:

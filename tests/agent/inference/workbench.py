@@ -49,7 +49,7 @@ class Workbench:
         return " ".join(printed.split())
 
     @asynccontextmanager
-    async def device(self, tables, name="pi", beside=None):
+    async def device(self, tables, name="pi", beside=None, top=""):
         tables = tables.replace("[model]", '[model]\nunsigned = true\ndirectory = "."')
         tables = tables.replace("[share]", "[share]\nunsigned = true")
         if beside is not None:
@@ -58,7 +58,7 @@ class Workbench:
                 f'\n[[neighbour]]\nname = "{node.device}"\nhost = "127.0.0.1"\nport = {node.port}'
             )
         path = self.folder / f"{name}.toml"
-        path.write_text(f'device = "{name}"\n[broker]\nport = 0\n{tables}')
+        path.write_text(f'device = "{name}"\n{top}\n[broker]\nport = 0\n{tables}')
         async with Device(load(path)) as device:
             yield Running(device)
 

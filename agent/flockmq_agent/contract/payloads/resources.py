@@ -144,3 +144,8 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """Whether the device reads the ages of obstacles, so that other devices must not defer reports."""
     other_models: Annotated[tuple[ModelUse, ...], Meta(max_length=SENSORS_MAX + SERVED_MAX)] = ()
     """The detectors of the device's cameras, and the models that it serves."""
+    blind: Annotated[
+        dict[Id, Annotated[str, Meta(max_length=SENSOR_STATE_CHARACTERS_MAX)]],
+        Meta(max_length=SENSORS_MAX),
+    ] = msgspec.field(default_factory=dict)
+    """What each of `cameras` is while it is blind, such as `dark`. Its readings then do not satisfy `requires`."""

@@ -1,14 +1,14 @@
 """Advises `requires` in `[model]` where a moving device's own camera feeds its model, for `doctor` and `swarm run`.
 
 When a camera fails, its objects leave the map, and functions such as `max` leave its readings out. The model then runs
-on what other devices see, so a blind rover finds its way free. A picture or a single reading needs no advice, since the
-model gives no result without it.
+on what other devices see, so a blind rover finds its way free. A dark camera even goes on counting nobody. A picture
+needs no advice, since a model that moves a robot requires its own.
 """
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.floor import kind_name
@@ -20,11 +20,6 @@ from flockmq_agent.world.values.paths import DEVICE
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.sensors import SensorConfig
-
-_IF_UNPLACED: Final = (
-    "; also give the camera height_m, tilt_deg and view_deg, "
-    "or the results go on while it is dark or frozen"
-)
 
 
 class Advice(NamedTuple):
@@ -54,19 +49,19 @@ def advise_requires(config: Config) -> list[Advice]:
     return [
         Advice(
             f"if the {f'camera {camera.name}'.rstrip()} fails, the model {model.name} runs on as if nothing were there",
-            f"to stop its results then, write requires = {json.dumps(entries, ensure_ascii=False)} in [model]"
-            + ("" if camera.options.keys() & {"floor", "height_m"} else _IF_UNPLACED),
+            f"to stop its results then, write requires = {json.dumps(entries, ensure_ascii=False)} in [model]",
         )
         for camera in cameras
     ]
 
 
 def _feeds(camera: SensorConfig, fields: field_inputs.ValueFields, config: Config) -> bool:
-    """Return whether the model reads a camera's objects from the map, or combines its readings with others."""
+    """Return whether the model reads a camera's objects from the map, or its readings."""
     if not (camera.options.get("model") or camera.options.get("detector")):
         return False
     combined = (path.argument for path in fields.fleet_paths if path.combines_messages)
-    if any(path.kind == "sensor" and path.matches(config.device, camera.name) for path in combined):
+    paths = (*fields.paths, *combined)
+    if any(path.kind == "sensor" and path.matches(config.device, camera.name) for path in paths):
         return True
     kinds = _kinds_of(camera, config)
     needs = fields.floor.needs if fields.floor else ()

@@ -44,6 +44,11 @@ class FrameRate:
         self._model_ns.append(now_ns - max(captured_ns, self._decided_ns))
         self._decided_ns = now_ns
 
+    @property
+    def longest_ns(self) -> int:
+        """The longest that the model has recently taken for a frame."""
+        return max(self._model_ns, default=0)
+
     def problem(self, name: str) -> ProblemFinding | None:
         """Return the problem of the camera with this name, if its rate is too low for counting."""
         gap_s, model_s = _usual_s(self._gaps_ns), _usual_s(self._model_ns)

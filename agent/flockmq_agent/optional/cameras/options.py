@@ -116,9 +116,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     delay_ms: Annotated[int, Meta(ge=0, le=5_000)] = 0
     """The constant time from a frame's exposure to its arrival, which no timestamp shows."""
     frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] | None = None
-    """How long a calibrated camera may repeat a picture before it counts as frozen; default: 1,400, or 20,000 for a
-    video with timestamps. An encoder may repeat a still room until its next key frame; with one every second, write
-    1400. A clock in the picture hides a frozen scene unless it is masked."""
+    """How long a camera may repeat a picture before it counts as frozen; default: 1,400, or 20,000 for a video with
+    timestamps. An encoder may repeat a still room until its next key frame; with one every second, write 1400. A higher
+    value also lets it send nothing for that long. A clock in the picture hides a frozen scene unless it is masked."""
     view_checked: Annotated[str, Meta(max_length=64)] = ""
     """Any text, such as a date. A new one says that the calibration fits the present view."""
     approaches: Annotated[

@@ -2,7 +2,8 @@
 
 An entry names an observer or a reading, and only the messages that arrive tell which. An observer is judged by its last
 scan, not by its device's heartbeats: a device whose camera hangs is alive. Likewise, a reading with a failed
-measurement in any field renews nothing, since an entry does not say which of its fields matter.
+measurement in any field renews nothing, since an entry does not say which of its fields matter. Neither scans nor
+readings count while their camera is blind (`optional/cameras/sight/blindness.py`).
 """
 
 from __future__ import annotations
@@ -63,9 +64,19 @@ class Requires:
         observers = [
             observer for observer in observers if self._frame in {None, observer.report.frame}
         ]
-        usable = [observer for observer in observers if not _flaw_of(observer, basis)]
+        flaws = [
+            self._blindness(device, observer.sensor, observer.name) or _flaw_of(observer, basis)
+            for observer in observers
+        ]
+        usable = [observer for observer, flaw in zip(observers, flaws, strict=True) if not flaw]
         if observers and not usable:
-            return Deadline.missing(_flaw_of(observers[0], basis))
+            return Deadline.missing(flaws[0])
+        if (
+            sensor
+            and not observers
+            and (flaw := self._blindness(device, sensor, name, is_reading=True))
+        ):
+            return Deadline.missing(flaw)
         ends = (min(observer.scanned_ns + self._age_ns, observer.expires_ns) for observer in usable)
         at_ns: float = max(ends, default=-math.inf)
         evidence = (
@@ -91,6 +102,15 @@ class Requires:
         return Deadline(
             at_ns, f"no recent scan{where} has come from {name} since the start", *evidence
         )
+
+    def _blindness(self, device: str, camera: str, name: str, *, is_reading: bool = False) -> str:
+        """Say that a camera is blind; empty if it sees, or is none. Another device's scans say so themselves."""
+        world, state = self._world, None
+        if device == world.device:
+            state = world.blind_cameras.get(camera)
+        elif is_reading and (resources := world.resources(device)):
+            state = resources.blind.get(camera)
+        return f"the camera {name} is {state}" if state else ""
 
     def _flaw_of_reading(self, name: str, now_ns: int) -> str:
         """Return why a reading is no evidence for a model with floor inputs; empty if it is."""

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.problem import BAD
-from flockmq_agent.core.parts.events import ResultEvent
+from flockmq_agent.core.parts.events import NoResultEvent, ResultEvent, StopEvent
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.fields import DeviceReport
 from tests.agent.inference.local.rig import Features, Rig, fields, model
@@ -114,3 +114,23 @@ async def test_python_features_need_the_required_observer_too():
         assert await rig.observe(1) == []
         rig.deliver(now(scan()))
         assert await rig.observe(2) == [2]
+
+
+async def test_agents_are_told_when_a_required_reading_expires_between_two_runs():
+    async with Rig(requires=("pi/cliff",), state_age_max_ms=1_000) as rig:
+        rig.deliver(now(rig.reading(0.2, name="cliff")))
+        assert await rig.send(2) == [2]
+        assert rig.emitted(StopEvent)[-1] == StopEvent("model", "")
+        await asyncio.sleep(1.3)
+        assert "pi/cliff" in rig.emitted(StopEvent)[-1].why
+
+
+async def test_stop_for_another_cause_ends_the_results_and_is_no_fault_of_the_model():
+    async with Rig() as rig:
+        assert await rig.send(1) == [1]
+        rig.own.hear_stop(StopEvent("operator", "lunch"))
+        assert rig.emitted(NoResultEvent) == [NoResultEvent("lunch")]
+        assert await rig.send(2) == await rig.send(3) == []
+        assert not rig.status.problem
+        rig.own.hear_stop(StopEvent("operator", ""))
+        assert await rig.send(4) == [4]

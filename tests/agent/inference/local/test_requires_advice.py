@@ -28,6 +28,7 @@ def advice(source=PERSON, requires=(), camera=None, floor=None, **tables):
         {},
         {"camera": {"kinds": []}},
         {"source": {"nearest": 2}},
+        {"source": "sensor/{device}/front/person"},
         {"source": "max(sensor/+/front/person)"},
         {
             "camera": {"kinds": ["man"]},
@@ -46,11 +47,6 @@ def test_moving_device_whose_camera_feeds_its_model_is_advised(keys):
 def test_whole_device_requires_none_of_two_observers(other):
     sensors = [{"name": "front"} | CAMERA, {"name": "rear"} | other]
     assert '"{device}/front"' in advice(requires=["{device}"], sensor=sensors)[0].do
-
-
-def test_unplaced_camera_is_told_that_requires_misses_its_darkness():
-    assert "dark or frozen" in advice()[0].do
-    assert "dark or frozen" not in advice(camera={"height_m": 0.3})[0].do
 
 
 def test_advice_keeps_the_other_entries():

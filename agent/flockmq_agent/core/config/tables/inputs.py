@@ -91,6 +91,9 @@ class SceneInput(PictureInput, frozen=True, kw_only=True):
     """Maximum time for which the model rests while the picture does not change; its last result is then repeated. A
     change is measured against the last picture that it got, so slow changes add up. With 0, or if another device
     decides (`decide_at`), it gets every picture."""
+    frozen_ms: Annotated[int, Meta(ge=100, le=3_600_000)] | None = None
+    """How long a picture may be repeated before it counts as frozen, as in `[sensor]`. Raise it for a simulator, whose
+    pictures have no noise."""
 
 
 class CameraInput(SceneInput, frozen=True):

@@ -36,6 +36,9 @@ class ModelConfig(ConfigTable, frozen=True):
     report one: an observer, or an agent unless `[floor]` has `needs_scans`. A model that also takes a `watched` or a
     grid runs without either. Any device's observer counts, however far away, so name a rover's own in `requires`.
 
+    A model that moves a robot, in a swarm's folder or through a `[[command]]`, gives no result while its own pictures
+    are blind, such as frozen or dark.
+
     A model with inputs from the map runs five to ten times a second, and at once for a change on its ground. An encoder
     of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.
     """
@@ -73,9 +76,9 @@ class ModelConfig(ConfigTable, frozen=True):
     only on a device without sensors and scans; any other device reports such a reading until this key is set."""
     requires: RequiredNames = ()
     """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
-    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. A camera without
-    `height_m` or `floor` still sends readings while it is dark or frozen. A reading counts for `state_age_max_ms`. A
-    scan ends sooner if its report expires: after 2.5 s, or three periods of a slow observer."""
+    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. The camera needs
+    no place on the map. Otherwise a reading counts for `state_age_max_ms`, and a scan ends sooner if its report
+    expires: after 2.5 s, or three periods of a slow observer."""
 
     def problem(self, device: str) -> str:
         """Check the rules that types cannot express. Return the first error, or an empty string."""

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlia
 import numpy as np
 import numpy.typing as npt
 
+from flockmq_agent.optional.cameras.capture.arrivals import Arrivals
 from flockmq_agent.optional.cameras.capture.stream_lag import StreamLag
 from flockmq_broker.api.runtime import get_logger, start_task
 
@@ -149,6 +150,7 @@ class Capture:
         open_source: Opens the source; raises SourceLost.
         frames_per_s: Maximum frames per second to pass on.
         take: Called in the event loop with each frame.
+        arrivals: Gets the time of each frame, also of those that are skipped, and each loss.
         hang_s: See HANG_S.
     """
 
@@ -159,8 +161,10 @@ class Capture:
         frames_per_s: float,
         take: Callable[[Frame], None],
         *,
+        arrivals: Arrivals | None = None,
         hang_s: float = HANG_S,
     ) -> None:
+        self.arrivals = arrivals or Arrivals()
         self.size: FrameSize | None = None
         """Set this to get frames of another size than the source was opened with."""
         self._name = name
@@ -288,6 +292,7 @@ class Capture:
             logger.warning("camera %s is silent: %s; trying again", self._name, problem)
         self._state, self._last_problem = "away", problem
         self._lost += 1
+        self.arrivals.note_loss()
 
     def open_source(self) -> Opened:
         """Open the source. Raises SourceLost."""
@@ -346,6 +351,7 @@ class _CaptureThread(threading.Thread):
         before_ns: int | None = None
         grabbed, lag = 0, StreamLag()
         size: FrameSize | None = None
+        picture: Picture | None = None
         try:
             while not self.ended.is_set():
                 self.waits_since_ns = began_ns = time.monotonic_ns()
@@ -374,7 +380,10 @@ class _CaptureThread(threading.Thread):
                         self._delivered = True
                         timing = lag.lag_ns, not source.period_s, source.stamp_ns is not None
                         frame = Frame(picture, now_ns, source.aspect, source.whole, *timing, size)
+                        self._capture.arrivals.note(now_ns, is_live=frame.is_live)
                         self._capture.offer(self, frame)
+                elif picture is not None:  # a skipped frame counts, unless the last one was damaged
+                    self._capture.arrivals.note(now_ns, is_live=not source.period_s)
                 self.waits_since_ns = None
                 self._keep_pace(source.period_s, began_ns)
         finally:

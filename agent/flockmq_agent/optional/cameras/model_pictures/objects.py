@@ -78,7 +78,7 @@ class ObjectPictures:
         assert inputs.picture is not None
         self._config, self._model, self._size, self._give = config, model, size, submit
         self._source = inputs.picture
-        self._name, self._camera = _camera_named(config.objects, sensors)
+        self.camera_name, self._camera = _camera_named(config.objects, sensors)
         self._camera.watcher = self._see
         self._best = BestImages(SIDE_MAX)
         self._in_sight: dict[str, _Shot] = {}
@@ -127,7 +127,7 @@ class ObjectPictures:
             self._reported_ns = now_ns
         for object_id in due:
             self._submit(self._in_sight[object_id].image)
-        in_sight = frozenset(prefixed(self._name, track_id) for track_id in self._in_sight)
+        in_sight = frozenset(prefixed(self.camera_name, track_id) for track_id in self._in_sight)
         self._model.note_objects(in_sight, repeats=repeats)
 
     def _outdated(self, tracks: Sequence[Track], now_ns: int) -> list[Track]:
@@ -145,7 +145,7 @@ class ObjectPictures:
             return
         at_size = partial(region_at_size, image.picture[..., ::-1], crop=self._config.crop)
         self._source.object = DetectedObject(
-            self._name or UNNAMED, prefixed(self._name, image.id), image.kind
+            self.camera_name or UNNAMED, prefixed(self.camera_name, image.id), image.kind
         )
         self._give(at_size(size), time.monotonic_ns(), Original(at_size, image.picture.nbytes))
 

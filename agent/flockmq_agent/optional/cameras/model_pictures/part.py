@@ -3,6 +3,9 @@
 Threads decode the pictures, and resize them for the running version. Without one, the camera stays closed unless it is
 recorded (`recording.py`). The motion gate sees a picture after it is cropped, so what moves outside the region does not
 run the model.
+
+A model that moves a robot gives no result while its pictures are blind (`sight/blindness.py`). For other models, a
+blind camera is only a note in the status, and pictures on a topic may be as rare as they like.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -18,8 +21,15 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
-from flockmq_agent.core.config.tables.inputs import CameraInput, ObjectsInput, PicturesInput
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.config.tables.inputs import (
+    CameraInput,
+    ObjectsInput,
+    PicturesInput,
+    SceneInput,
+)
 from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import SightEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.tensors.picture_tensor import Original
 from flockmq_agent.inference.local.built_in_inputs import BuiltInInputs
@@ -32,13 +42,15 @@ from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source
 from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
 from flockmq_agent.optional.cameras.model_pictures.recording import PictureRecording
 from flockmq_agent.optional.cameras.motion_gate import CELL, MotionGate
+from flockmq_agent.optional.cameras.sight.blindness import Blindness
+from flockmq_agent.optional.cameras.sight.faults import SILENT
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.optional.cameras.capture.reader import Picture
     from flockmq_agent.optional.cameras.model_pictures.objects import ObjectPictures
@@ -48,6 +60,9 @@ CHECK_S: Final = 0.2
 """Interval at which a camera checks the size that the running version takes: one frame at the default rate."""
 BACKLOG_S: Final = 0.01
 """Interval at which a waiting file checks the model's queue, which has work for longer than that."""
+BLIND_S: Final = 3.0
+"""How long pictures must be blind to be a problem. A camera that opens takes less. An estimate."""
+SEE_CAMERA: Final = "see the problem of that camera; results resume by themselves"
 DETECTOR_WITHIN_S: Final = 10.0
 """Time after start-up by which a camera knows the classes of a detector that other devices share. An estimate."""
 
@@ -69,6 +84,9 @@ class ModelPicturesPart(Part):
         is_own = not isinstance(self._config, PicturesInput)
         self._recording = PictureRecording(context.node) if is_own else None
         """Pictures on a topic are in a recording anyway."""
+        self._is_required = context.config.model_moves_robot
+        self._blind_cameras = context.world.blind_cameras
+        self._blindness = Blindness(self._tell_model)
         self._objects: ObjectPictures | None = None
         self._capture: Capture | None = None
         self._superseded = 0
@@ -97,23 +115,55 @@ class ModelPicturesPart(Part):
                 str(error).replace("source in [sensor]", "camera").replace(" in [sensor]:", ":")
             )
             raise ConfigError(f"[model]: {self._setting}: {reason}") from None
+        if isinstance(self._config, SceneInput):
+            assert context.config.model is not None
+            deadline_ms = context.config.model.deadline_ms
+            self._blindness.configure(deadline_ms=deadline_ms, frozen_ms=self._config.frozen_ms)
+        self._tell_model()
+
+    def listens(self) -> Listeners:
+        return {SightEvent: lambda _: self._tell_model()} if self._objects else {}
 
     def runs(self) -> PartTasks:
+        if self._objects:
+            return {}
+        sight = {"sight of the model": self._blindness.run}
         if isinstance(self._config, CameraInput):
-            return {"camera of the model": partial(self._watch, self._config)}
-        return {} if self._objects else {"pictures of the model": self._decode}
+            return {"camera of the model": partial(self._watch, self._config), **sight}
+        return {"pictures of the model": self._decode, **(sight if self._is_required else {})}
 
     def problems(self) -> Iterator[ProblemFinding]:
+        fault, camera = self._blindness.fault, f"the camera of {self._setting}"
         if self._capture is not None and (capture := self._capture.statistics()).state == "away":
+            what, why = f"{camera} is {SILENT.state}", capture.last_problem
+            yield ProblemFinding("sensor", what, why, SILENT.do, about=self._setting)
+        elif self._is_required and self._size_for_version() and (what := self._describe_blind()):
+            why, do = (fault.why, fault.do) if fault and not self._objects else ("", SEE_CAMERA)
             yield ProblemFinding(
-                "sensor", f"the camera of {self._setting} is silent", capture.last_problem,
-                "check its power, cable and address", about=self._setting,
+                "sensor", f"{what}, so the model gives no results", why, do, about=self._setting, after_s=BLIND_S
+            )  # fmt: skip
+        elif self._capture is not None and fault is not None and fault is not SILENT:
+            yield ProblemFinding(
+                "sensor", f"{camera} is {fault.state}", fault.why, fault.do, NOTE, about=self._setting, after_s=BLIND_S
             )  # fmt: skip
         if self._objects is not None and (missing := self._objects.describe_missing_kind()):
             yield ProblemFinding(
                 "model", f"{self._setting} names a kind that is never detected", missing,
                 "correct device.toml", about=self._setting, after_s=DETECTOR_WITHIN_S,
             )  # fmt: skip
+
+    def _describe_blind(self) -> str:
+        """Say why the model's pictures are of no use; empty if they are good."""
+        if self._objects is not None:
+            state = self._blind_cameras.get(self._objects.camera_name, "")
+        else:
+            state = self._blindness.fault.state if self._blindness.fault else ""
+        topic = f" on {self._config.pictures}" if isinstance(self._config, PicturesInput) else ""
+        return state and f"the camera of {self._setting}{topic} is {state}"
+
+    def _tell_model(self) -> None:
+        if self._is_required:
+            self._model.note_blind_picture(self._describe_blind())
 
     def _size(self) -> tuple[int, int] | None:
         """Return the height and the width that the running version takes, or else a recorder; None if neither does."""
@@ -131,7 +181,11 @@ class ModelPicturesPart(Part):
                 opener = partial(self._open, self._source, size[1], size[0], crop=camera.crop)
                 self._superseded = 0
                 self._capture = Capture(
-                    self._source.shown, opener, camera.frames_per_s, self._on_frame
+                    self._source.shown,
+                    opener,
+                    camera.frames_per_s,
+                    self._on_frame,
+                    arrivals=self._blindness.arrivals,
                 )
                 self._capture.start()
             try:
@@ -151,7 +205,12 @@ class ModelPicturesPart(Part):
         if frame.whole is not None:
             at_size = partial(region_at_size, frame.whole, crop=self._config.crop)
             original = Original(at_size, frame.whole.nbytes)
+        self._judge(frame)
         self._take(frame.picture, frame.captured_ns - frame.lag_ns, original)
+
+    def _judge(self, frame: Frame) -> None:
+        self._blindness.see(frame)
+        self._blindness.confirm()
 
     def _take(self, picture: Picture, captured_ns: int, original: Original | None) -> None:
         """Pass a picture to the model, or say that it shows nothing new."""
@@ -227,6 +286,9 @@ class ModelPicturesPart(Part):
             except ValueError as error:
                 self._model.refuse(f"{self._setting}: the message on {message.topic} {error}")
             else:
+                if self._is_required:
+                    self._blindness.arrivals.note(arrived_ns)
+                    self._judge(Frame(picture, arrived_ns))
                 self._take(picture, arrived_ns, Original(at_size, len(message.payload)))
 
 

@@ -1,8 +1,8 @@
 """Decides for each frame which ground its camera sees. A fault ends coverage, but removes no detection.
 
 A sudden fault counts from its first frame, which already lacks the people. A camera without a calibration claims no
-ground, and may be meant to pan or to stand in a dark shop. Its readings go on, and its fault is only a note.
-This module does no I/O.
+ground, and may be meant to pan or to stand in a dark shop. Its readings go on, and its fault is only a note,
+unless a model or a command requires it (`blindness.py`). This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.optional.cameras.sight.faults import (
+    EXAMINE_NS,
     FROZEN,
     LATE,
     PARTLY_HIDDEN,
+    RECOVERY_NS,
     STALLED,
     TURNED,
     Fault,
@@ -31,7 +33,7 @@ from flockmq_agent.optional.cameras.sight.known_view import (
     is_crowded,
     view_of,
 )
-from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, VIDEO_PAUSE_MS, Repeats
+from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, Repeats, frozen_after_ms
 from flockmq_agent.optional.cameras.sight.shift import shift_of
 from flockmq_agent.optional.cameras.sight.thumbnail import (
     TILES,
@@ -52,16 +54,12 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.cameras.geometry.ground import Flags
     from flockmq_agent.optional.cameras.options import Options
 
-RECOVERY_NS: Final = 500_000_000
-"""How long a fault outlasts its last frame, so that a flickering light does not start and stop a robot."""
 SETTLING_NS: Final = 500_000_000
 """How long a first view must last to be kept. A stream may begin with damaged frames, or with a wrong exposure."""
-EXAMINE_NS: Final = 500_000_000
-"""The time between two examinations of a steady picture, each of which takes over a millisecond."""
 SUDDEN: Final = 8
 """The mean change of brightness, of 255, at which a picture is examined at once. Noise and walkers cause less."""
 UNCALIBRATED_NS: Final = 5_000_000_000
-"""The time between two examinations for a camera without a calibration, whose model mostly rests."""
+"""`EXAMINE_NS` for a camera without a calibration, whose model mostly rests."""
 HIDDEN_S: Final = 2.0
 """How long ground must be hidden to be a problem. A vehicle that passes hides it for less."""
 CALIBRATIONS_MAX: Final = 4
@@ -119,9 +117,7 @@ class SightCheck:
             self._sample, self._checked_ns = sample, now_ns
         fault = self._picture_fault
         pause_ms = self._repeats.pause_ms(frame) if self._options.is_placed else 0.0
-        is_frozen = pause_ms >= (
-            self._options.frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)
-        )
+        is_frozen = pause_ms >= frozen_after_ms(frame, self._options.frozen_ms)
         self.is_old = pause_ms >= PAUSE_MS and not frame.is_stamped and not is_frozen
         if fault is None and is_frozen:
             fault = FROZEN
@@ -159,24 +155,24 @@ class SightCheck:
             scan = scan._replace(unplaced=(*scan.unplaced, *kinds))
         return [first._replace(reading=None, sightings=first.sightings or None, floor=scan)]
 
-    def problem(self, name: str) -> ProblemFinding | None:
-        """Return the problem of the camera with this name, if it has one."""
-        if self.fault is None and self._is_partly_hidden:
+    def problem(self, name: str, blind: Fault | None = None) -> ProblemFinding | None:
+        """Return the problem of the camera with this name, if it has one. `blind` is the fault of its `Blindness`."""
+        fault = self.fault or (blind if blind in {FROZEN, LATE} else None)
+        if fault is None and self._is_partly_hidden:
             state, why, do = PARTLY_HIDDEN
             what = f"{name} is {state}, so it watches only a part of its area"
             return ProblemFinding("sensor", what, why, do, about=name, after_s=HIDDEN_S)
-        if self.fault is None:
+        if fault is None:
             return None
         effect, level = (
             ("watches no ground", BAD) if self._options.is_placed else ("may miss objects", NOTE)
         )
-        what = f"{name} is {self.fault.state}, so it {effect}"
-        return ProblemFinding("sensor", what, self.fault.why, self.fault.do, level, about=name)
+        what = f"{name} is {fault.state}, so it {effect}"
+        return ProblemFinding("sensor", what, fault.why, fault.do, level, about=name)
 
     def _is_due(self, sample: npt.NDArray[np.int16], now_ns: int) -> bool:
-        if not self._options.is_placed:
-            return now_ns - self._checked_ns >= UNCALIBRATED_NS
-        if now_ns - self._checked_ns >= EXAMINE_NS or sample.shape != self._sample.shape:
+        steady_ns = EXAMINE_NS if self._options.is_placed else UNCALIBRATED_NS
+        if now_ns - self._checked_ns >= steady_ns or sample.shape != self._sample.shape:
             return True
         return bool(np.abs(sample - self._sample).mean() >= SUDDEN)
 

@@ -1,8 +1,13 @@
-"""The reasons for which a camera does not see its ground."""
+"""The reasons for which a camera is blind, or does not see its ground."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
+
+RECOVERY_NS: Final = 500_000_000
+"""How long a fault outlasts its last frame, so that a flickering light does not start and stop a robot."""
+EXAMINE_NS: Final = 500_000_000
+"""The time between two examinations of a steady picture, each of which takes over a millisecond."""
 
 
 class Fault(NamedTuple):
@@ -13,6 +18,10 @@ class Fault(NamedTuple):
     do: str
 
 
+SILENT: Final = Fault("silent", "no picture arrives", "check its power, cable and address")
+NO_DETECTOR: Final = Fault(
+    "without its detector", "its frames get no results", "check its detector"
+)
 DARK: Final = Fault("dark", "its picture is nearly black", "switch a light on, or uncover its lens")
 DAZZLED: Final = Fault(
     "dazzled", "much of its picture is white", "shade its lens, or shorten its exposure"

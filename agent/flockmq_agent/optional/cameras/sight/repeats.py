@@ -18,6 +18,11 @@ VIDEO_PAUSE_MS: Final = 20_000
 sends one every 10 to 15 s."""
 
 
+def frozen_after_ms(frame: Frame, frozen_ms: int | None) -> int:
+    """Return how long the camera of a frame may repeat a picture, given its key `frozen_ms`."""
+    return frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)
+
+
 class Repeats:
     """The repeated pictures of one camera."""
 

@@ -149,6 +149,11 @@ class Command:
         if self.decision.lacking and not self._result.has_floor_inputs:
             self._update(self.decision.memory)
 
+    def on_sight(self) -> None:
+        """Decide again, since a camera of this device has become blind or sees again."""
+        self._checked = None
+        self._update(self.decision.memory)
+
     def release(self) -> None:
         """End the hold that earlier results, or the start, have on the fallback."""
         self._update(self.decision.memory.released(self.settings, time.monotonic_ns()))

@@ -28,6 +28,7 @@ from flockmq_agent.core.parts.events import (
     ReleasedEvent,
     ResourcesChangedEvent,
     ResultEvent,
+    SightEvent,
 )
 from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -108,6 +109,7 @@ class CommandsPart(Part):
             ResultEvent: self._on_result,
             NoResultEvent: self._on_failure,
             ReleasedEvent: self._on_release,
+            SightEvent: self._on_sight,
             **dict.fromkeys(("tracks", "sensor"), self._on_observation),
         }
 
@@ -189,6 +191,10 @@ class CommandsPart(Part):
     def _on_release(self, _: ReleasedEvent) -> None:
         for command in self._commands:
             command.release()
+
+    def _on_sight(self, _: SightEvent) -> None:
+        for command in self._commands:
+            command.on_sight()
 
     def _check_ground(self, basis: FloorBasis) -> None:
         for command in self._of_model:

@@ -1,0 +1,130 @@
+"""The rule that says when a camera is blind, on virtual time."""
+
+import asyncio
+import time
+from contextlib import asynccontextmanager
+
+import numpy as np
+import pytest
+
+from flockmq_agent.optional.cameras.capture.reader import Frame
+from flockmq_agent.optional.cameras.sight.blindness import Blindness
+from tests.agent.optional.cameras.hall import hall, noisy
+
+pytestmark = pytest.mark.virtual_time
+
+HALL = hall(1)
+STILL = noisy(HALL)
+
+
+class Camera:
+    """Feeds a `Blindness`, and notes each state with its time after the last frame."""
+
+    def __init__(self, frozen_ms):
+        self.changes, self._last_s = [], time.monotonic()
+        self.blindness = Blindness(self._note)
+        self.blindness.configure(deadline_ms=1_000, frozen_ms=frozen_ms)
+
+    def _note(self):
+        self.changes.append((self.state, time.monotonic() - self._last_s))
+
+    @property
+    def state(self):
+        return self.blindness.fault and self.blindness.fault.state
+
+    async def shows(self, look=lambda: noisy(HALL), frames=8, gap_s=0.2, *, examined=True, **more):
+        for _ in range(frames):
+            await asyncio.sleep(gap_s)
+            frame, self._last_s = Frame(look(), time.monotonic_ns(), **more), time.monotonic()
+            self.blindness.arrivals.note(frame.captured_ns, is_live=frame.is_live)
+            self.blindness.see(frame)
+            if examined:
+                self.blindness.confirm()
+        return self.state
+
+
+@asynccontextmanager
+async def working(gap_s=0.2, frozen_ms=None):
+    camera = Camera(frozen_ms)
+    assert camera.state == "silent"
+    watching = asyncio.create_task(camera.blindness.run())
+    assert await camera.shows(gap_s=gap_s) is None
+    camera.changes.clear()
+    yield camera
+    watching.cancel()
+    await asyncio.wait([watching])
+    assert camera.state == "silent"
+
+
+@pytest.mark.parametrize(
+    ("gap_s", "frozen_ms", "within_s"),
+    [(0.04, None, 0.9), (0.55, None, 0.9), (0.2, 1_400, 0.9), (2, None, 3.1), (0.2, 5_000, 5.1)],
+)
+async def test_camera_is_silent_soon_after_its_last_picture(gap_s, frozen_ms, within_s):
+    async with working(gap_s, frozen_ms) as camera:
+        for _ in range(3):  # outages do not make it a slow camera
+            await camera.shows(gap_s=gap_s)
+            camera.changes.clear()
+            await camera.shows(frames=1, gap_s=within_s - 0.15)
+            await asyncio.sleep(10)
+            ((state, after_s),) = camera.changes
+            assert (state, after_s < within_s) == ("silent", True)
+        assert await camera.shows(frames=1) is None
+
+
+async def test_known_loss_is_not_awaited():
+    async with working(gap_s=2) as camera:
+        camera.blindness.arrivals.note_loss()
+        await asyncio.sleep(0.3)
+        camera.blindness.confirm()  # a late result of the detector
+        assert camera.state == "silent"
+
+
+@pytest.mark.parametrize(
+    ("state", "frames", "keys"),
+    [
+        ("dark", 1, {"look": lambda: noisy(HALL * 0.05)}),
+        ("frozen", 9, {"look": lambda: STILL}),
+        ("late", 1, {"lag_ns": 2 * 10**9}),
+    ],
+)
+async def test_fault_of_the_picture_lasts_until_good_ones_have_come(state, frames, keys):
+    async with working() as camera:
+        assert await camera.shows(frames=frames, **keys) == state
+        assert await camera.shows(frames=1) == state
+        assert await camera.shows(frames=3) is None
+
+
+def taped_floor():
+    picture = np.zeros((96, 128, 3))
+    picture[:, 60:68] = 255
+    return picture
+
+
+@pytest.mark.parametrize(
+    "picture", [HALL * 0.3, HALL * 0 + 100, HALL[:4, :6] * 0 + 100, taped_floor()]
+)
+async def test_dim_room_bare_floor_and_line_on_a_black_mat_are_not_dark(picture):
+    async with working() as camera:
+        assert await camera.shows(lambda: noisy(picture)) is None
+
+
+async def test_photo_as_a_film_neither_freezes_nor_pauses():
+    async with working() as camera:
+        await camera.shows(lambda: STILL, frames=20, is_live=False)
+        await asyncio.sleep(5)
+        assert not camera.changes
+
+
+@pytest.mark.parametrize(("takes_s", "within_s"), [(0.02, 0.7), (1, 3.1)])
+async def test_detector_may_be_slow_but_not_hang(takes_s, within_s):
+    async with working() as camera:
+        camera.blindness.expect_result(int(takes_s * 1e9))
+        await camera.shows(frames=10, gap_s=takes_s / 5, examined=False)
+        camera.blindness.confirm()
+        assert not camera.changes
+        for _ in range(10):
+            camera.blindness.expect_result(int(takes_s * 1e9))
+            await camera.shows(frames=1, gap_s=within_s / 10, examined=False)
+        assert camera.state == "without its detector"
+        assert await camera.shows(frames=1) is None
