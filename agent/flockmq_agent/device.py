@@ -44,6 +44,7 @@ from flockmq_agent.operations.tables import SharedTables
 from flockmq_agent.part_table import add_parts, has_inference
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
+from flockmq_agent.world.earlier_messages import earlier_messages
 from flockmq_agent.world.kinds.obstacles import report_payload
 from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.kinds.tables import record_payload
@@ -522,5 +523,6 @@ class Device(Startable):
             # Lets Home Assistant learn, for example, a door's state after it restarts.
             *self._world.newest(topic_filter, now_ns),
             *current_values(self._world.snapshot(), topic_filter, now_ns),
+            *earlier_messages(self._world, topic_filter, now_ns),
             *self._parts.current(topic_filter),
         ]

@@ -78,6 +78,7 @@ FEATURES: Final = (
             "prepare detector": "cli.detectors:prepare_detector",
             "describe detector": "cli.detectors:describe_detector",
             "read picture": "cli.detectors:read_stretched",
+            "recorded pictures": "model_pictures.replay:RecordedPictures",
         },
         factories={"sensor:make": ("source", "film", "model", "edge_tpu_model", "labels", "lens")},
         sensor_keys={"source": "flockmq_agent.sensors.camera.sensor:make"},

@@ -43,10 +43,10 @@ class Desk:
         (self.folder / "device.toml").write_text(text)
 
     def record(self, *messages):
-        """Write a recording of (milliseconds, topic, payload)."""
+        """Write a recording of (milliseconds, topic, payload), with a further True for a retained message."""
         lines = [
-            msgspec.json.encode(MessageLine(WALL_MS + at_ms, topic, payload, 0, retained=False))
-            for at_ms, topic, payload in messages
+            msgspec.json.encode(MessageLine(WALL_MS + at_ms, topic, payload, 0, any(retained)))
+            for at_ms, topic, payload, *retained in messages
         ]
         (self.folder / "recording").write_bytes(b"\n".join([HEADER, *lines, b""]))
 
@@ -250,3 +250,15 @@ def test_pose_may_have_a_typed_name(desk):
     own = 0, f"flock/v1/{SITE}/sensor/robot/{id_for('GPS_1')}", fields
     desk.record(at(0, pose(0, 0)), own, at(0, scan(thing(1, 5, 0))))
     assert desk.runs()[0]["inputs"]["x"][0][0] == 4
+
+
+def test_model_waits_for_the_last_retained_value(desk):
+    desk.configure('inputs.x = ["count/a", "count/b", "sensor/robot/near/row"]')
+    three = '{"replicas": {"1": [3, 0]}}'
+    first, second = (
+        (at_ms, f"flock/v1/{SITE}/count/robot/{name}", three, True)
+        for at_ms, name in ((0, "a"), (90, "b"))
+    )
+    desk.record(first, reading(5, [1, 1]), second, reading(200, [2, 2]))
+    runs = [(each["at_s"], each["inputs"]["x"][0]) for each in desk.runs()]
+    assert runs == [(0.09, [3, 3, 1, 1]), (0.2, [3, 3, 2, 2])]

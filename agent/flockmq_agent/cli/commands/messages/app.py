@@ -35,12 +35,32 @@ def record(
     seconds: Annotated[
         float | None, number_option(min=0, help="How long to record; by default until Ctrl-C.")
     ] = None,
+    pictures: Annotated[
+        bool,
+        typer.Option(
+            "--pictures",
+            help="Also save the pictures that the device's model gets from its camera, at three bytes a pixel. "
+            "Meanwhile, all who may subscribe at the device can see them.",
+        ),
+    ] = False,
+    size: Annotated[
+        tuple[int, int] | None,
+        typer.Option(
+            min=1, max=4096, help="Width and height of those pictures while no version takes any."
+        ),
+    ] = None,
 ) -> None:
-    """Save messages with their timing, for `flockmq messages replay`."""
+    """Save messages with their timing, for `replay` and `model try`."""
     from flockmq_agent.cli.commands.messages.record import record as do_record
+    from flockmq_agent.contract.recording import PIXELS_MAX, PictureRequest
 
-    topic_filters = checked_filters(topic_filter) or ["#"]
-    run_async(do_record(connection.target(), file, topic_filters, count, seconds))
+    if size and not pictures:
+        raise typer.BadParameter("--size is that of the pictures; add --pictures")
+    if size and size[0] * size[1] > PIXELS_MAX:
+        raise typer.BadParameter(f"--size may have {PIXELS_MAX:,} pixels, such as 640 480")
+    request = PictureRequest(size) if pictures else None
+    topic_filters = checked_filters(topic_filter)
+    run_async(do_record(connection.target(), file, topic_filters, count, seconds, request))
 
 
 @app.command()

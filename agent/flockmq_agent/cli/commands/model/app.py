@@ -180,7 +180,8 @@ def try_recording(
         str,
         typer.Argument(
             metavar="[PACKAGE]",
-            help="Folder created by `flockmq model pack`. Leave it out to export inputs.",
+            help="Folder created by `flockmq model pack`, or a version in the swarm's folder, such as drive-2. "
+            "Leave it out to export inputs.",
         ),
     ],
     recording: Annotated[
@@ -190,7 +191,10 @@ def try_recording(
         ),
     ] = None,
     config: Annotated[
-        Path, device_file_option(help="Configuration of the device whose model is tried.")
+        Path,
+        device_file_option(
+            help="Configuration of the device whose model is tried, or its swarm's folder."
+        ),
     ] = Path("device.toml"),
     against: Annotated[
         str | None,
@@ -208,29 +212,58 @@ def try_recording(
         Path | None,
         path_option("-o", "--out", help="File to create, with a line of JSON for each run."),
     ] = None,
+    label: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME=PATH",
+            help="Add the newest value at a path to each line of --out, as in steering=sensor/r1/stick/steering; "
+            "may be repeated. An export leaves out the runs in which it is missing, null or too old.",
+        ),
+    ] = None,
+    size: Annotated[
+        tuple[int, int] | None,
+        typer.Option(min=1, max=4096, help="Width and height of exported pictures."),
+    ] = None,
+    mean: Mean = "",
+    deviation: Deviation = "",
     json: Json = False,
 ) -> None:
     """Run a version on a recording, without a fleet.
 
     The recording passes through the world, inputs and model of one device, as fast as this machine can.
-    Without a package, --out gets the inputs alone, for training.
+    Without a package, --out gets the inputs alone, for training. Its pictures have the size, layout and scaling of the
+    recorded version. Before the first version, or with --size, --mean or --deviation, they are rows of RGB pixels.
 
     The robot drives as it was recorded, and the outputs are those before a command's min and max. Features in Python
-    cannot be tried. A recording has only the readings that were published while it ran.
+    cannot be tried. A sliding window must fill anew.
     """
+    from flockmq_agent.cli.commands.model.model_options import parse_model_options
+    from flockmq_agent.cli.commands.model.recorded_picture import PictureForm
     from flockmq_agent.cli.commands.model.try_recording import export_inputs
     from flockmq_agent.cli.commands.model.try_recording import try_recording as run
     from flockmq_agent.cli.output.text import print_result
 
+    labels, form = (
+        label or [],
+        PictureForm(size, parse_model_options((), (), mean, deviation).pixels),
+    )
     if recording is None:
         if out is None or against is not None or tolerance is not None:
             raise typer.BadParameter(
                 "name a package and a recording; or only a recording and --out, to export inputs"
             )
-        print_result(lambda: export_inputs(expanded(package), config, out), as_json=json)
+        print_result(
+            lambda: export_inputs(expanded(package), config, labels, form, out), as_json=json
+        )
         return
+    if any(form):
+        raise typer.BadParameter(
+            "a package has its own --size, --mean and --deviation; remove them"
+        )
+    if labels and out is None:
+        raise typer.BadParameter("--label adds a value to the lines of --out; name that file")
     packages = [package] if against is None else [package, against]
-    print_result(lambda: run(packages, recording, config, tolerance, out), as_json=json)
+    print_result(lambda: run(packages, recording, config, labels, tolerance, out), as_json=json)
 
 
 @app.command()

@@ -71,6 +71,7 @@ class Difference(msgspec.Struct):
     by: float
     """The largest difference of a value. Infinite (null in JSON) if texts or shapes differ, or one has no result."""
     inputs: dict[str, Any]
+    """The inputs, except a picture."""
     outputs: list[dict[str, Any]]
     """The outputs of each version; empty for one that gave no result."""
 
@@ -106,16 +107,22 @@ class Comparison(msgspec.Struct):
             self.periods += 1
             self.differences = self.largest(DIFFERENCES_MAX)
         outputs = [json_values(one.outputs), json_values(other.outputs)]
-        inputs = json_values(one.inputs or other.inputs)
+        inputs = json_values((one if one.inputs else other).inputs_without_picture)
         self.differences.append(Difference(from_s, at_s, at_s, by, inputs, outputs))
 
 
 def json_values(arrays: Mapping[str, Array]) -> dict[str, Any]:
     """Return arrays as nested lists, with the shortest numbers that give the same values."""
     return {
-        name: (array.astype(str).astype(float) if array.dtype.kind == "f" else array).tolist()
+        name: (_shortest(array) if array.dtype.kind == "f" else array).tolist()
         for name, array in arrays.items()
     }
+
+
+def _shortest(array: Array) -> Array:
+    """Convert floats through text. That is slow, but a picture has few distinct values."""
+    values, positions = np.unique(array, return_inverse=True)
+    return values.astype(str).astype(float)[positions].reshape(array.shape)
 
 
 def _distance(one: ReplayedResult, other: ReplayedResult) -> float:

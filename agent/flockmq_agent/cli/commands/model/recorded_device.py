@@ -1,8 +1,9 @@
 """Feeds a recording to the world and the model inputs of one device, on the recording's clock.
 
-The model runs after a message with one of its values, and with floor inputs also after each FLOOR_PERIOD_NS. Unlike on
-the device, every change of the floor runs it, not only those that can change a decision. An inference takes no time
-here, so none is late or superseded. The models are loaded into this process, so their files must be the operator's own.
+The model runs after a picture or a message with one of its values, and with floor inputs also after each
+FLOOR_PERIOD_NS. Unlike on the device, every change of the floor runs it, not only those that can change a decision. An
+inference takes no time here, so none is late or superseded. The models are loaded into this process, so their files
+must be the operator's own. No model runs before the state at the start is known (`recording_start.py`).
 
 A recording has no mesh headers. So messages count in the recorded order, and their ages lack the time in transit.
 """
@@ -16,7 +17,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
+from flockmq_agent.cli.commands.model.recorded_picture import PictureForm, RecordedPicture
 from flockmq_agent.contract.errors import ConfigError, SettingError
+from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite, StateKind
@@ -24,7 +27,7 @@ from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.fleet.settings.setting import read_setting
 from flockmq_agent.inference.engine.results import InputRefused
-from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
+from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, match_keys
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
 from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.sensors.floor.poses import PoseHistory
@@ -37,16 +40,20 @@ from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import Delivered, classify, parse, topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.cli.commands.messages.message_line import MessageLine
+    from flockmq_agent.cli.commands.model.recording_start import RecordingStart
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.models import ModelConfig
     from flockmq_agent.core.interfaces.backend import Array, Backend
+    from flockmq_agent.world.values.paths import ValuePath
 
 SILENCE_MAX_NS: Final = 60_000_000_000
 """How long a model with floor inputs goes on running after the last message. Reports have expired by then, and a wrong
 time in a file must not cost years of inferences."""
+SCANS_WITHIN_MS: Final = 1_000
+"""The time within which each observer is taken to have sent a scan, if a recording lacks those from before."""
 
 
 class ReplayedResult(NamedTuple):
@@ -56,6 +63,13 @@ class ReplayedResult(NamedTuple):
     outputs: Mapping[str, Array]
     problem: str = ""
     """Why the version gave no result."""
+    picture: str = ""
+    """The name of the input that is a picture."""
+
+    @property
+    def inputs_without_picture(self) -> dict[str, Array]:
+        """The inputs that are small enough to be kept and shown."""
+        return {name: array for name, array in self.inputs.items() if name != self.picture}
 
 
 class ModelRun(NamedTuple):
@@ -67,6 +81,8 @@ class ModelRun(NamedTuple):
     """The decision of each version."""
     at_ms: int = 0
     """The recording's time, in milliseconds since 1970."""
+    labels: Mapping[str, Any] = {}
+    """By name: the labels that have a current value."""
 
 
 class _Record(NamedTuple):
@@ -83,12 +99,20 @@ class RecordedDevice:
     Args:
         config: The device's configuration.
         backends: The versions of its model, each with a name for messages. None gives the inputs alone.
+        labels: By name: further values to read at each run. They do not run the model.
+        form: The form of the pictures among inputs without a version.
 
     Raises:
         ConfigError: The configuration names no inputs, or they do not fit a version.
     """
 
-    def __init__(self, config: Config, backends: Sequence[tuple[str, Backend | None]]) -> None:
+    def __init__(
+        self,
+        config: Config,
+        backends: Sequence[tuple[str, Backend | None]],
+        labels: Mapping[str, ValuePath],
+        form: PictureForm,
+    ) -> None:
         if config.model is None or config.model.features != f"{make.__module__}:make":
             raise ConfigError(
                 f"a recording needs [model] with inputs, as in {EXAMPLE}; features in Python need a running device"
@@ -111,14 +135,25 @@ class RecordedDevice:
             (_fields_for(config.model, device, name, backend), backend)
             for name, backend in backends
         ]
+        self.pictures = {
+            fields: RecordedPicture(fields.picture, fields.picture_layout, form)
+            for fields, _ in self._versions
+            if fields.picture is not None
+        }
+        self._unusable: dict[ValueFields, InputRefused] = {}
+        """For each version: why it has not got the newest picture, until a run has said so."""
+        self._labels = labels
+        for path in labels.values():
+            path.watch(self._world)
         fields = self._versions[0][0]
+        self._takes_objects = fields.picture is not None and fields.picture.takes_objects
         streams = any(backend and backend.state is StateKind.KEPT for _, backend in backends)
-        self._in_order = bool(streams or fields.has_step or config.model.queue)
+        self._in_order = bool(streams or fields.has_step or config.model.queue or self.pictures)
         """Whether each reading runs the model, even if several have the same time."""
         self._continued: set[ValueFields] = set()
         """The inputs of the streaming versions whose next inference continues their last."""
         self._received_ns = 0
-        self._uses_floor = fields.floor is not None
+        self._uses_floor = fields.floor is not None and not self._takes_objects
         self._matchers = [
             [topic_names.topic_matcher(path.topic_filter(site)) for path in inputs.paths]
             for inputs, _ in self._versions
@@ -131,9 +166,12 @@ class RecordedDevice:
         self._results_topic = topic_names.inference_topic(
             site=site, device=device, name=config.model.name
         )
+        self._model_topic = topic_names.model_topic(site=site, name=config.model.name)
         self._floors: object = self._world.floors()
         """The floors that the model saw last. The world hands out the same object until they change."""
         self._clock = self._start_ns = self._now_ns = self._run_ns = 0
+        self._unheard_ms = 0
+        """How long the inputs may depend on messages from before the recording, which it lacks."""
         self.sites: set[str] = set()
         """The sites that the recording has messages of."""
 
@@ -146,12 +184,22 @@ class RecordedDevice:
         """Describe a value that the inputs need and the recording has not had; empty if there is none."""
         return self._versions[0][0].missing(self._world.snapshot())
 
-    def run(self, lines: Iterable[MessageLine]) -> Iterator[ModelRun]:
+    def run(self, start: RecordingStart) -> Iterator[ModelRun]:
         """Apply the messages in their order, and yield each run of the model."""
-        for at_ms, batch in groupby(lines, lambda line: line.at_ms):
+        self._start_ns, self._run_ns = start.first_ms * 1_000_000, start.known_ms * 1_000_000
+        self._unheard_ms = self._time_to_hear_all_ms(start)
+        has_waited = False
+        for at_ms, batch in groupby(start.lines(), lambda line: line.at_ms):
             at_ns = max(at_ms * 1_000_000, self._now_ns)
-            if not self._clock:
-                self._start_ns = self._now_ns = self._run_ns = at_ns
+            if start.is_before_known(at_ns // 1_000_000):
+                self._now_ns = at_ns
+                has_waited |= self._hear([self._delivered(line) for line in batch])
+                self._advance()
+                continue
+            if has_waited:
+                has_waited = False
+                yield self._decide(self._now_ns)
+            self._now_ns = self._now_ns or at_ns
             until_ns = min(at_ns, self._now_ns + SILENCE_MAX_NS)
             while self._uses_floor and self._run_ns + FLOOR_PERIOD_NS < until_ns:
                 yield self._decide(self._run_ns + FLOOR_PERIOD_NS)
@@ -161,8 +209,25 @@ class RecordedDevice:
                 runs = self._hear(together)
                 while runs:
                     yield self._decide(at_ns)
-                    advanced = [fields.advance() for fields, _ in self._versions]
-                    runs = any(advanced)
+                    runs = self._advance()
+        if has_waited:
+            yield self._decide(self._now_ns)
+
+    def _advance(self) -> bool:
+        """Advance the sliding windows by one step if they have enough readings. Return whether any did."""
+        advanced = [fields.advance() for fields, _ in self._versions]
+        return any(advanced)
+
+    def _time_to_hear_all_ms(self, start: RecordingStart) -> int:
+        if start.is_whole:
+            return 0
+        paths = [path for fields, _ in self._versions for path in fields.fleet_paths]
+        for path in (*paths, *self._labels.values()):
+            if (path.combines_messages and path.argument.is_regular) or (
+                path.kind == "alive" and not start.knows_who_lives
+            ):
+                return STATE_AGE_MAX_MS
+        return SCANS_WITHIN_MS if any(fields.floor for fields, _ in self._versions) else 0
 
     def _delivered(self, line: MessageLine) -> Delivered:
         """Return a message with a clock that orders it after all earlier ones, as the device has passed them on."""
@@ -202,7 +267,8 @@ class RecordedDevice:
             for matchers in self._matchers
         ]
         values = readings[0]
-        if values:
+        has_picture = self._take_pictures(batch)
+        if values or has_picture:
             if self._now_ns - self._received_ns > self._model.state_age_max_ms * 1_000_000:
                 self._continued.clear()
             self._received_ns = self._now_ns
@@ -215,7 +281,24 @@ class RecordedDevice:
         ]
         runs = runs and are_due[0]
         runs = self._versions[0][0].has_new_fleet_values(world, self._now_ns) or runs
-        return runs or (self._uses_floor and world.floors() is not self._floors)
+        runs = runs or (self._uses_floor and world.floors() is not self._floors)
+        return has_picture or (runs and not self._takes_objects)
+
+    def _take_pictures(self, batch: Sequence[Delivered]) -> bool:
+        """Give each version its pictures. Return whether the first one has got any."""
+        has_picture = False
+        for fields, picture in self.pictures.items():
+            for message in batch:
+                if message.topic == self._model_topic:
+                    picture.hear_version(message)
+                elif picture.is_picture(message):
+                    has_picture |= fields is self._versions[0][0]
+                    self._unusable.pop(fields, None)
+                    try:
+                        picture.take(message, self._now_ns)
+                    except InputRefused as refused:
+                        self._unusable[fields] = refused
+        return has_picture
 
     def _take_register(self, message: Delivered) -> None:
         """Keep a record, a setting, or a retained value that the model reads. Recordings lack the retain flag."""
@@ -248,21 +331,40 @@ class RecordedDevice:
         for fields, backend in self._versions:
             fields.look(self._world, now_ns)
             try:
-                decisions.append(self._infer(fields, backend))
+                decisions.append(self._infer(fields, backend, now_ns))
             except InferenceError as error:
                 self._continued.discard(fields)
                 decisions.append(ReplayedResult({}, {}, error.reason))
         self._run_ns, self._floors = now_ns, self._world.floors()
-        return ModelRun((now_ns - self._start_ns) / 1e9, decisions, now_ns // 1_000_000)
+        at_s, labels = (now_ns - self._start_ns) / 1e9, dict(self._current_labels(now_ns))
+        return ModelRun(at_s, decisions, now_ns // 1_000_000, labels)
 
-    def _infer(self, fields: ValueFields, backend: Backend | None) -> ReplayedResult:
+    def _current_labels(self, now_ns: int) -> Iterator[tuple[str, Any]]:
+        age_max_ms = self._model.state_age_max_ms
+        for name, path in self._labels.items():
+            match = next(path.find(self._world.snapshot(), now_ns, age_max_ms), None)
+            if match is not None and match.is_fresh(age_max_ms):
+                yield name, match.value
+
+    def _infer(self, fields: ValueFields, backend: Backend | None, now_ns: int) -> ReplayedResult:
         """Run one version. Raises InferenceError."""
+        if refused := self._unusable.pop(fields, None):
+            raise refused
+        if now_ns - self._start_ns < self._unheard_ms * 1_000_000:
+            raise InputRefused(
+                f"in the first {self._unheard_ms / 1000:g} s, the inputs may depend on messages from before the "
+                "recording; record without a FILTER, at a device of release 0.14.0 or later"
+            )
         inputs = fields.inputs()
         age_max_ms = self._model.state_age_max_ms
         if fields.state_age_ns() > age_max_ms * 1_000_000:
             raise InputRefused(f"{fields.oldest} is older than state_age_max_ms, {age_max_ms} ms")
+        picture = _picture_in(fields, inputs)
         if backend is None:
-            return ReplayedResult({name: np.ravel(array) for name, array in inputs.items()}, {})
+            exported = {name: np.ravel(array) for name, array in inputs.items()}
+            if picture:
+                exported[picture] = self.pictures[fields].exported(inputs[picture])
+            return ReplayedResult(exported, {}, picture=picture)
         arrays = arrays_of(inputs, backend.inputs)
         outputs = backend.step(arrays) if fields in self._continued else backend.run(arrays)
         if backend.state is StateKind.KEPT:
@@ -272,15 +374,20 @@ class RecordedDevice:
         return ReplayedResult(
             {tensor.name: array for tensor, array in zip(backend.inputs, arrays, strict=True)},
             {tensor.name: array for tensor, array in zip(backend.outputs, outputs, strict=True)},
+            picture=picture,
         )
+
+
+def _picture_in(fields: ValueFields, inputs: Mapping[str, Any]) -> str:
+    """Return the name of the input that is a picture; empty if none is."""
+    names = match_keys(fields.keys, list(inputs))
+    return next((names[key] for key in names if fields.configured[key][0] is fields.picture), "")
 
 
 def _fields_for(model: ModelConfig, device: str, name: str, backend: Backend | None) -> ValueFields:
     """Return the inputs of `[model]`, fitted to one version. Raises ConfigError."""
     fields = make(device, model.options)
     fields.limit_pauses(model.state_age_max_ms)
-    if fields.picture is not None:
-        raise ConfigError(f"{fields.picture.setting} takes pictures, which needs a running device")
     if backend is None:
         return fields
     try:

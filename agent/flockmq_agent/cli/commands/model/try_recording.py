@@ -14,17 +14,18 @@ import numpy as np
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.messages.recording import open_recording
 from flockmq_agent.cli.commands.model.comparison import Comparison, VersionSummary, json_values
-from flockmq_agent.cli.commands.model.package_names import find_package
-from flockmq_agent.cli.commands.model.recorded_device import RecordedDevice
+from flockmq_agent.cli.commands.model.recorded_device import RecordedDevice, ReplayedResult
+from flockmq_agent.cli.commands.model.recorded_picture import PictureForm
+from flockmq_agent.cli.commands.model.recording_start import RecordingStart
+from flockmq_agent.cli.commands.model.trial_settings import TrialSettings, read_labels
 from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import count_of, print_line, printable
-from flockmq_agent.contract.errors import ModelUnusable, RecordingError
-from flockmq_agent.core.config.device_config import load as load_config
+from flockmq_agent.contract.errors import ConfigError, ModelUnusable, RecordingError
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS
 from flockmq_agent.inference.models.packing.builder import load
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from flockmq_agent.cli.commands.model.comparison import Difference
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.inference.models.packages.package import Package
+    from flockmq_agent.world.values.paths import ValuePath
 
 SHOWN_MAX: Final = 10
 """Number of differences that are printed as text, the largest ones. They fill a screen."""
@@ -60,14 +62,20 @@ class TrialReport(msgspec.Struct):
 
 
 def try_recording(
-    names: Sequence[str], path: Path, config_path: Path, tolerance: float | None, out: Path | None
+    names: Sequence[str],
+    path: Path,
+    config_path: Path,
+    labels: Sequence[str],
+    tolerance: float | None,
+    out: Path | None,
 ) -> TrialReport:
     """Run a recording through a device's world, inputs and model, and print the result.
 
     Args:
         names: One or two packages.
         path: The recording.
-        config_path: The device's device.toml.
+        config_path: The device's device.toml, or a swarm's folder.
+        labels: The values of --label.
         tolerance: The largest difference that counts as none; None for that of the packages' samples.
         out: A file to create, with a line of JSON for each run.
 
@@ -77,22 +85,27 @@ def try_recording(
         ModelUnusable: A version does not load.
         RecordingError: The recording cannot be read or gives no result, or `out` cannot be written.
     """
-    config, packages = load_config(config_path), [find_package(name) for name in names]
-    if tolerance is None:
-        tolerance = max(package.draft.sample.tolerance for package in packages)
-    report = TrialReport(
-        [VersionSummary(str(package.folder), package.draft.version) for package in packages],
-        Comparison(tolerance) if len(packages) > 1 else None,
-    )
-    with without_info_lines() as errors, open_recording(path) as recording:
-        device = RecordedDevice(
-            config, [(str(package.folder), _load(package)) for package in packages]
+    settings = TrialSettings(config_path)
+    with (
+        without_info_lines() as errors,
+        open_recording(path) as recording,
+        settings.packages(names) as packages,
+    ):
+        if tolerance is None:
+            tolerance = max(package.draft.sample.tolerance for _, package in packages)
+        report = TrialReport(
+            [VersionSummary(name, package.draft.version) for name, package in packages],
+            Comparison(tolerance) if len(packages) > 1 else None,
         )
+        start = RecordingStart(recording)
+        config = settings.config(start)
+        backends = [(name, _load(package)) for name, package in packages]
+        device = RecordedDevice(config, backends, read_labels(labels, config), PictureForm())
         with (
             _writer(out) as write,
             progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), errors),
         ):
-            for model_run in device.run(recording):
+            for model_run in device.run(start):
                 report.add(model_run)
                 write(model_run)
     if not any(summary.results for summary in report.versions):
@@ -103,6 +116,7 @@ def try_recording(
     )
     if recording.cut_off:
         print_line(f"the end of {path} is missing; the recording was interrupted there")
+    _warn_of_resizing(device)
     for summary in report.versions:
         _print_summary(summary)
     if report.comparison is not None:
@@ -110,29 +124,59 @@ def try_recording(
     return report
 
 
-def export_inputs(path: Path, config_path: Path, out: Path) -> TrialReport:
+def export_inputs(
+    path: Path, config_path: Path, labels: Sequence[str], form: PictureForm, out: Path
+) -> TrialReport:
     """Write the inputs of each run on a recording to a new file, without a model. Raises as `try_recording` does."""
-    config, summary = load_config(config_path), VersionSummary("", "")
-    report, device = TrialReport([summary], None), RecordedDevice(config, [("", None)])
-    with (
-        open_recording(path) as recording,
-        _writer(out) as write,
-        progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), sys.stderr),
-    ):
-        for model_run in device.run(recording):
-            report.add(model_run)
-            if not model_run.decisions[0].problem:
-                write(model_run)
+    settings, summary = TrialSettings(config_path), VersionSummary("", "")
+    report = TrialReport([summary], None)
+    with open_recording(path) as recording:
+        start = RecordingStart(recording)
+        config = settings.config(start)
+        paths = read_labels(labels, config)
+        device = RecordedDevice(config, [("", None)], paths, form)
+        if any(form) and not device.pictures:
+            raise ConfigError(
+                "--size, --mean and --deviation are for pictures, but [model] takes none; remove them"
+            )
+        with (
+            _writer(out) as write,
+            progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), sys.stderr),
+        ):
+            for model_run in device.run(start):
+                labelled = _if_labelled(model_run, paths)
+                report.add(labelled)
+                if not labelled.decisions[0].problem:
+                    write(labelled)
     if not summary.results:
-        out.unlink()
         raise RecordingError(f"{path} gives no inputs: {_why_no_result(report, device, config)}")
     report.seconds = device.seconds
     print_line(
         f"{out} has the inputs of {count_of(summary.results, 'run')} in {report.seconds:.1f} s"
     )
+    for picture in device.pictures.values():
+        print_line(f"  {picture.describe_export()}")
     for reason, count in summary.no_result.items():
         print_line(f"  left out {count_of(count, 'run')}: {printable(reason)}")
+    _warn_of_resizing(device)
     return report
+
+
+def _if_labelled(model_run: ModelRun, paths: Mapping[str, ValuePath]) -> ModelRun:
+    """Return a run as it is, or as one without inputs if it lacks a label."""
+    lacking = next((name for name in paths if name not in model_run.labels), None)
+    if lacking is None or model_run.decisions[0].problem:
+        return model_run
+    problem = f"the label {lacking} has no current value at {paths[lacking]}"
+    return model_run._replace(decisions=[ReplayedResult({}, {}, problem)])
+
+
+def _warn_of_resizing(device: RecordedDevice) -> None:
+    for height, width in filter(None, {each.resized_from for each in device.pictures.values()}):
+        print_line(
+            f"warning: the camera's pictures were recorded at {width} x {height}, and are resized again here, so they "
+            "differ from those on a device"
+        )
 
 
 def _load(package: Package) -> Backend:
@@ -143,6 +187,7 @@ def _load(package: Package) -> Backend:
     options = package.draft.options
     backend = load(package.read(kind), str(package.paths[kind]), kind, options)
     backend.state = options.state_of(backend.state)
+    backend.inputs = options.describe_inputs(backend.inputs)
     return backend
 
 
@@ -154,7 +199,11 @@ def _writer(path: Path | None) -> Iterator[Callable[[ModelRun], object]]:
         return
     try:
         with path.open("xb") as file:
-            yield lambda model_run: file.write(_line_of(model_run))
+            try:
+                yield lambda model_run: file.write(_line_of(model_run))
+            finally:
+                if not file.tell():
+                    path.unlink()  # it would be in the way of the next attempt
     except FileExistsError:
         raise RecordingError(f"{path} exists already; choose another name") from None
     except OSError as error:
@@ -171,7 +220,9 @@ def _line_of(model_run: ModelRun) -> bytes:
         "outputs": [json_values(decision.outputs) for decision in model_run.decisions],
         "problems": [decision.problem for decision in model_run.decisions],
     }
-    return msgspec.json.encode(line) + b"\n"
+    if model_run.labels:
+        line["labels"] = model_run.labels
+    return msgspec.json.encode(line, enc_hook=dict) + b"\n"
 
 
 def _why_no_result(report: TrialReport, device: RecordedDevice, config: Config) -> str:
@@ -179,6 +230,9 @@ def _why_no_result(report: TrialReport, device: RecordedDevice, config: Config) 
         return "it has no messages of devices; record all topics, without a FILTER and without a prefix"
     if config.site not in device.sites:
         return f"it was recorded at the site {min(device.sites)}, but {config.device} belongs to {config.site}"
+    for picture in device.pictures.values():
+        if lack := picture.describe_lack():
+            return lack
     problems = report.versions[0].no_result
     if problems:
         return max(problems, key=problems.__getitem__)

@@ -1,0 +1,117 @@
+"""The picture input of one version on a recording, and the form in which an export without a version has it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_agent.contract.errors import RecordingError
+from flockmq_agent.core.config.tables.inputs import PicturesInput
+from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.core.signed_documents.selection import read_document
+from flockmq_agent.inference.engine.tensors.image_input import picture_layout
+from flockmq_agent.inference.engine.tensors.picture_tensor import picture_as_input
+from flockmq_agent.inference.models.declared_inputs import declared_inputs
+from flockmq_agent.inference.models.manifest import read_manifest
+from flockmq_agent.optional_table import load_hook
+from flockmq_broker.api.security import ManifestSignatureError
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.backend import Array
+    from flockmq_agent.inference.engine.model_options import PixelScaling
+    from flockmq_agent.inference.engine.tensors.image_input import PictureLayout
+    from flockmq_agent.inference.local.picture_input import PictureSource
+    from flockmq_broker.api.topics import Delivered
+
+
+class PictureForm(NamedTuple):
+    """What the user has said about the exported pictures."""
+
+    size: tuple[int, int] | None = None
+    """Width and height."""
+    pixels: PixelScaling | None = None
+
+
+class RecordedPicture:
+    """Fills a picture input from a recording.
+
+    Args:
+        source: The input.
+        layout: The form that the tried version takes; None for an export.
+        form: For an export. If it is empty, the form is that of the version which was published at the first picture.
+
+    Raises:
+        ConfigError: The input is invalid, or OpenCV is missing.
+    """
+
+    def __init__(
+        self, source: PictureSource, layout: PictureLayout | None, form: PictureForm
+    ) -> None:
+        self._pictures = load_hook("recorded pictures", source.setting)(source)
+        self.is_picture = self._pictures.is_picture
+        self._source, self._layout, self._form = source, layout, form
+        self._has_pictures = False
+        self._published: TensorInfo | None = None
+        self._exported: TensorInfo | None = None
+        self.resized_from: tuple[int, int] | None = None
+        """The height and the width of a camera's recorded pictures, if the input needs others."""
+
+    def hear_version(self, message: Delivered) -> None:
+        """Note the picture input of a published version."""
+        with suppress(ValueError, ManifestSignatureError):  # the devices have refused it, too
+            manifest = read_manifest(read_document(None, message.topic, message.payload).data)
+            inputs = manifest.options.describe_inputs(declared_inputs(manifest))
+            self._published = next(filter(picture_layout, inputs), None)
+
+    def take(self, message: Delivered, now_ns: int) -> None:
+        """Give the input a picture. Raises InputRefused if it is unusable, and RecordingError if no size is known."""
+        self._has_pictures, recorded_size = True, self._pictures.recorded_size(message)
+        if self._layout is None:
+            self._exported = self._tensor_for_export(recorded_size)
+            self._layout = picture_layout(self._exported)
+        if self._layout is None:
+            raise RecordingError(f"{self._source.setting} needs at least two rows; correct --size")
+        self._pictures.take(message, self._layout[:2], now_ns)
+        if recorded_size not in {None, self._layout[:2]}:
+            self.resized_from = recorded_size
+
+    def exported(self, picture: Array) -> Array:
+        """Return a picture as a model of the export's form gets it, without the batch dimension."""
+        assert self._exported is not None, "a picture has come"
+        return picture_as_input(picture, self._exported).squeeze(0)
+
+    def describe_lack(self) -> str:
+        """Say that the recording has no pictures, and what to do; empty if it has some."""
+        config = self._source.config
+        if self._has_pictures:
+            return ""
+        if isinstance(config, PicturesInput):
+            return f"it has no picture on {config.pictures}; record at the device that gets them"
+        return "it has no pictures of the device's camera; record with --pictures"
+
+    def describe_export(self) -> str:
+        """Describe the exported pictures."""
+        assert self._exported is not None, "a picture has come"
+        values = "pixels from 0 to 255"
+        if self._exported.pixels:
+            mean, deviation = (",".join(map("{:g}".format, each)) for each in self._exported.pixels)
+            values = f"(pixel - {mean}) / {deviation}"
+        return f"{self._source.setting} has the shape {self._exported.shape[1:]}, and {values}"
+
+    def _tensor_for_export(self, recorded_size: tuple[int, int] | None) -> TensorInfo:
+        published, (size, pixels) = self._published, self._form
+        layout = published and picture_layout(published)
+        if published and layout and not any(self._form):
+            height, width = recorded_size or layout[:2]
+            channels = layout.channels
+            shape = (
+                (channels, height, width) if layout.channels_first else (height, width, channels)
+            )
+            return TensorInfo((1, *shape), "float32", pixels=published.pixels)
+        sides = size[::-1] if size else recorded_size or (layout and layout[:2])
+        if not sides:
+            raise RecordingError(
+                f"{self._source.setting} is a picture, and the recording has no version that says its size; add "
+                "--size WIDTH HEIGHT"
+            )
+        return TensorInfo((1, *sides, 3), "float32", pixels=pixels or ())

@@ -1,0 +1,228 @@
+"""`flockmq model try` on a recording of a real device: its pictures, its first seconds, and a user's labels."""
+
+import asyncio
+import json
+
+import numpy as np
+import pytest
+
+from flockmq_agent.contract.recording import NEWEST_TOPIC, PICTURE_TOPIC
+from flockmq_agent.optional.cameras.model_pictures import recording
+from tests.agent.inference import model_kinds as kinds
+from tests.agent.inference.workbench import MODEL, Workbench
+from tests.agent.optional.cameras.scripted import film
+from tests.agent.world.floor_messages import scan, thing
+from tests.support.program import assert_one_line, run_cli
+from tests.support.waiting import until
+
+cv2 = pytest.importorskip("cv2")
+
+MEANS = kinds.colour_means([1, 4, 6, 3], [1, 2])
+MEANS_OF_PLANES = kinds.colour_means([1, 3, 4, 6], [2, 3])
+ON_TOPIC = 'inputs.input = { pictures = "local/photo", crop = [0.5, 0, 1, 1] }'
+CAMERA = 'inputs.input = { camera = "film.avi", crop = [0.5, 0, 1, 1], frames_per_s = 50 }'
+STICK = "--label", "steering=sensor/{device}/stick/steering"
+NOISE = np.random.default_rng(1).integers(0, 256, (3, 40, 64, 3), np.uint8)
+
+
+class Drive(Workbench):
+    """Records a device, and tries the recording."""
+
+    def lines(self, name="drive"):
+        file = self.folder / name
+        text = file.read_text() if file.exists() else ""
+        return [json.loads(line) for line in text.split("\n")[:-1]]
+
+    def count(self, topic):
+        return sum(line.get("topic") == topic for line in self.lines())
+
+    async def record(self, pi, act, *options):
+        """Record until `act` has returned. The recorder then ends at its --count."""
+        words = "messages", "record", self.folder / "drive", "--port", pi.device.port, "-C", 2000
+        recorder = asyncio.create_task(asyncio.to_thread(run_cli, *words, *options))
+        await until(lambda: len(self.lines()) > 1 or recorder.done(), "the recording")
+        await until(lambda: "#" in options or self.count(NEWEST_TOPIC), "the earlier messages")
+        await act()
+        for _ in range(2000):
+            pi.device.node.publish_nowait("local/filler", b"")
+        return await recorder
+
+    def run(self, *words):
+        (self.folder / "out").unlink(missing_ok=True)
+        return run_cli("model", "try", *words, "--config", "pi.toml", "-o", "out", cwd=self.folder)
+
+    def tried(self, *words):
+        result = self.run(*words)
+        assert result.code == 0, result.err
+        return self.lines("out")
+
+
+@pytest.fixture
+def drive(tmp_path, call):
+    film(tmp_path / "film.avi", list(NOISE))
+    return Drive(tmp_path, call)
+
+
+def scores(line):
+    return line["outputs"][0]["scores"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("model", "options", "shape", "axes"),
+    [
+        (MEANS, "--mean 1,2,3 --deviation 255", (4, 6, 3), (0, 1)),
+        (MEANS_OF_PLANES, "--deviation 2", (3, 4, 6), (1, 2)),
+    ],
+    ids=["channels last", "channels first"],
+)
+async def test_pictures_on_a_topic_give_the_devices_results(drive, model, options, shape, axes):
+    live = []
+
+    async def act():
+        for picture in NOISE:
+            await pi.device.node.publish("local/photo", cv2.imencode(".jpg", picture)[1].tobytes())
+            live.append((await pi.results(1))[0]["outputs"]["scores"])
+        await pi.device.node.publish("local/photo", b"no picture")
+
+    async with drive.device(MODEL + ON_TOPIC) as pi:
+        await pi.publish(drive.version(model, options))
+        await drive.record(pi, act)
+    *results, refused = drive.tried("m-1", "drive")
+    assert np.allclose([scores(line) for line in results], live, rtol=1e-6)
+    assert "is not a JPEG or PNG file" in refused["problems"][0]
+
+    exported = [np.array(line["inputs"]["input"]) for line in drive.tried("drive")]
+    assert {picture.shape for picture in exported} == {shape}
+    assert np.allclose([[picture.mean(axes)] for picture in exported], live, rtol=1e-5)
+    resized = drive.tried("drive", "--size", 10, 8, "--deviation", 255)[0]["inputs"]["input"]
+    assert np.shape(resized) == (8, 10, 3)
+    assert 0.5 < np.max(resized) <= 1
+
+
+@pytest.mark.slow
+async def test_export_before_the_first_version_has_the_pictures_that_this_version_will_get(drive):
+    async def act():
+        await until(lambda: drive.count(PICTURE_TOPIC) > 4, "pictures")
+
+    async with drive.device(MODEL + CAMERA) as pi:
+        pi.send({"steering": 0.25}, sensor="stick")
+        assert "these include" in (await drive.record(pi, act, "--pictures", "--size", 6, 4)).out
+        await pi.publish(drive.version(MEANS, "--deviation 255"))
+        live = [result["outputs"]["scores"][0] for result in await pi.results(20)]
+    lines = drive.tried("drive", "--deviation", 255, *STICK)
+    assert len(lines) == drive.count(PICTURE_TOPIC)
+    for line in lines:
+        means = np.mean(line["inputs"]["input"], (0, 1))
+        assert np.isclose(means, live, rtol=1e-5).all(axis=1).any()
+        assert line["labels"] == {"steering": 0.25}
+    for line in drive.tried("m-1", "drive"):
+        assert scores(line)[0] in live
+    assert "are resized again" in drive.run("drive", "--size", 12, 8).out
+
+
+@pytest.mark.slow
+async def test_cameras_pictures_are_published_only_while_they_are_requested(drive, monkeypatch):
+    async with drive.device(MODEL + CAMERA) as pi:
+        await pi.publish(drive.version(MEANS, "--deviation 1"))
+        await drive.record(pi, lambda: pi.results(5))
+        assert not drive.count(PICTURE_TOPIC)
+        assert_one_line(await asyncio.to_thread(drive.run, "drive"), "record with --pictures")
+        assert not (drive.folder / "out").exists()
+
+        (drive.folder / "drive").unlink()
+        result = await drive.record(
+            pi,
+            lambda: until(lambda: drive.count(PICTURE_TOPIC), "a picture"),
+            "--pictures",
+            "--size",
+            8,
+            8,
+        )
+        assert "the running version takes 6 x 4" in result.out
+
+        monkeypatch.setattr(recording, "REQUEST_S", 0)
+        await pi.device.node.publish("local/flockmq/record", b"{}")
+        (drive.folder / "drive").unlink()
+        decided = pi.worker["inferences"]
+        await drive.record(pi, lambda: until(lambda: pi.worker["inferences"] > decided + 5, "runs"))
+        assert not drive.count(PICTURE_TOPIC)
+
+
+@pytest.mark.slow
+async def test_recorder_says_why_it_has_got_no_picture(drive):
+    async with drive.device(MODEL + CAMERA) as pi:
+        result = await drive.record(pi, lambda: asyncio.sleep(0), "--pictures")
+    assert_one_line(result, "no picture has come; add --size WIDTH HEIGHT if no version runs")
+
+
+@pytest.mark.slow
+async def test_export_leaves_out_the_pictures_without_a_label(drive):
+    async def act():
+        for steering in (-1, None, "left"):
+            pi.send({"steering": steering}, sensor="stick")
+            await pi.device.node.publish("local/photo", cv2.imencode(".png", NOISE[0])[1].tobytes())
+
+    async with drive.device(MODEL + ON_TOPIC) as pi:
+        await drive.record(pi, act)
+    assert_one_line(drive.run("drive"), "add --size WIDTH HEIGHT")
+    result = drive.run("drive", "--size", 32, 40, *STICK)
+    assert "left out 1 run: the label steering has no current value" in result.out
+    first, second = drive.lines("out")
+    assert [first["labels"], second["labels"]] == [{"steering": -1}, {"steering": "left"}]
+    assert first["inputs"]["input"] == NOISE[0][:, 32:, ::-1].tolist()
+    for label, reason in ("steering", "write NAME=PATH"), ("a=sensor/+/stick/x", "several values"):
+        assert_one_line(drive.run("drive", "--label", label), reason)
+
+
+async def record_a_running_fleet(drive, inputs, *options):
+    """Record two devices whose agents, readings, scan and count are all older than the recording."""
+
+    async def act():
+        pi.send({"x_m": 1, "y_m": 0, "heading_rad": 0}, sensor="pose")
+        pi.send({"n": 1}, sensor="tick")
+
+    floor = '[floor]\nframe = "hall"\npose = "pose"\n'
+    tables = f'{floor}{MODEL}inputs.tick = "sensor/pi/tick/n"\ninputs.x = {inputs}'
+    async with drive.device(tables) as pi, drive.device("", "other", beside=pi) as other:
+        world = pi.device.world
+        for member, percent in (pi, 90), (other, 70):
+            await member.device.heartbeat("Driver_1", timeout_s=3600)
+            member.send({"percent": percent}, sensor="battery")
+        await other.device.add_to_count("samples", 3)
+        await until(
+            lambda: (
+                len((now := world.snapshot()).all_readings) == len(now.agents(0)) == 2
+                and now.counts
+                and now.peers
+            ),
+            "the fleet",
+        )
+        report = scan(thing(1, 5, 0), ttl_ms=60_000).payload
+        await pi.device.publish("flock/v1/home/tracks/pi/door", report)
+        await drive.record(pi, act, *options)
+
+
+WHO_LIVES = (
+    '"alive/agents/size", "alive/agents/has.other/Driver_1", "alive/devices/size", "count/samples"'
+)
+
+
+@pytest.mark.slow
+async def test_first_line_has_the_state_from_before_the_recording(drive):
+    await record_a_running_fleet(
+        drive, f'[{WHO_LIVES}, "mean(sensor/+/battery/percent)", {{ nearest = 1, of = ["x"] }}]'
+    )
+    assert drive.tried("drive")[0]["inputs"]["x"] == [2, 1, 2, 3, 80, 4]
+
+
+@pytest.mark.slow
+async def test_recording_without_the_earlier_messages_gives_no_wrong_line(drive):
+    await record_a_running_fleet(drive, f"[{WHO_LIVES}]", "#")
+    assert not drive.count(NEWEST_TOPIC)
+    assert drive.tried("drive")[0]["inputs"]["x"] == [2, 1, 2, 3]
+    settings = drive.folder / "pi.toml"
+    settings.write_text(
+        settings.read_text().replace("count/samples", "sum(sensor/+/battery/percent, 0)")
+    )
+    assert_one_line(drive.run("drive"), "may depend on messages from before the recording")
