@@ -17,6 +17,7 @@ from flockmq_agent.core.interfaces.backend import (
     TensorInfo,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.stated_classes import NOTHING_STATED, StatedClasses
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -70,6 +71,8 @@ class ModelInfo(NamedTuple):
     state: StateKind = StateKind.NONE
     joined: tuple[str, ...] = ()
     """The inputs of a split model that are filled by the device that runs its last stage."""
+    stated: StatedClasses = NOTHING_STATED
+    """What the file of a detector states about its classes."""
 
     @property
     def streams(self) -> bool:

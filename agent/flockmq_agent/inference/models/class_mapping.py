@@ -86,10 +86,10 @@ def class_mapping(own: Classes, other: Classes) -> ClassMapping:
     own_names, other_names = own.names(), other.names()
     unmatched: defaultdict[str, deque[int]] = defaultdict(deque)
     for at, name in enumerate(own_names):
-        unmatched[_comparable(name)].append(at)
+        unmatched[comparable(name)].append(at)
     positions = np.full(len(other_names), -1, np.intp)
     for at, name in enumerate(other_names):
-        if candidates := unmatched[_comparable(name)]:
+        if candidates := unmatched[comparable(name)]:
             positions[at] = candidates.popleft()
     further = tuple((at, name) for at, name in enumerate(other_names) if positions[at] < 0)
     lacking = frozenset(own_names) - {own_names[at] for at in positions if at >= 0}
@@ -98,6 +98,6 @@ def class_mapping(own: Classes, other: Classes) -> ClassMapping:
     return ClassMapping(positions, len(own_names), further, lacking, is_alike)
 
 
-def _comparable(name: str) -> str:
+def comparable(name: str) -> str:
     """Return a class name in a form in which `Great_White_Shark` equals `great white shark`."""
     return " ".join(name.replace("_", " ").casefold().split())

@@ -6,18 +6,30 @@ The model runs in a worker, with the same preprocessing as on a device.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import cv2
 import numpy as np
+from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.model_kinds import kind_of
+from flockmq_agent.inference.engine.runtimes.stated_classes import stated_classes
+from flockmq_agent.inference.engine.tensors.image_input import ImageBackend
+from flockmq_agent.inference.models.packing.builder import load
 from flockmq_agent.optional.cameras.capture.opencv import prepared
 from flockmq_agent.optional.cameras.capture.reader import Frame
 from flockmq_agent.optional.cameras.capture.rotation import rotated
+from flockmq_agent.optional.cameras.detection.detector import Detector
+from flockmq_agent.optional.cameras.detection.formats import JOINED
 from flockmq_agent.optional.cameras.detection.letterbox import Masks
-from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
+from flockmq_agent.optional.cameras.detection.model import (
+    DetectionModel,
+    ModelDescription,
+    ModelSettings,
+)
 from flockmq_agent.optional.cameras.tracking.regions import foot_of
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_broker.api.errors import SecretUnusable
@@ -27,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-    from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.inference.models.manifest import Draft
     from flockmq_agent.optional.cameras.capture.reader import Picture
     from flockmq_agent.optional.cameras.detection.detections import Detection
     from flockmq_agent.optional.cameras.geometry.polygons import Point
@@ -80,29 +92,22 @@ async def find_objects(options: Options, photo: Picture) -> PhotoResult:
     Raises:
         SensorError: The settings cannot be used, or the model does not run.
     """
-    detector = LocalDetector(options)
+    detector = Detector(replace(options, detector=None))
     starting = asyncio.create_task(detector.start())
     try:
         while not starting.done():
             await asyncio.wait({starting}, timeout=POLL_S)
             if detector.problem:  # a device would retry instead
                 raise SensorError(f"the model {options.model} does not run: {detector.problem}")
-        size = starting.result()
-        picture = Masks(options.masks).apply(prepared(photo, size, detector.model.placing))
-
-        def fill(into: InputArray) -> None:
-            detector.model.fill(picture, into)
-
-        _, result = await detector.infer_filled(fill)
+        height, width = starting.result()
+        frame = _frame_of(photo, detector.model, Masks(options.masks))
+        _, result = await detector.infer_filled(partial(detector.model.fill, frame.picture))
     except InferenceError as error:
         raise SensorError(f"the model {options.model} has failed: {error.reason}") from None
     finally:
         starting.cancel()
         await detector.stop()
-    takes = result.model.input.shape
-    frame = Frame(picture, captured_ns=0, aspect=photo.shape[1] / photo.shape[0])
-    detections = detector.model.read(result.outputs, takes, frame, options.score_min)
-    height, width = size
+    detections = detector.model.read(result.outputs, frame, options.score_min)
     objects = [
         (
             detection,
@@ -115,6 +120,47 @@ async def find_objects(options: Options, photo: Picture) -> PhotoResult:
         for detection in detections
     ]
     return PhotoResult(objects, width, height, result.invoke_ns / 1e6)
+
+
+class PackedDetector:
+    """Runs a packed version in this process, as a camera with these options would.
+
+    Args:
+        draft: The version.
+        data: Its TFLite or ONNX file.
+        options: The keys of `[sensor]`.
+
+    Raises:
+        SensorError: The camera cannot use the version.
+        ModelUnusable: The file does not load.
+    """
+
+    def __init__(self, draft: Draft, data: bytes, options: Options) -> None:
+        description = ModelDescription.of_version(draft, stated_classes(data))
+        try:
+            self.model = DetectionModel(description, ModelSettings.of(options))
+        except ValueError as error:
+            raise SensorError(f"{description.title} {error}") from None
+        if self.model.missing_kind:
+            raise SensorError(f"kinds in [sensor]: {self.model.missing_kind}")
+        backend = load(data, description.title, kind_of(data), draft.options)
+        self._backend = ImageBackend(backend, self.model.pixels)
+        self._masks, self._score_min = Masks(options.masks), options.score_min
+
+    def detect(self, photo: Picture) -> list[Detection]:
+        """Return the wanted objects in a BGR photo. Raises InferenceError."""
+        pixels = np.empty(self._backend.input.shape, np.uint8)
+        frame = _frame_of(photo, self.model, self._masks)
+        self.model.fill(frame.picture, pixels)
+        return self.model.read({JOINED: self._backend.invoke(pixels)}, frame, self._score_min)
+
+
+def _frame_of(photo: Picture, model: DetectionModel, masks: Masks) -> Frame:
+    """Return a BGR photo as a camera would deliver it to a loaded model."""
+    assert model.frame_size is not None, "the model is loaded"
+    width, height, placing = model.frame_size
+    picture = masks.apply(prepared(photo, (height, width), placing))
+    return Frame(picture, captured_ns=0, aspect=photo.shape[1] / photo.shape[0])
 
 
 def draw(photo: Picture, options: Options, result: PhotoResult) -> Picture:

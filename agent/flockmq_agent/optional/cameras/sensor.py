@@ -37,9 +37,8 @@ from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
 from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
+from flockmq_agent.optional.cameras.detection.detector import Detector
 from flockmq_agent.optional.cameras.detection.letterbox import Masks, refitted
-from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
-from flockmq_agent.optional.cameras.detection.remote_detector import SharedDetector
 from flockmq_agent.optional.cameras.frame_rate import FrameRate
 from flockmq_agent.optional.cameras.images.limits import WHOLE_SIDE_MAX
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
@@ -62,8 +61,8 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.cameras.best_images import CameraImages
     from flockmq_agent.optional.cameras.capture.libraries import Open
     from flockmq_agent.optional.cameras.detection.detections import Detection
-    from flockmq_agent.optional.cameras.detection.local_detector import Detector
-    from flockmq_agent.optional.cameras.detection.model import DetectionModel
+    from flockmq_agent.optional.cameras.detection.model import DetectionModel, ModelSettings
+    from flockmq_agent.optional.cameras.detection.model_source import ModelSource
     from flockmq_agent.optional.cameras.tracking.tracker import Track
     from flockmq_agent.optional.offloading.fleet_models import SharedModels
 
@@ -119,7 +118,7 @@ class CameraSensor:
         """The options in force, which a setting may have changed."""
         self._open_source = open_source
         self._source = source_of(options.source)
-        self._detector = make_detector(options)
+        self._detector = Detector(options)
         self._scene = Scene(options)
         self._masks = Masks(options.masks)
         self.pictures: CameraImages | None = None
@@ -191,6 +190,11 @@ class CameraSensor:
         return self._detector.model
 
     @property
+    def model_settings(self) -> ModelSettings:
+        """The options that concern the detection model."""
+        return self._detector.settings
+
+    @property
     def options(self) -> Options:
         """The options in force."""
         return self._options
@@ -200,15 +204,14 @@ class CameraSensor:
         """The name of the published model that this camera needs, unless it has a file."""
         return None if self._options.model else self._options.detector
 
-    def use_published(self, detector: Detector) -> None:
+    def use_published(self, source: ModelSource) -> None:
         """Run the published model on this device, instead of offloading it. Call this before `observations`."""
-        self._detector = detector
-        self._loop = self._new_loop()
+        self._detector.use_published(source)
         self._scene.always_counts = True
 
     def describe_detector(self) -> ModelUse:
         """See `HasDetector.describe_detector`."""
-        return replace(self._detector.describe_use(), ms=self._latency_ms)
+        return replace(self._detector.source.describe_use(), ms=self._latency_ms)
 
     async def check_model(self) -> None:
         """See `ChecksModel.check_model`."""
@@ -225,8 +228,8 @@ class CameraSensor:
                 "height_m in [sensor] places a camera on a device that moves; name the reading with its position as "
                 "pose in [floor], or give a fixed camera floor points"
             )
-        if self._detector.local is not None:
-            self._detector.local.install(state)
+        if self._detector.file is not None:
+            self._detector.file.runner.install(state)
         self._view_file = None if moves else ViewFile(state / f"view-{self._scene.name or UNNAMED}")
         self._sight = SightCheck(self._options, self._view_file.views if self._view_file else None)
 
@@ -261,8 +264,8 @@ class CameraSensor:
 
     def use(self, models: SharedModels) -> None:
         """Offload the model to other devices, if the options ask for that."""
-        if isinstance(self._detector, SharedDetector):
-            self._detector.models = models
+        if self._detector.remote is not None:
+            self._detector.remote.models = models
 
     def find_problems(self) -> Iterator[ProblemFinding]:
         """See `FindsProblems.find_problems`."""
@@ -278,7 +281,7 @@ class CameraSensor:
         """Yield a problem if the camera reports nothing, and its detector is the cause rather than its source."""
         name = self._scene.name or UNNAMED
         if why := self._detector.problem:
-            what, do = f"{name} has no detector", self._detector.remedy
+            what, do = f"{name} has no detector", self._detector.source.remedy
             yield ProblemFinding("sensor", what, why, do, about=name, after_s=NO_DETECTOR_S)
         elif self._capture and self._capture.statistics().state == "delivering":
             report = self.report()
@@ -318,7 +321,9 @@ class CameraSensor:
             state, problem = "away", problem or "its model has produced no result for any frame"
         if state == "delivering" and self._options.is_placed and (fault := self._sight.fault):
             state, problem = IMPAIRED, fault.why
-        return SensorReport(self._source.shown, state, problem, counters, self._detector.runs_on())
+        return SensorReport(
+            self._source.shown, state, problem, counters, self._detector.source.runs_on()
+        )
 
     @asynccontextmanager
     async def _running(self) -> AsyncIterator[asyncio.Task[None]]:
@@ -335,7 +340,6 @@ class CameraSensor:
                 self._options.frames_per_s,
                 self._take,
             )
-            self._capture.size = self._detector.frame_size
             deciding = asyncio.create_task(self._loop.run())
             deciding.add_done_callback(lambda _: self._decided_or_ended.set())
             self._capture.start()
@@ -393,10 +397,7 @@ class CameraSensor:
         self._decided_or_ended.set()
 
     def _fill(self, frame: Frame, into: InputArray) -> InputAge:
-        size = self._detector.frame_size
-        if self._capture is not None:
-            self._capture.size = size
-        self._detector.model.fill(refitted(frame, size).picture, into)
+        self._detector.model.fill(refitted(frame, self._detector.frame_size).picture, into)
         return InputAge(frame.captured_ns, state_age_ns=0)
 
     def _decided(self, decision: Decision[Frame]) -> None:
@@ -406,9 +407,10 @@ class CameraSensor:
         self._rate.note_result(frame.captured_ns, time.monotonic_ns())
         if frame is self._awaited:
             self._awaited = None
+        if self._capture is not None:
+            self._capture.size = self._detector.frame_size
         self._detections = self._detector.model.read(
             decision.outputs,
-            decision.model.input.shape,
             refitted(frame, self._detector.frame_size),
             WEAK_FRACTION * self._options.score_min,
         )
@@ -443,12 +445,3 @@ class CameraSensor:
 
 _CAMERAS: Final[WeakSet[CameraSensor]] = WeakSet()
 """All cameras of this process."""
-
-
-def make_detector(options: Options) -> Detector:
-    """Return the local or offloading detector that the options select. Raises SensorError."""
-    own = LocalDetector(options) if options.model else None
-    if options.detector is not None:
-        return SharedDetector(options.detector, options, own)
-    assert own is not None, "make() has checked the options"
-    return own

@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.optional.offloading.privacy import Privacy
     from flockmq_agent.optional.offloading.scheduling.worker_selection import (
         RemoteWorker,
@@ -77,8 +76,10 @@ class JobAdapter(Protocol):
     async def for_helper(self, job: InferenceJob, worker: RemoteWorker) -> InferenceJob:
         """Return the job for a remote worker."""
 
-    async def for_this_device(self, job: InferenceJob, manifest: Manifest) -> InferenceJob:
-        """Return the job for the version that this device runs."""
+    async def for_this_device(
+        self, job: InferenceJob, running: ModelInterface | None
+    ) -> InferenceJob:
+        """Return the job for the version that this device runs; see `ServedModel.interface`."""
 
 
 class InferenceJob(NamedTuple):
@@ -266,7 +267,7 @@ class JobRunner:
         """Run one stage on this device. Number a stream's request if its sender, of a release up to 0.7.0, has not."""
         if job.adapter is not None and (manifest := served.manifest) is not None:
             try:
-                job = await job.adapter.for_this_device(job, manifest)
+                job = await job.adapter.for_this_device(job, served.interface)
             except JobRefusedError as refusal:
                 self._note_miss(self._device, served.name, manifest.version, refusal)
                 raise
@@ -537,10 +538,8 @@ class JobRunner:
     def _describe(self, call: Request) -> bytes:
         """Return the interface of the shared model that a request names; empty if there is none."""
         served = self.served(call.payload.decode(errors="replace"), own=False)
-        manifest = served.manifest if served is not None else None
-        if manifest is None or not manifest.is_single_tensor:
-            return b""
-        return msgspec.json.encode(ModelInterface.of(manifest))
+        interface = served.interface if served is not None else None
+        return b"" if interface is None else msgspec.json.encode(interface)
 
 
 def _check_version(job: InferenceJob, report: StageReport) -> None:

@@ -25,6 +25,7 @@ from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.optional.cameras.capture import reader as capture
 from flockmq_agent.optional.cameras.detection import shared_worker
 from flockmq_agent.optional.cameras.detection.detections import Detection
+from flockmq_agent.optional.cameras.detection.model import DetectionModel
 from flockmq_agent.optional.cameras.sensor import CameraSensor, Options, make
 from tests.agent.optional.cameras.hall import FLOOR, hall, noisy
 from tests.agent.optional.cameras.lot import OBSTACLE, looking
@@ -151,9 +152,10 @@ async def test_model_rests_while_nothing_moves_and_nobody_is_forgotten():
 async def test_one_wrong_result_is_not_repeated_while_nothing_moves(monkeypatch, things):
     yard = Yard(*things)
     sensor = CameraSensor(options(rest_ms=20_000), yard.source.open)
-    model, wrong = sensor._detector.model, []
-    read = model.read
-    monkeypatch.setattr(model, "read", lambda *given: wrong.pop() if wrong else read(*given))
+    read, wrong = DetectionModel.read, []
+    monkeypatch.setattr(
+        DetectionModel, "read", lambda *given: wrong.pop() if wrong else read(*given)
+    )
 
     async def story(next_where):
         await next_where(lambda _: sensor.report().counters["still"] > 20)
@@ -319,11 +321,11 @@ async def test_camera_gives_a_late_model_more_time(monkeypatch):
     monkeypatch.setattr(shared_worker, "START_AGAIN_S", 0.01)
     prepare, tries = FailoverClient.prepare, []
 
-    async def late(self, files, *, late_tries):
+    async def late(self, *given, late_tries):
         tries.append(late_tries)
         if len(tries) < 3:
             raise LoadTimeoutError("the worker sent no reply within 30 s")
-        return await prepare(self, files, late_tries=late_tries)
+        return await prepare(self, *given, late_tries=late_tries)
 
     monkeypatch.setattr(FailoverClient, "prepare", late)
     yard = Yard()

@@ -9,8 +9,8 @@ from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.tensors.image_input import PixelConverter
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
 from flockmq_agent.optional.cameras.capture.reader import Frame
+from flockmq_agent.optional.cameras.detection.detector import Detector
 from flockmq_agent.optional.cameras.detection.formats import FORMATS, Format
-from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
 from flockmq_agent.optional.cameras.detection.model_files import ImageSizeError, as_detector
 from flockmq_agent.optional.cameras.geometry.overlaps import overlaps
 from flockmq_agent.optional.cameras.options import Options
@@ -47,7 +47,7 @@ def camera_model(tmp_path):
         chosen = {"source": 0, "model": str(tmp_path / "model.onnx"), "format": format_}
         if labels:
             chosen["labels"] = str(tmp_path / "labels.txt")
-        return LocalDetector(msgspec.convert(chosen | more, Options))
+        return Detector(msgspec.convert(chosen | more, Options))
 
     return write
 
@@ -61,7 +61,7 @@ async def look(detector, picture, score_min=0.5):
     finally:
         await detector.stop()
     frame = Frame(picture, 0, aspect=picture.shape[1] / picture.shape[0])
-    return detector.model.read(result.outputs, result.model.input.shape, frame, score_min)
+    return detector.model.read(result.outputs, frame, score_min)
 
 
 @pytest.mark.parametrize("format_", GRAPHS)

@@ -34,7 +34,7 @@ async def watch(sensor, seen):
 
 
 def worker_of(sensor):
-    return sensor._detector.runner._client.statistics()
+    return sensor._detector.file.runner._client.statistics()
 
 
 @pytest.mark.slow
@@ -78,7 +78,9 @@ async def test_log_tells_cameras_of_one_recorder_apart(caplog):
 
 def test_cameras_with_other_settings_have_their_own_worker():
     first, same, other = camera(PICTURES[0]), camera(PICTURES[0]), camera(PICTURES[0], mean=0)
-    assert first._detector.runner is same._detector.runner is not other._detector.runner
+    assert (
+        first._detector.file.runner is same._detector.file.runner is not other._detector.file.runner
+    )
 
 
 # The ended loop leaves a worker's sockets open.

@@ -92,7 +92,7 @@ def helper(published, invoke, running=None, answering=None):
     """Return shared models whose only helper offers the version `running`, and says that `answering` has answered."""
     running = running or published
 
-    async def describe(*_):
+    async def describe(*_, **__):
         return ModelInterface.of(running)
 
     async def run(job):
@@ -250,7 +250,7 @@ async def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatc
     published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
     sensor = camera(model=str(DETECTOR))
     sensor.use(SimpleNamespace(manifest=lambda _: published))
-    own = sensor._detector._own
+    own = sensor._detector.file
 
     fails = asyncio.Event()
 
@@ -259,7 +259,7 @@ async def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatc
         await fails.wait()
         raise SensorError("the model cannot be used")
 
-    monkeypatch.setattr(own, "start", start)
+    monkeypatch.setattr(own.runner, "start", start)
     assert await sensor._detector.start() == (SIDE, SIDE)
     fails.set()
     await until(lambda: "the model cannot be used" in caplog.text, "a line in the log")

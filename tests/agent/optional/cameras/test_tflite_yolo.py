@@ -12,11 +12,12 @@ from ai_edge_litert import schema_py_generated as schema
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.stated_classes import stated_classes
 from flockmq_agent.optional.cameras.capture.reader import Frame
 from flockmq_agent.optional.cameras.detection import shared_worker
+from flockmq_agent.optional.cameras.detection.class_names import own_labels
+from flockmq_agent.optional.cameras.detection.detector import Detector
 from flockmq_agent.optional.cameras.detection.letterbox import GREY
-from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
-from flockmq_agent.optional.cameras.detection.model_files import labels_in
 from flockmq_agent.optional.cameras.options import Options
 from tests.agent.optional.cameras import detection_graphs as graphs
 from tests.agent.optional.cameras.detection_graphs import HEIGHT, THINGS, WIDTH
@@ -86,7 +87,7 @@ def with_metadata(model, text):
 def detector_for(tmp_path):
     def make(data, format_="yolo", **more):
         (tmp_path / "yolo.tflite").write_bytes(data)
-        return LocalDetector(
+        return Detector(
             Options(source=0, model=str(tmp_path / "yolo.tflite"), format=format_, **more)
         )
 
@@ -97,14 +98,12 @@ async def check_known_objects(detector, kind=Kind.TFLITE):
     try:
         assert await detector.start() == (HEIGHT, WIDTH)
         await until(
-            lambda: "no Edge TPU" not in detector.runs_on(), "the Edge TPU, if one is wanted"
+            lambda: "no Edge TPU" not in detector.source.runs_on(), "the Edge TPU, if one is wanted"
         )
         _, result = await detector.infer_filled(partial(detector.model.fill, RED))
     finally:
         await detector.stop()
-    found = detector.model.read(
-        result.outputs, result.model.input.shape, Frame(RED, 0, aspect=2.0), 0.5
-    )
+    found = detector.model.read(result.outputs, Frame(RED, 0, aspect=2.0), 0.5)
     assert result.model.kind is kind
     assert [each.kind for each in found] == [NAMES[thing.kind] for thing in THINGS]
     boxes = np.array([thing.box for thing in THINGS])[:, [1, 0, 3, 2]]
@@ -160,7 +159,7 @@ async def test_wrong_option_is_explained(detector_for, export, options, remedy):
     ],
 )
 def test_names_of_earlier_exports_are_read_and_other_documents_ignored(text, names):
-    labels = labels_in(with_metadata(b"\0\0\0\0TFL3", text))
+    labels = own_labels(stated_classes(with_metadata(b"\0\0\0\0TFL3", text)))
     assert (labels and labels.names) == names
 
 

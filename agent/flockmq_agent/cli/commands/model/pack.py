@@ -47,7 +47,7 @@ from flockmq_broker.api.security import ManifestSignatureError, ModelKey
 from flockmq_broker.api.topics import is_id, model_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from flockmq_agent.cli.connection.connect import Target
@@ -64,6 +64,8 @@ class DetectorOptions(NamedTuple):
     labels: Path | None = None
     size: tuple[int, int] | None = None
     """Width and height of the input images, if the model file does not fix them."""
+    has_run: Callable[[Draft], bool] = lambda _: False
+    """Tells whether the fleet has run a version. Going back to it is allowed even if its labels contradict its file."""
 
 
 class ExampleOptions(NamedTuple):

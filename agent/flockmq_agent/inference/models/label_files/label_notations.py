@@ -36,6 +36,16 @@ COCO_ENDS: Final = ("person", "toothbrush")
 COCO_UNUSED: Final = frozenset({12, 26, 29, 30, 45, 66, 68, 69, 71, 83})
 """Class numbers of COCO that have no images. Lists of 80 names leave them out."""
 
+_NO_OBJECT: Final = re.compile(
+    r"(the|class|image)?(back?gro?u?nd|bac?kg(rd|d)?|bg|hintergrund|fondo?|fundo|sfondo|achtergrond|背景)(class|0)?"
+    r"|no(object|class|label|thing|ne)"
+)
+"""Names for the background, in lower case and without punctuation."""
+_NO_NAME: Final = re.compile(
+    r"|na|null|nil|void|empty|blank|dummy|ignored?|un(labell?ed|used|known|defined)"
+)
+"""Names for a number that is no class, likewise. `???` and `n/a` are the usual ones."""
+
 _NUMBER_FIRST: Final = re.compile(
     r"""["']?(?P<number>\d{1,9})(?:\.0+)?["']?(?P<between>\s*[:;,=|]\s*|\s*[.)\u2013-]\s*(?!\d)|\s+)(?P<name>.*\S)"""
 )
@@ -79,9 +89,8 @@ class Labels(NamedTuple):
         Raises:
             ValueError: There are more or fewer names than classes.
         """
-        without_background = {number - 1: name for number, name in self.names.items() if number}
         if classes is None:
-            return without_background if self.counts_background else self.names
+            return self.fit_loosely(0)
         number = max(self.names, default=-1) + 1
         is_coco = (self.names.get(0), self.names.get(number - 1)) == COCO_ENDS
         if is_coco and classes + may_name_nothing == COCO_LAST + 1:
@@ -91,13 +100,43 @@ class Labels(NamedTuple):
                     return {listed[at]: name for at, name in self.names.items()}
         if number == classes or (may_name_nothing and number == classes + 1):
             return self.names
-        if self.counts_background and number == classes + 1:
-            return without_background
+        if number == classes + 1 and (self.counts_background or self._begins_with_background()):
+            return self._without_background()
         advice = "give the file that belongs to the model"
         if len(self.names) == classes and 0 not in self.names and number > classes + 1:
             first, name = next(iter(self.names.items()))
             advice = f"if the numbers belong to the names, number the lines: `0 {first} {name}`"
         raise ValueError(f"has {classes} classes, but the labels file has {number} names; {advice}")
+
+    def fit_loosely(self, classes: int) -> dict[int, str]:
+        """Return class number to name for a model that can use any number of names. `classes` is 0 if unknown."""
+        # Lists of COCO may go on with a class that has no images.
+        is_one_over = (
+            max(self.names, default=0) == classes or self.names.get(classes) == COCO_ENDS[1]
+        )
+        if self.counts_background or (classes and is_one_over and self._begins_with_background()):
+            return self._without_background()
+        return self.names
+
+    def _begins_with_background(self) -> bool:
+        """Return whether the first name is the background's, rather than the last one as in a DETR's list."""
+        if 0 not in self.names or not is_placeholder(self.names[0]):
+            return False
+        return not _NO_OBJECT.fullmatch(_letters(self.names[max(self.names)]))
+
+    def _without_background(self) -> dict[int, str]:
+        return {number - 1: name for number, name in self.names.items() if number}
+
+
+def is_placeholder(name: str) -> bool:
+    """Return whether a name stands for the background or an unused number, rather than for a class."""
+    letters = _letters(name)
+    return bool(_NO_OBJECT.fullmatch(letters) or _NO_NAME.fullmatch(letters))
+
+
+def _letters(name: str) -> str:
+    """Return a name in lower case, without ASCII's spaces and punctuation."""
+    return re.sub(r"[ -/:-@\[-`{-~]", "", name.casefold())
 
 
 def labels_of(text: str, characters_max: int = KIND_CHARACTERS_MAX) -> Labels:

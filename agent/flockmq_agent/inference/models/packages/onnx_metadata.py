@@ -1,4 +1,4 @@
-"""Reads and changes the inputs and outputs of an ONNX file, and reads its metadata, without the package `onnx`.
+"""Reads and changes the inputs and outputs of an ONNX file, without the package `onnx`.
 
 For a damaged file no inputs are returned; the runtime reports what is wrong with the file.
 """
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     import numpy.typing as npt
 
 # Protobuf field numbers, from onnx.proto.
-GRAPH, METADATA = 7, 14
+GRAPH: Final = 7
 NODE, INITIALIZER, INPUT, OUTPUT = 1, 5, 11, 12
 TENSOR_NAME: Final = 8
 FLOAT, INT64 = 1, 7
@@ -33,23 +33,19 @@ TO_SHAPE: Final = (2, 1, 2)
 
 
 class OnnxFacts(NamedTuple):
-    """The inputs, outputs and metadata that an ONNX file declares."""
+    """The inputs and outputs that an ONNX file declares."""
 
     inputs: dict[str, tuple[int, ...]]
     """The shape of each input by name, with 0 for dynamic dimensions."""
     outputs: dict[str, tuple[int, ...]]
     """The shape of each output by name, with 0 for dynamic dimensions."""
-    metadata: dict[str, str]
 
 
 def facts_of(data: bytes) -> OnnxFacts:
-    """Return the inputs and metadata of a file."""
+    """Return the inputs and outputs of a file."""
     inputs: dict[str, tuple[int, ...]] = {}
     outputs: dict[str, tuple[int, ...]] = {}
-    metadata: dict[str, str] = {}
     try:
-        for entry in contents_of(memoryview(data), METADATA):
-            metadata[text_of(entry, 1)] = text_of(entry, 2)
         for graph in contents_of(memoryview(data), GRAPH):
             weights = {text_of(tensor, TENSOR_NAME) for tensor in contents_of(graph, INITIALIZER)}
             outputs |= {text_of(tensor, 1): _shape(tensor) for tensor in contents_of(graph, OUTPUT)}
@@ -59,8 +55,8 @@ def facts_of(data: bytes) -> OnnxFacts:
                 if (name := text_of(tensor, 1)) not in weights
             }
     except (ValueError, IndexError):
-        return OnnxFacts({}, {}, {})
-    return OnnxFacts(inputs, outputs, metadata)
+        return OnnxFacts({}, {})
+    return OnnxFacts(inputs, outputs)
 
 
 def with_inputs(

@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
-from flockmq_agent.inference.engine.tensors.image_input import Pixels
+from flockmq_agent.inference.engine.runtimes.stated_classes import NOTHING_STATED, stated_classes
 from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.inference.models.manifest import Detection
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
@@ -16,13 +17,16 @@ from flockmq_agent.inference.models.packing.builder import IMAGE_DIMENSIONS
 from flockmq_agent.inference.models.packing.open_lengths import open_shapes, with_tflite_shapes
 from flockmq_agent.optional.cameras.capture.libraries import OPENCV
 from flockmq_agent.optional.cameras.detection.formats import JOINED, Format, ImageFit
-from flockmq_agent.optional.cameras.detection.model import ClassSelection, DetectionModel
+from flockmq_agent.optional.cameras.detection.model import (
+    DetectionModel,
+    ModelDescription,
+    ModelSettings,
+)
 from flockmq_agent.optional.cameras.detection.model_files import (
     ImageSizeError,
     as_detector,
     fixed_shape,
     has_image_input,
-    labels_in,
     suits,
     with_image_size,
 )
@@ -102,22 +106,32 @@ def describe_detector(
     """Return the draft with the detector's format and class labels added.
 
     Raises:
-        ModelUnusable: The model does not match the format, or its number of classes differs from the labels.
+        ModelUnusable: The model does not match the format, or the labels contradict it.
         SensorError: The labels cannot be read.
     """
-    labels = read_label_file(options.labels) if options.labels else labels_in(files[0][1])
-    model = DetectionModel(Format(options.format), labels, ClassSelection(), Pixels(127.5, 127.5))
+    (name, data), labels = files[0], read_label_file(options.labels) if options.labels else None
     if not draft.is_single_tensor:
-        raise ModelUnusable(f"{files[0][0]} has no fixed output; export it with fixed shapes")
+        raise ModelUnusable(f"{name} has no fixed output; export it with fixed shapes")
+    # Of a version's files, the first gives the default names, but any may contradict the labels.
+    of_files = [stated_classes(each) for _, each in (files if labels else files[:1])]
+    stated = next((each for each in of_files if each != NOTHING_STATED), NOTHING_STATED)
+    output = next(iter(facts_of(data).outputs), JOINED)  # only ONNX files have output names here
+    outputs = ((output, draft.outputs[0].shape),)
     try:
-        output = next(
-            iter(facts_of(files[0][1]).outputs), JOINED
-        )  # only ONNX files have output names here
-        model.fit(draft.inputs[0].shape, {output: draft.outputs[0].shape})
+        model = DetectionModel(
+            ModelDescription(name, draft.inputs[0].shape, outputs, stated),
+            ModelSettings(options.format, labels),
+        )
     except ValueError as error:
-        raise ModelUnusable(f"{files[0][0]} {error}") from None
+        raise ModelUnusable(f"{name} {error}") from None
     names = tuple(model.names.get(number, "") for number in range(max(model.names, default=-1) + 1))
-    return msgspec.structs.replace(draft, detection=Detection(format=model.format, labels=names))
+    draft = msgspec.structs.replace(draft, detection=Detection(format=model.format, labels=names))
+    if contradiction := model.contradiction:
+        problem = f"{name} {contradiction.why}; {contradiction.do}"
+        if contradiction.is_certain and not options.has_run(draft):
+            raise ModelUnusable(problem)
+        print_line(f"warning: {problem}")
+    return draft
 
 
 def read_stretched(path: Path, size: tuple[int, int]) -> Picture:

@@ -1,15 +1,31 @@
-"""Pre- and post-processing for a camera's detection model, based on its format and its classes."""
+"""Pre- and post-processing for a camera's detection model, based on its format and its classes.
+
+A version's package says how frames are sized and scaled, and names the classes. The camera's `format`, `labels`, `mean`
+and `deviation` only fill in what it leaves open, which for a bare file is everything.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import difflib
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
-from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.inference.engine.runtimes.stated_classes import NOTHING_STATED
 from flockmq_agent.inference.engine.tensors.detection_outputs import BOX, COLUMNS
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
+from flockmq_agent.inference.models.label_files.label_notations import Labels
+from flockmq_agent.inference.models.label_files.reader import read_label_file
+from flockmq_agent.optional.cameras.capture.reader import FrameSize
+from flockmq_agent.optional.cameras.detection.class_names import (
+    name_classes,
+    own_labels,
+    renumbered,
+)
 from flockmq_agent.optional.cameras.detection.detections import detections_of, match_names
 from flockmq_agent.optional.cameras.detection.formats import (
     FORMATS,
@@ -25,10 +41,13 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray, InputArray
-    from flockmq_agent.inference.models.label_files.label_notations import Labels
+    from flockmq_agent.inference.engine.model_options import PixelScaling
+    from flockmq_agent.inference.engine.runtimes.stated_classes import StatedClasses
+    from flockmq_agent.inference.models import manifest
     from flockmq_agent.optional.cameras.capture.reader import Frame, Picture
+    from flockmq_agent.optional.cameras.detection.class_names import Contradiction
     from flockmq_agent.optional.cameras.detection.detections import Detection
-    from flockmq_agent.optional.cameras.detection.formats import FormatTraits
+    from flockmq_agent.optional.cameras.options import Options
 
     Shapes = Mapping[str, tuple[int, ...]]
 
@@ -38,102 +57,148 @@ NORMALISED_MAX: Final = 3
 """The largest coordinate of normalised boxes. If no detection exceeds it, a YOLO gives fractions of its input instead
 of pixels, as most TFLite exports do to suit 8-bit outputs. As pixels, such coordinates would put all objects within
 three pixels of the top left corner."""
+MODELS_MAX: Final = 6
+"""Number of models that a camera keeps prepared: its file, and during a rollout two versions, each as published and as
+helpers describe it."""
 
 
-class ClassSelection(NamedTuple):
-    """The user's options that refer to classes by name."""
+@dataclass(frozen=True)
+class ModelSettings:
+    """What a user has configured for a detection model; see `Options`."""
 
+    format: str
+    labels: Labels | None = None
     kinds: Sequence[str] = ()
-    """Names of the wanted objects; empty: all."""
-    heights_m: Mapping[str, float] = {}
+    heights_m: Mapping[str, float] = field(default_factory=dict)
+    pixels: Pixels = Pixels(127.5, 127.5)  # noqa: RUF009 - a tuple
+    _warned: set[str] = field(default_factory=set)
 
-    def among(self, labels: Mapping[int, str]) -> tuple[frozenset[str], dict[str, float]]:
-        """Return the labels of the wanted kinds, and the heights by label.
+    @classmethod
+    def of(cls, options: Options) -> ModelSettings:
+        """Return the settings of a camera. Raises SensorError if the file of `labels` cannot be used."""
+        labels = read_label_file(Path(options.labels)) if options.labels else None
+        pixels = Pixels(options.mean, options.deviation)
+        return cls(options.format, labels, options.kinds, options.heights_m, pixels)
 
-        Raises:
-            SensorError: None of the wanted names is a label.
-        """
-        matched, unknown = match_names(self.kinds, labels)
-        if unknown:
-            problem = f"kinds in [sensor]: {describe_unknown_class(unknown[0], labels)}"
-            if not any(kind in labels.values() for kind in self.kinds):
-                raise SensorError(problem)
-            logger.warning("%s", problem)  # release 0.1.0 accepted this, and counted the known ones
-        heights, unknown = match_names(self.heights_m, labels)
-        if unknown:
-            logger.warning("heights_m in [sensor]: %s", describe_unknown_class(unknown[0], labels))
-        heights_m = {label: self.heights_m[name] for name, label in heights.items()}
-        return frozenset(matched.values()), heights_m
+    def warn_once(self, problem: str) -> None:
+        """Log a warning about these settings, once per text."""
+        if problem not in self._warned:
+            self._warned.add(problem)
+            logger.warning("%s", problem)
+
+
+class ModelDescription(NamedTuple):
+    """What is known about a detection model, whichever source runs it."""
+
+    title: str = ""
+    """What messages call it."""
+    takes: tuple[int, ...] | None = None
+    """The shape of its input; None before it is loaded."""
+    outputs: tuple[tuple[str, tuple[int, ...]], ...] = ()
+    """The name and the shape of each output; empty if it is a version with several inputs or outputs."""
+    stated: StatedClasses = NOTHING_STATED
+    packed: manifest.Detection | None = None
+    """The format and the names in its package; None for a bare file."""
+    pixels: PixelScaling | None = None
+    may_be_renamed: bool = False
+    """Whether the camera's `labels` may rename the package's classes, as a camera that asks other devices may."""
+
+    @classmethod
+    def of_version(
+        cls, version: manifest.Draft, stated: StatedClasses = NOTHING_STATED
+    ) -> ModelDescription:
+        """Describe a packed version."""
+        takes = next((tensor.shape for tensor in version.inputs), ())
+        outputs = tuple((JOINED, tensor.shape) for tensor in version.outputs)
+        title = f"version {version.version} of {version.name}"
+        return cls(title, takes, outputs, stated, version.detection, version.options.pixels)
 
 
 class DetectionModel:
-    """Prepares images for one detection model, and decodes its outputs.
-
-    Args:
-        format_: The model's format.
-        labels: The names of its classes; None if unknown.
-        selection: The user's options that refer to these classes.
-        pixels: How pixels are normalised, if the format leaves it open.
+    """Prepares images for one detection model, and turns its outputs into labelled boxes.
 
     Raises:
-        SensorError: None of the wanted names is a label.
+        ValueError: The model does not fit its format or its labels. The message says why and what to do, and is meant
+            to follow the model's name.
     """
 
-    def __init__(
-        self, format_: Format, labels: Labels | None, selection: ClassSelection, pixels: Pixels
-    ) -> None:
-        self.format = format_
-        self._traits = FORMATS.get(format_)
-        self._labels = labels
-        self.pixels = pixels
-        if self._traits is not None:
-            self.pixels = Pixels(self._traits.mean, self._traits.deviation)
-        self._names = {} if labels is None else labels.fit(None)
-        self.kinds, self.heights_m = selection.among(self._names)
-        self._warned: set[str] = set()
-        """The warnings about the model's results that have already been logged."""
+    def __init__(self, description: ModelDescription, settings: ModelSettings) -> None:
+        self.description = description
+        self._warn_once = settings.warn_once
+        self.format = _format_of(description, settings)
+        self._traits = traits = FORMATS.get(self.format)
+        self.pixels = Pixels(traits.mean, traits.deviation) if traits else settings.pixels
+        if description.pixels:
+            self.pixels = Pixels(*description.pixels)
+        self.frame_size: FrameSize | None = None
+        """The frames that the model wants; None before it is loaded."""
+        self.names: Mapping[int, str] = {}
+        """Class number to name."""
+        self.has_packed_names = False
+        self.contradiction: Contradiction | None = None
+        """How these names contradict the model's file."""
+        self.renumbered = ""
+        """A class because of whose number the camera's `labels` do not rename those of the package."""
+        self._fit(settings)
+        kinds, unknown = match_names(settings.kinds, self.names)
+        self.kinds = frozenset(kinds.values())
+        self.missing_kind = describe_unknown_class(unknown[0], self.names) if unknown else ""
+        """Says which of the wanted kinds is no label; empty if all are."""
+        heights, unknown = match_names(settings.heights_m, self.names)
+        if unknown and (self.names or self.frame_size):
+            problem = describe_unknown_class(unknown[0], self.names)
+            self._warn_once(f"heights_m in [sensor]: {problem}")
+        self.heights_m = {label: settings.heights_m[name] for name, label in heights.items()}
 
-    def fit(self, takes: tuple[int, ...], outputs: Shapes) -> tuple[int, int]:
-        """Check that the loaded model has this format and these classes. Return its input's height and width.
-
-        Args:
-            takes: Shape of the model's input.
-            outputs: Shapes of its outputs, by name.
-
-        Raises:
-            ValueError: The model does not match. The message says why and what to do, and is meant to follow the
-                model's name.
-        """
-        if self.format is Format.RTDETR and len(outputs) == 1 and JOINED not in outputs:
-            self.format = Format.RTDETR_YOLO
-            self._traits = FORMATS[self.format]
-        if self._traits is not None and JOINED in outputs:
-            joined = {JOINED: np.broadcast_to(np.float32(0), outputs[JOINED])}
-            outputs = {name: tensor.shape for name, tensor in self._traits.split(joined).items()}
-        size, classes = _fit_shapes(self.format, takes, outputs)
-        if classes is None and min(self._names, default=0) == 1:  # a partial list may begin at 1
-            logger.warning(
+    def _fit(self, settings: ModelSettings) -> None:
+        """Check the shapes against the format, and name the classes. Raises ValueError."""
+        description, traits, classes = self.description, self._traits, None
+        outputs, size = dict(description.outputs), (0, 0)
+        if description.takes is not None:
+            if traits is not None and JOINED in outputs:
+                joined = {JOINED: np.broadcast_to(np.float32(0), outputs[JOINED])}
+                outputs = {name: tensor.shape for name, tensor in traits.split(joined).items()}
+            size, classes = _fit_shapes(self.format, description.takes, outputs)
+            self.frame_size = FrameSize(size[1], size[0], self.placing)
+        name = partial(
+            name_classes,
+            classes=classes,
+            stated=description.stated,
+            may_name_nothing=traits is not None and traits.may_name_nothing,
+        )
+        labels = settings.labels
+        if description.packed is not None and any(description.packed.labels):
+            labels = Labels({at: each for at, each in enumerate(description.packed.labels) if each})
+            self.has_packed_names = True
+        elif description.packed is None and labels is None and traits is not None:
+            labels = own_labels(description.stated)
+        if labels is None:
+            return
+        try:
+            self.names, self.contradiction = name(labels)
+        except ValueError as problem:
+            others = _matching_formats(outputs, size, labels)
+            advice = f", or set format = {others} if it is one" if others else ""
+            raise ValueError(f"{problem}{advice}") from None
+        if self.has_packed_names and description.may_be_renamed and settings.labels is not None:
+            with contextlib.suppress(ValueError):  # they belong to another version
+                self._rename(*name(settings.labels))
+        if self.frame_size and classes is None and min(self.names, default=0) == 1:
+            self._warn_once(  # a partial list may begin at 1
                 "the labels have no name for class 0, which is every model's first class; if the others are off by "
                 "one, number them from 0, without an empty line above"
             )
-        if self._labels is not None and self._traits is not None:
-            try:
-                self._names = _fit_labels(self._labels, classes, self._traits)
-            except ValueError as problem:
-                others = _matching_formats(outputs, size, self._labels)
-                advice = f", or set format = {others} if it is one" if others else ""
-                raise ValueError(f"{problem}{advice}") from None
-        return size
+
+    def _rename(self, names: Mapping[int, str], contradiction: Contradiction | None) -> None:
+        """Take the camera's names in place of the package's, if some are new and none is renumbered."""
+        self.renumbered = next((names[at] for at in renumbered(names, self.names)), "")
+        if not self.renumbered and not {*names.values()} <= {*self.names.values()}:
+            self.names, self.contradiction, self.has_packed_names = names, contradiction, False
 
     @property
     def placing(self) -> ImageFit:
         """How a frame is fitted into the model's input."""
         return ImageFit.STRETCHED if self._traits is None else self._traits.placing
-
-    @property
-    def names(self) -> Mapping[int, str]:
-        """Class number to name."""
-        return self._names
 
     def fill(self, picture: Picture, into: InputArray) -> None:
         """Write an RGB image into the model's input, as raw pixel values."""
@@ -145,34 +210,31 @@ class DetectionModel:
         place(picture, self.placing, target)
 
     def read(
-        self,
-        outputs: Mapping[str, FloatArray],
-        takes: tuple[int, ...],
-        frame: Frame,
-        score_min: float,
+        self, outputs: Mapping[str, FloatArray], frame: Frame, score_min: float
     ) -> list[Detection]:
         """Return the wanted objects in a frame, best score first.
 
         Args:
             outputs: The model's outputs, by name.
-            takes: Shape of the model's input.
             frame: The frame that was the model's input.
             score_min: Minimum score of a detection.
         """
         if self._traits is None:
             ((rows,),) = outputs.values()
         else:
-            target = _image_size(takes)
+            takes = self.description.takes
+            assert takes is not None, "the model has run"
+            target = image_size(takes)
             rows = self._traits.decode(self._split(outputs), target, score_min)
             if self.format.is_yolo:
                 self._undo_normalisation(rows, takes)
             height, width = frame.picture.shape[:2]
             unpad_boxes(rows, (height, width), frame.aspect, self.placing, target)
-        return detections_of(rows[None], self._names, self.kinds, score_min)
+        return detections_of(rows[None], self.names, self.kinds, score_min)
 
     def _undo_normalisation(self, rows: FloatArray, takes: tuple[int, ...]) -> None:
         """Correct the boxes of a YOLO in place, if they were decoded as pixels but are fractions."""
-        size = _image_size(takes)
+        size = image_size(takes)
         as_given = rows[:, BOX] * np.array((*size, *size), np.float32)
         if not 0 < as_given.max(initial=0) <= NORMALISED_MAX:
             return
@@ -191,8 +253,8 @@ class DetectionModel:
         arrays = self._traits.split(outputs)
         if self._traits.may_name_nothing:
             scores = self._traits.output_names[-1]
-            if arrays[scores].shape[-1] - 1 not in self._names:
-                if self._names and arrays[scores][..., -1].max() > 0:
+            if arrays[scores].shape[-1] - 1 not in self.names:
+                if self.names and arrays[scores][..., -1].max() > 0:
                     self._warn_once(
                         "the model finds objects of its last class, for which the labels have no name, so the others "
                         "are probably off by one; number them from 1, as in `1 person`"
@@ -200,11 +262,20 @@ class DetectionModel:
                 return {**arrays, scores: arrays[scores][..., :-1]}
         return arrays
 
-    def _warn_once(self, problem: str) -> None:
-        """Log a warning about the model's results, once per text."""
-        if problem not in self._warned:
-            self._warned.add(problem)
-            logger.warning("%s", problem)
+
+def _format_of(description: ModelDescription, settings: ModelSettings) -> Format:
+    """Return the format that the package names, or else the configured one. Raises ValueError."""
+    name = (description.packed.format if description.packed else "") or settings.format
+    if name not in set(Format):
+        raise ValueError(
+            f"has the format {name}, which this release does not know; upgrade flockmq"
+        )
+    if description.takes is not None and not description.outputs:
+        raise ValueError("has several inputs or outputs; pack a detector with --format")
+    outputs = dict(description.outputs)
+    if name == Format.RTDETR and len(outputs) == 1 and JOINED not in outputs:
+        return Format.RTDETR_YOLO
+    return Format(name)
 
 
 def _has_colours_last(takes: tuple[int, ...]) -> bool:
@@ -212,7 +283,7 @@ def _has_colours_last(takes: tuple[int, ...]) -> bool:
     return len(takes) == 4 and takes[0] == 1 and takes[3] == 3
 
 
-def _image_size(takes: tuple[int, ...]) -> tuple[int, int]:
+def image_size(takes: tuple[int, ...]) -> tuple[int, int]:
     """Return the height and width of a model's input."""
     return (takes[1], takes[2]) if _has_colours_last(takes) else (takes[2], takes[3])
 
@@ -239,7 +310,7 @@ def _fit_shapes(
         raise ValueError(
             f"takes {takes}, but {format_} takes (1, 3, height, width); export it for one picture, with colours first"
         )
-    size = _image_size(takes)
+    size = image_size(takes)
     try:
         return size, traits.classes_of(outputs, size)
     except FormatMismatchError as problem:
@@ -250,17 +321,12 @@ def _fit_shapes(
         ) from None
 
 
-def _fit_labels(labels: Labels, classes: int | None, traits: FormatTraits) -> dict[int, str]:
-    """Return class number to name. Raises ValueError."""
-    return labels.fit(classes, may_name_nothing=traits.may_name_nothing)
-
-
 def _fit_ssd(takes: tuple[int, ...], outputs: Shapes) -> tuple[int, int]:
     """Return the height and width of an SSD model's input. Raises ValueError."""
     output_shape = next(iter(outputs.values()), ())
     if _has_colours_last(takes) and len(output_shape) == 3 and output_shape[2] == COLUMNS:
-        return _image_size(takes)
-    others = _matching_formats(outputs, _image_size(takes)) if len(takes) == 4 else ""
+        return image_size(takes)
+    others = _matching_formats(outputs, image_size(takes)) if len(takes) == 4 else ""
     advice = f"; for a YOLO set format = {others}" if others else ""
     raise ValueError(
         f"takes {takes} and returns {output_shape}; an SSD takes (1, height, width, 3) and ends with "
@@ -275,7 +341,7 @@ def _matching_formats(outputs: Shapes, size: tuple[int, int], labels: Labels | N
         try:
             classes = traits.classes_of(outputs, size)
             if labels is not None:
-                _fit_labels(labels, classes, traits)
+                labels.fit(classes, may_name_nothing=traits.may_name_nothing)
         except ValueError:
             continue
         fitting.append(f'"{name}"')

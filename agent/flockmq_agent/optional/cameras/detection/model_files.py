@@ -1,4 +1,4 @@
-"""Reads the files of a camera's local detection model and its class names, and normalises ONNX detectors.
+"""Reads the files of a camera's local detection model, and normalises ONNX detectors.
 
 An ONNX file may have a dynamic image size, extra inputs that are constant for a given size, and several outputs. The
 normalised copy has one input and one output, which is faster and lets other devices run it.
@@ -13,10 +13,13 @@ import numpy as np
 
 from flockmq_agent.contract.errors import AgentError, ModelMissing, SensorError
 from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
+from flockmq_agent.inference.engine.runtimes.stated_classes import (
+    NOTHING_STATED,
+    StatedClasses,
+    stated_classes,
+)
 from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.file_digests import read_model, sha256_of
-from flockmq_agent.inference.models.label_files.label_notations import Labels, labels_of
-from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
 from flockmq_agent.inference.models.packages.onnx_metadata import (
     facts_of,
@@ -32,7 +35,6 @@ from flockmq_agent.optional.cameras.detection.formats import (
     Format,
     main_output,
 )
-from flockmq_agent.optional.cameras.detection.tflite_metadata import class_names_in
 
 if TYPE_CHECKING:
     import numpy.typing as npt
@@ -46,8 +48,6 @@ CHANNEL_COUNTS: Final = (1, 3)
 """Of a grey and of a colour image. They show whether an input has its channels first or last."""
 PIXEL_MASK: Final = "pixel_mask"
 """The second input of some DETR files: 1 for each pixel that belongs to the image."""
-NAMES: Final = "names"
-"""The key under which YOLO exporters write the class names into an ONNX file's metadata."""
 
 
 class ImageSizeError(ValueError):
@@ -108,27 +108,9 @@ def suits(format_: Format, kind: Kind) -> bool:
     return format_.is_yolo or (format_ is Format.SSD) != (kind is Kind.ONNX)
 
 
-def read_own_labels(options: Options) -> Labels | None:
-    """Return the names of the classes, from `labels` or `model`; None if there are none.
-
-    Raises:
-        SensorError: The file of `labels` cannot be used.
-    """
-    if options.labels:
-        return read_label_file(Path(options.labels))
-    if options.format == "ssd":
-        return None
-    return labels_in(_read(options.model))
-
-
-def labels_in(data: bytes) -> Labels | None:
-    """Return the names of the classes in a model file; None if it has none."""
-    is_onnx = kind_of(data) is Kind.ONNX
-    text = facts_of(data).metadata.get(NAMES, "") if is_onnx else class_names_in(data)
-    try:
-        return labels_of(text) if text else None
-    except ValueError:
-        return None
+def read_stated_classes(options: Options) -> StatedClasses:
+    """Return what the file of `model` states about its classes, if there is one. Raises SensorError."""
+    return stated_classes(_read(options.model)) if options.model else NOTHING_STATED
 
 
 def _read(path: str) -> bytes:

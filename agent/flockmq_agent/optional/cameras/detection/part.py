@@ -21,7 +21,10 @@ from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
 from flockmq_agent.inference.models.rollout.input_fit import ModelInputs
 from flockmq_agent.inference.part import InferencePart
-from flockmq_agent.optional.cameras.detection.published_detector import PublishedDetector
+from flockmq_agent.optional.cameras.detection.published_source import (
+    PublishedSource,
+    describe_unusable,
+)
 from flockmq_agent.optional.cameras.sensor import CameraSensor
 from flockmq_broker.api.runtime import reason_of, run_to_completion
 
@@ -87,11 +90,10 @@ class _FollowedDetector:
         self.follower = inference.models.follow(
             self.client, name, inputs=ModelInputs(describe_unusable=self._describe_unusable)
         )
-        self._uses: list[PublishedDetector] = []
+        source = PublishedSource(name, self.client, self.follower)
+        self._cameras = cameras
         for camera in cameras:
-            use = PublishedDetector(name, camera.options, self.client, self.follower)
-            camera.use_published(use)
-            self._uses.append(use)
+            camera.use_published(source)
 
     async def run(self) -> None:
         """Keep the detector at the fleet's current version, until cancelled."""
@@ -104,5 +106,7 @@ class _FollowedDetector:
             raise
 
     def _describe_unusable(self, manifest: Manifest, running: Manifest | None) -> str:
-        reasons = (use.describe_unusable(manifest, running) for use in self._uses)
+        reasons = (
+            describe_unusable(camera.model_settings, manifest, running) for camera in self._cameras
+        )
         return next(filter(None, reasons), "")

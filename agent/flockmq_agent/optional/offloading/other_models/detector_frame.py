@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
+from msgspec.structs import replace
+
 from flockmq_agent.inference.engine.results import NoModel
 from flockmq_agent.optional.offloading.runner import JobAdapter, ModelMismatchError
 from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
@@ -16,7 +18,6 @@ from flockmq_agent.optional.offloading.wire.model_interface import ModelInterfac
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor
 
 if TYPE_CHECKING:
-    from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.optional.offloading.other_models.interfaces import HelperInterfaces
     from flockmq_agent.optional.offloading.runner import InferenceJob
     from flockmq_agent.optional.offloading.scheduling.worker_selection import RemoteWorker
@@ -47,11 +48,13 @@ class DetectorFrame(JobAdapter):
 
     async def for_helper(self, job: InferenceJob, worker: RemoteWorker) -> InferenceJob:
         """See `JobAdapter.for_helper`."""
-        return self._adapt(job, await self._interfaces.of(worker, job.due_s))
+        return self._adapt(job, await self._interfaces.of(worker, job.due_s, is_detector=True))
 
-    async def for_this_device(self, job: InferenceJob, manifest: Manifest) -> InferenceJob:
+    async def for_this_device(
+        self, job: InferenceJob, running: ModelInterface | None
+    ) -> InferenceJob:
         """See `JobAdapter.for_this_device`."""
-        return self._adapt(job, ModelInterface.of(manifest) if manifest.is_single_tensor else None)
+        return self._adapt(job, running)
 
     def interface_of(self, answered: str) -> ModelInterface:
         """Return the interface of the version that has answered.
@@ -72,7 +75,7 @@ class DetectorFrame(JobAdapter):
 
     def _adapt(self, job: InferenceJob, running: ModelInterface | None) -> InferenceJob:
         self._asked, version = running, running or self._published
-        if version != self._prepared_for:
+        if replace(version, stated=self._prepared_for.stated) != self._prepared_for:
             try:
                 self.packed = self._prepare(version)
             except NoModel as error:

@@ -2,7 +2,7 @@
 
 That is usually the published version, whose manifest every device has. During a rollout, or after a failed trial, the
 helper runs an earlier one. The caller then uses what it has seen before, or asks the helper. Helpers up to release
-0.8.0 cannot tell.
+0.8.0 cannot tell. A camera also asks once about the published version, since the manifest lacks what its file states.
 """
 
 from __future__ import annotations
@@ -42,18 +42,18 @@ class HelperInterfaces:
         self._fetching: dict[tuple[str, str], asyncio.Task[None]] = {}
         """The running fetches, by device and model. One may outlast its request, and then serves the next."""
 
-    async def of(self, worker: RemoteWorker, due_s: float) -> ModelInterface | None:
+    async def of(
+        self, worker: RemoteWorker, due_s: float, *, is_detector: bool = False
+    ) -> ModelInterface | None:
         """Return the interface of a worker's offer; None if the worker does not tell it.
 
         Raises:
             JobRefusedError: The deadline has passed first.
         """
         offer = worker.offer
-        manifest = self._published.manifest(offer.name)
-        if manifest is not None and manifest.is_single_tensor:
-            published = offer.name, manifest.version, manifest.variants[0].content.sha256
-            self._remember(published, ModelInterface.of(manifest))
         key, source = (offer.name, offer.version, offer.id), (worker.device, offer.name)
+        if not is_detector:
+            self._remember_published(offer.name)
         if key not in self._interfaces:
             if source not in self._fetching:
                 fetch = self._fetch(worker.device, key)
@@ -62,6 +62,7 @@ class HelperInterfaces:
             done, _ = await asyncio.wait({self._fetching[source]}, timeout=left_s)
             if not done:
                 raise JobRefusedError("late", f"{worker.device} has not described its version yet")
+            self._remember_published(offer.name)  # in case that the helper could not tell
         return self._interfaces.get(key)
 
     async def _fetch(self, device: str, key: _Key) -> None:
@@ -77,6 +78,12 @@ class HelperInterfaces:
             del self._fetching[device, name]
         if interface.version == version:
             self._remember(key, interface)
+
+    def _remember_published(self, name: str) -> None:
+        manifest = self._published.manifest(name)
+        if manifest is not None and manifest.is_single_tensor:
+            key = name, manifest.version, manifest.variants[0].content.sha256
+            self._remember(key, self._interfaces.get(key) or ModelInterface.of(manifest))
 
     def _remember(self, key: _Key, interface: ModelInterface) -> None:
         self._interfaces.pop(key, None)

@@ -11,6 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.models.manifest import NOT_SHARED
 from flockmq_agent.optional.offloading.other_models.comparison import (
     describe_gate_mismatch,
     describe_input_mismatch,
@@ -18,16 +19,15 @@ from flockmq_agent.optional.offloading.other_models.comparison import (
 )
 from flockmq_agent.optional.offloading.runner import JobAdapter, ModelMismatchError
 from flockmq_agent.optional.offloading.wire.jpeg import encode_jpeg, load_codec
-from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
 
 if TYPE_CHECKING:
     from flockmq_agent.core.optional_names.offloading import AskConfig
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
-    from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.optional.offloading.other_models.interfaces import HelperInterfaces
     from flockmq_agent.optional.offloading.runner import InferenceJob
     from flockmq_agent.optional.offloading.scheduling.worker_selection import RemoteWorker
+    from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
 
 Role: TypeAlias = Literal["teacher", "expert", "gate"]
 
@@ -84,11 +84,13 @@ class Question(JobAdapter):
             )
         return adapted
 
-    async def for_this_device(self, job: InferenceJob, manifest: Manifest) -> InferenceJob:
+    async def for_this_device(
+        self, job: InferenceJob, running: ModelInterface | None
+    ) -> InferenceJob:
         """See `JobAdapter.for_this_device`."""
-        if not manifest.is_single_tensor:
-            raise ModelMismatchError(manifest.why_not_shared)
-        return await self._adapt(job, ModelInterface.of(manifest), None)
+        if running is None:
+            raise ModelMismatchError(NOT_SHARED)
+        return await self._adapt(job, running, None)
 
     async def _adapt(
         self, job: InferenceJob, other: ModelInterface, quality: int | None

@@ -139,6 +139,14 @@ class ServedModel:
         return accepted.manifest if accepted is not None and self._client.in_use else None
 
     @property
+    def interface(self) -> ModelInterface | None:
+        """The interface of the running version; None if none runs, or it is not single-tensor."""
+        manifest, info = self.manifest, self._client.in_use
+        if manifest is None or info is None or not manifest.is_single_tensor:
+            return None
+        return ModelInterface.of(manifest, info.stated)
+
+    @property
     def id(self) -> str:
         """The id under which devices ask for the running version; empty if none runs."""
         manifest = self.manifest

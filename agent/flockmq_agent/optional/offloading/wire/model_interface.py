@@ -8,6 +8,7 @@ import numpy as np
 from flockmq_agent.contract.payloads.base import Version
 from flockmq_agent.core.interfaces.backend import Array, TensorInfo
 from flockmq_agent.inference.engine.model_options import Classes, PixelScaling
+from flockmq_agent.inference.engine.runtimes.stated_classes import NOTHING_STATED, StatedClasses
 from flockmq_agent.inference.engine.tensors.image_input import PictureLayout, picture_layout
 from flockmq_agent.inference.engine.tensors.named_arrays import array_for
 from flockmq_agent.inference.engine.tensors.picture_tensor import (
@@ -29,13 +30,21 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     pixels: PixelScaling | None = None
     classes: Classes | None = None
     detection: Detection = Detection()
+    stated: StatedClasses = NOTHING_STATED
+    """What the file of a detector states about its classes. Helpers up to release 0.13.0 do not tell it."""
 
     @classmethod
-    def of(cls, manifest: Manifest) -> Self:
+    def of(cls, manifest: Manifest, stated: StatedClasses = NOTHING_STATED) -> Self:
         """Return the interface of a single-tensor model."""
         (taken,), (output,), options = manifest.inputs, manifest.outputs, manifest.options
         return cls(
-            manifest.version, taken, output, options.pixels, options.classes, manifest.detection
+            manifest.version,
+            taken,
+            output,
+            options.pixels,
+            options.classes,
+            manifest.detection,
+            stated,
         )
 
     @property
