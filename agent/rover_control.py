@@ -23,7 +23,7 @@ from types import BuiltinMethodType, FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 __all__ = ["Control"]
 
@@ -70,27 +70,45 @@ class Control:
         self._ends: list[BaseException | None] = []
         """The errors that end the agent, and None for a signal."""
         self._command, self._has_news = _Command(), threading.Event()
+        self._is_steered = False
         self._stop_reasons: dict[str, object] = {}
         self._reads: tuple[_Read, ...] = ()
         """Replaced as a whole, so that the motors' thread needs no lock to look at it."""
         self._reads_change, self._may_read = threading.Condition(), True
         self._checked_at_s = time.monotonic()
 
-    def drive(self, *command: Any, by_hand: bool = False, speed_mps: Any = None) -> None:
-        """Ask for a command, in place of any that still waits for the motors.
+    def drive(self, *command: Any, speed_mps: Any = None) -> None:
+        """Ask for a command, in place of any that still waits for the motors. It is ignored while a person steers.
 
         Args:
             command: Any values, such as a speed, or steering and throttle. The rover's `drive` gets them as they are.
-            by_hand: Whether a person steers. Such a command also moves a rover whose model is blind.
             speed_mps: The command's name in the folders of release 0.13.0.
         """
-        self._command = _Command(command or (speed_mps,), by_hand, time.monotonic())
+        if not self._is_steered:
+            self._ask_for(_Command(command or (speed_mps,), at_s=time.monotonic()))
+
+    def steer(self, stick: Sequence[Any] | None) -> None:
+        """Pass on a person's command, which overrules `drive`, and also moves a rover whose model is blind.
+
+        If these calls cease, the rover stands. It never goes back to `drive` by itself.
+
+        Args:
+            stick: The values for the rover's `drive`. None hands over: the rover stands until the next `drive`.
+        """
+        if stick is not None:
+            self._is_steered = True
+            self._ask_for(_Command(tuple(stick), is_by_hand=True, at_s=time.monotonic()))
+        elif self._is_steered:
+            self.stop()
+            self._is_steered = False
+
+    def _ask_for(self, command: _Command) -> None:
+        self._command = command
         self._has_news.set()
 
     def stop(self) -> None:
         """Ask for a stop, which lasts until the next command."""
-        self._command = self._command._replace(at_s=-math.inf)
-        self._has_news.set()
+        self._ask_for(self._command._replace(at_s=-math.inf))
 
     async def obey(self, mqtt: Any) -> None:
         """Let the device stop the rover, as for a blind camera or `flockmq swarm stop`. Call this after each connect.

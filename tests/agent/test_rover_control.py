@@ -95,14 +95,25 @@ def test_command_keeps_its_name_of_0_13_0(control, rover):
 async def test_hand_moves_a_blind_rover_but_not_one_that_an_operator_has_stopped(control, rover):
     await control.obey(mqtt := Client(b'{"model": "it is dark"}'))
     assert rover.next_command() == "stop"
-    control.drive(1, by_hand=True)
+    control.steer([1])
     assert rover.next_command() == (1,)
     mqtt.receive(b'{"model": "it is dark", "operator": "an operator says so"}')
     assert rover.next_command() == "stop"
-    control.drive(2, by_hand=True)
+    control.steer([2])
     mqtt.receive(b"{}")
-    control.drive(3)
+    control.steer([3])
     assert rover.next_command() == (3,)
+
+
+def test_stick_overrules_the_model_until_it_hands_over(control, rover):
+    control.steer((0.1, 0.2))
+    assert rover.next_command() == (0.1, 0.2)
+    control.drive(1, 1)
+    control.steer(None)
+    assert rover.next_command() == "stop"
+    control.drive(2, 2)
+    control.steer(None)
+    assert rover.next_command() == (2, 2)
 
 
 @pytest.mark.parametrize("payload", [b"stop", b"[]", b'{"operator": ""}', b"\xff"])
