@@ -36,19 +36,36 @@ class MotionGate:
         self._admitted_ns = 0
 
     def passes(self, frame: Frame, *, is_needed: bool) -> bool:
-        """Return whether the model must examine a frame. With `is_needed`, it must even if nothing has moved."""
-        if not self._rest_ns:
-            return True
-        cells, before = _cells_of(frame.picture), self._cells
-        is_due = is_needed or frame.captured_ns - self._admitted_ns >= self._rest_ns
+        """Return whether a detector must examine a frame. With `is_needed`, it must even if nothing has moved."""
+        return not self._rest_ns or self._admits(
+            frame.picture, frame.captured_ns, is_needed=is_needed
+        )
+
+    def is_new(self, picture: Picture, captured_ns: int) -> bool:
+        """Return whether a device's own model must examine a picture, which may be smaller than a cell."""
+        return not self._rest_ns or self._admits(
+            _in_whole_cells(picture), captured_ns, is_needed=False
+        )
+
+    def _admits(self, picture: Picture, captured_ns: int, *, is_needed: bool) -> bool:
+        cells, before = _cells_of(picture), self._cells
+        is_due = is_needed or captured_ns - self._admitted_ns >= self._rest_ns
         if is_due or before is None or _differ(cells, before):
-            self._cells, self._admitted_ns = cells, frame.captured_ns
+            self._cells, self._admitted_ns = cells, captured_ns
             return True
         return False
 
     def reset(self) -> None:
         """Let the next frame pass, because the model gave no result for the last one."""
         self._cells = None
+
+
+def _in_whole_cells(picture: Picture) -> Picture:
+    """Repeat the last rows and columns until they fill a cell."""
+    rows, columns = (-length % CELL for length in picture.shape[:2])
+    return (
+        np.pad(picture, ((0, rows), (0, columns), (0, 0)), "edge") if rows or columns else picture
+    )
 
 
 def _cells_of(picture: Picture) -> npt.NDArray[np.int16]:

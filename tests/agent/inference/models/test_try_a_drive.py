@@ -6,6 +6,7 @@ import json
 import numpy as np
 import pytest
 
+from flockmq_agent.contract.local_topics import STOP_TOPIC
 from flockmq_agent.contract.recording import NEWEST_TOPIC, PICTURE_TOPIC
 from flockmq_agent.optional.cameras.model_pictures import recording
 from tests.agent.inference import model_kinds as kinds
@@ -173,6 +174,24 @@ async def test_export_leaves_out_the_pictures_without_a_label(drive):
     assert first["inputs"]["input"] == NOISE[0][:, 32:, ::-1].tolist()
     for label, reason in ("steering", "write NAME=PATH"), ("a=sensor/+/stick/x", "several values"):
         assert_one_line(drive.run("drive", "--label", label), reason)
+
+
+@pytest.mark.slow
+async def test_blind_cars_pictures_are_not_exported(drive):
+    async def show(picture):
+        await pi.device.node.publish("local/photo", cv2.imencode(".png", picture)[1].tobytes())
+
+    async def act():
+        await show(NOISE[0])
+        pi.device.node.publish_nowait(STOP_TOPIC, {"model": "the camera is frozen"})
+        await show(NOISE[0])
+        pi.device.node.publish_nowait(STOP_TOPIC, {"operator": "it is lunch time"})
+        await show(NOISE[1])
+
+    async with drive.device(MODEL + ON_TOPIC) as pi:
+        await drive.record(pi, act)
+    assert "left out 1 run: the camera is frozen" in drive.run("drive", "--size", 6, 4).out
+    assert len(drive.lines("out")) == 2
 
 
 async def record_a_running_fleet(drive, inputs, *options):

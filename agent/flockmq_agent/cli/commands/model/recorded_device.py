@@ -15,11 +15,13 @@ from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
 import numpy as np
 
 from flockmq_agent.cli.commands.model.recorded_picture import PictureForm, RecordedPicture
 from flockmq_agent.contract.errors import ConfigError, SettingError
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
+from flockmq_agent.contract.local_topics import MODEL_CAUSE, STOP_TOPIC
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite, StateKind
@@ -142,6 +144,8 @@ class RecordedDevice:
         }
         self._unusable: dict[ValueFields, InputRefused] = {}
         """For each version: why it has not got the newest picture, until a run has said so."""
+        self._blind = ""
+        """Why the recorded device let its model give no results, such as a frozen camera; empty while it did."""
         self._labels = labels
         for path in labels.values():
             path.watch(self._world)
@@ -247,6 +251,7 @@ class RecordedDevice:
         self._halls.hear(batch)
         for message in batch:
             self._take_register(message)
+            self._take_stop(message)
         outcomes = world.apply_batch(batch, self._now_ns)
         if any(fields.floor for fields, _ in self._versions):
             world.floor_state.set_frames_with_agents(
@@ -319,6 +324,12 @@ class RecordedDevice:
                         setting.name, self._settings.get(setting.name) if own is None else own
                     )
 
+    def _take_stop(self, message: Delivered) -> None:
+        if message.topic == STOP_TOPIC:
+            with suppress(msgspec.DecodeError):
+                reasons = msgspec.json.decode(message.payload, type=dict[str, str])
+                self._blind = reasons.get(MODEL_CAUSE, "")
+
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
         world = self._world
@@ -350,6 +361,8 @@ class RecordedDevice:
         """Run one version. Raises InferenceError."""
         if refused := self._unusable.pop(fields, None):
             raise refused
+        if self._blind and fields.picture is not None:
+            raise InputRefused(self._blind)
         if now_ns - self._start_ns < self._unheard_ms * 1_000_000:
             raise InputRefused(
                 f"in the first {self._unheard_ms / 1000:g} s, the inputs may depend on messages from before the "

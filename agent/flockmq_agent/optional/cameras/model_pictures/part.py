@@ -18,8 +18,6 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import numpy as np
-
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.config.tables.inputs import (
@@ -41,7 +39,7 @@ from flockmq_agent.optional.cameras.capture.scaling import region_at_size
 from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
 from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
 from flockmq_agent.optional.cameras.model_pictures.recording import PictureRecording
-from flockmq_agent.optional.cameras.motion_gate import CELL, MotionGate
+from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.faults import SILENT
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
@@ -167,7 +165,7 @@ class ModelPicturesPart(Part):
 
     def _size(self) -> tuple[int, int] | None:
         """Return the height and the width that the running version takes, or else a recorder; None if neither does."""
-        return self._size_for_version() or (self._recording and self._recording.size)
+        return self._size_for_version() or (self._recording.size if self._recording else None)
 
     def _size_for_version(self) -> tuple[int, int] | None:
         info = self._model.in_use
@@ -214,18 +212,22 @@ class ModelPicturesPart(Part):
 
     def _take(self, picture: Picture, captured_ns: int, original: Original | None) -> None:
         """Pass a picture to the model, or say that it shows nothing new."""
-        is_new = self._gate.passes(Frame(_in_whole_cells(picture), captured_ns), is_needed=False)
+        is_new = self._is_only_recorded() or self._gate.is_new(picture, captured_ns)
         self._submit(picture if is_new else None, captured_ns, original)
 
     def _submit(self, picture: Picture | None, captured_ns: int, original: Original | None) -> None:
         recording, source = self._recording, self._inputs.picture
         assert source is not None
-        if recording is not None and recording.size and not self._size_for_version():
-            recording.publish(picture)  # it was captured only for the recorder
-            return
-        self._inputs.take_picture(picture, captured_ns, original if self._keeps_originals else None)
-        if recording is not None:
-            recording.publish(source.picture)
+        if not self._is_only_recorded():
+            original = original if self._keeps_originals else None
+            self._inputs.take_picture(picture, captured_ns, original)
+            picture = source.picture
+        if recording is not None and not (self._is_required and self._describe_blind()):
+            recording.publish(picture)
+
+    def _is_only_recorded(self) -> bool:
+        """Return whether pictures are taken for a recorder, and for no version."""
+        return bool(self._recording and self._recording.size and not self._size_for_version())
 
     def _watch_objects(self, context: PartContext, config: ObjectsInput) -> ObjectPictures:
         """Attach the model to a camera. Raises SensorError."""
@@ -290,11 +292,3 @@ class ModelPicturesPart(Part):
                     self._blindness.arrivals.note(arrived_ns)
                     self._judge(Frame(picture, arrived_ns))
                 self._take(picture, arrived_ns, Original(at_size, len(message.payload)))
-
-
-def _in_whole_cells(picture: Picture) -> Picture:
-    """Repeat the last rows and columns until they fill a cell of the motion gate, since a picture may be tiny."""
-    rows, columns = (-length % CELL for length in picture.shape[:2])
-    return (
-        np.pad(picture, ((0, rows), (0, columns), (0, 0)), "edge") if rows or columns else picture
-    )

@@ -13,9 +13,7 @@ from flockmq_agent.contract.recording import PICTURE_TOPIC
 from flockmq_agent.core.config.tables.inputs import PicturesInput
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
-from flockmq_agent.optional.cameras.capture.reader import Frame
 from flockmq_agent.optional.cameras.capture.source import SourceKind
-from flockmq_agent.optional.cameras.model_pictures.part import _in_whole_cells
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
@@ -65,5 +63,5 @@ class RecordedPictures:
                 f"{source.setting}: the message on {message.topic} {error}"
             ) from None
         source.captured_ns = now_ns
-        if self._gate.passes(Frame(_in_whole_cells(picture), now_ns), is_needed=False):
+        if self._gate.is_new(picture, now_ns):
             source.picture = picture
