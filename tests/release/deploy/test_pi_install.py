@@ -4,7 +4,9 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 from importlib import metadata
+from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
@@ -313,3 +315,44 @@ def test_source_becomes_machine_code_where_that_is_possible(machine, tmp_path):
     told = done(install_source(machine, source, free_mb=850))
     assert "compiling failed; installing plain Python instead" in told
     assert "flockmq 1 doctor" in told
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    ("version", "suffices"), [("4.6.0", False), ("4.11.0", True), ("5.0.0", True), ("", False)]
+)
+def test_opencv_that_is_older_than_the_requirement_does_not_suffice(tmp_path, version, suffices):
+    (python := tmp_path / "bin/python").parent.mkdir()
+    python.write_text(f'#!/bin/sh\necho {version}; [ -n "{version}" ]\n')
+    python.chmod(0o755)
+    (requirement,) = {
+        line.partition(";")[0] for line in metadata.requires("flockmq") if "opencv" in line
+    }
+    script = f"source <(sed '$d' {INSTALL}); environment={tmp_path}; has_opencv '{requirement}'"
+    assert (subprocess.run(["bash", "-c", script], check=False).returncode == 0) == suffices
+
+
+@pytest.mark.slow
+def test_agent_imports_the_installed_rover_control_or_else_a_spare_one(tmp_path):
+    def imported():
+        command = [
+            tmp_path / "agent/bin/python",
+            "-Bc",
+            "import rover_control as m; print(m.__file__)",
+        ]
+        return subprocess.check_output(command, cwd=tmp_path, text=True).strip()
+
+    def install():
+        script = f"""source <(sed '$d' {INSTALL})
+            here={INSTALL.parent} environment={tmp_path}/flockmq SWARM={tmp_path}/none PYTHON={sys._base_executable}
+            make_agent_python {tmp_path}/agent; packages_of $environment"""
+        return Path(subprocess.check_output(["bash", "-c", script], text=True).strip())
+
+    packages = install()  # as with --folder-only beside 0.13.0
+    assert Path(imported()).read_text() == (ROOT / "agent/rover_control.py").read_text()
+    packages.mkdir(parents=True)
+    (supplied := packages / "rover_control.py").write_text("# of an upgrade")
+    assert imported() == str(supplied)
+    install()
+    supplied.unlink()  # as after going back to 0.13.0
+    assert Path(imported()).read_text() == "# of an upgrade"
