@@ -82,6 +82,17 @@ services:
     healthcheck: {disable: true}
     restart: on-failure
 
+  # `docker compose run --rm swarm stop` stops the rovers, and `go` in place of `stop` lets them go on.
+  swarm:
+    <<: *container
+    profiles: [by-hand]
+    networks: [west]
+    volumes: ["operator:/var/lib/flockmq"]
+    environment: {FLOCKMQ_HOST: r1, FLOCKMQ_IDENTITY: /var/lib/flockmq/identity}
+    entrypoint: [flockmq, swarm]
+    healthcheck: {disable: true}
+    restart: "no"
+
   # Forwards ports of this machine's loopback to the rovers, whose own networks are closed.
   relay:
     <<: *container

@@ -15,6 +15,7 @@ __all__ = [
     "MODEL_CAUSE",
     "NODE_TOPIC",
     "OBSTACLES_TOPIC",
+    "OPERATOR_CAUSE",
     "READERS_TOPIC",
     "RELEASED_TOPIC",
     "RELEASE_TOPIC",
@@ -68,6 +69,8 @@ STOP_TOPIC: Final = "local/flockmq/stop"
 """Why the device's robot must stand, by cause; retained. It may drive while the object is empty."""
 MODEL_CAUSE: Final = "model"
 """The cause on that topic while the model lacks a source that it requires."""
+OPERATOR_CAUSE: Final = "operator"
+"""The cause on that topic after `flockmq swarm stop`."""
 LABELS_TOPIC: Final = "local/flockmq/labels"
 """The labels that the device knows, and who taught them. Built only for a client that subscribes to exactly this topic.
 """

@@ -24,6 +24,8 @@ class Feature(Enum):
     """It reads the reset of a counter to a total below 0."""
     FAILED_MEASUREMENTS = (0, 12)
     """Its status names its own sensors that send NaN or infinity."""
+    OPERATOR_STOP = (0, 14)
+    """It obeys `flockmq swarm stop` if it runs a swarm's folder, and its resources messages say whether it does."""
 
 
 def supports(release: str, feature: Feature) -> bool:

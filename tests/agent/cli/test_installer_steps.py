@@ -61,3 +61,12 @@ def test_check_says_that_a_rover_without_the_real_file_pretends(swarm, capsys, f
     (swarm / file).write_text("class Rover: pass")
     check(str(swarm), "/installed")
     assert ("has no real_hardware.py" in capsys.readouterr().err) == pretends
+
+
+@pytest.mark.slow
+def test_check_warns_of_a_folders_own_rover_control(swarm, capsys):
+    for has_copy in False, True:
+        if has_copy:
+            (swarm / "rover_control.py").touch()
+        check(str(swarm), "/installed")
+        assert ("its own rover_control.py" in capsys.readouterr().err) == has_copy

@@ -165,6 +165,8 @@ def test_page_works_as_printed(reader):
     reader.until_results("1", done=True)
     reader.type_section("Roll out version 2")
     reader.until_results("2", done=False)
+    assert "stopped: r1, r2, r3, r4, r5" in reader.shell("docker compose run --rm swarm stop")
+    reader.shell("docker compose run --rm swarm go")
     reader.type_section("Lose an agent")
     reader.until_drivers(("r1", "r3", "r4", "r5"))
 

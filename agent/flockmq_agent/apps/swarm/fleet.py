@@ -91,6 +91,10 @@ class SwarmFleet(OperatedFleet):
         arguments = *self._publish_arguments(version), *self.operator_options(self._first)
         return f"flockmq {shlex.join(arguments)} --wait-for {len(self._ports)}"
 
+    def stopping_line(self) -> str:
+        """Return the shell's line with which a user stops the rovers."""
+        return f"flockmq swarm stop {shlex.join(self.operator_options(self._first))}"
+
     def with_users_paths(self, message: str) -> str:
         """Return a device's message with the swarm's folder in place of the temporary one.
 

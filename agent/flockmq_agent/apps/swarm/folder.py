@@ -86,6 +86,16 @@ class SwarmFolder:
         ]
 
 
+def own_control_warning(folder: Path) -> str:
+    """Return a warning if a folder hides the module that flockmq supplies to agents, or else an empty string."""
+    if not path_exists(folder / "rover_control.py"):
+        return ""
+    return (
+        "the folder has its own rover_control.py, which gets no fixes; delete it, "
+        'as "Update a swarm\'s agent" in docs/upgrading.md says'
+    )
+
+
 def named_files(folder: Path, settings: object) -> set[Path]:
     """Return the files of a folder that its settings name, for any rover."""
     paths = (text for text in texts_in(settings) if text.startswith(f"{folder}/"))

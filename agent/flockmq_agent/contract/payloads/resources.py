@@ -32,6 +32,12 @@ from flockmq_agent.contract.typed_names import TypedName
 
 MODEL_NAME_CHARACTERS_MAX: Final = 64
 """Maximum length of a model's name, or of its file's. The names of Coral's detector files have about 50."""
+STOP_OFF: Final = "off"
+"""`stop` of a rover that no operator has stopped."""
+STOP_ON: Final = "on"
+"""`stop` of a rover that an operator has stopped."""
+STOP_UNHEARD: Final = "unheard"
+"""Like `STOP_ON`, but no client of the device subscribes to its stop signal."""
 
 
 class ModelUse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -149,3 +155,5 @@ class Resources(Payload, frozen=True, omit_defaults=True):
         Meta(max_length=SENSORS_MAX),
     ] = msgspec.field(default_factory=dict)
     """What each of `cameras` is while it is blind, such as `dark`. Its readings then do not satisfy `requires`."""
+    stop: Annotated[str, Meta(max_length=16)] = ""
+    """The state of the operator's stop, such as `STOP_ON`; empty unless the device runs a swarm's folder."""

@@ -1,4 +1,4 @@
-"""The settings that flockmq itself reads: the site's halls, and the zones and cameras' geometry of one device."""
+"""The settings that flockmq itself reads: the site's halls and stop, and one device's zones and cameras' geometry."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from flockmq_agent.contract.text.names import UNNAMED
 __all__ = [
     "CAMERA_PREFIX",
     "OWN_SETTINGS",
+    "STOP_SETTING",
     "ZONES_SETTING",
     "ApplyOverride",
     "camera_setting",
@@ -20,9 +21,10 @@ __all__ = [
     "is_unknown",
 ]
 
+STOP_SETTING: Final = "flockmq-stop"
 ZONES_SETTING: Final = "flockmq-zones"
 CAMERA_PREFIX: Final = "flockmq-camera-"
-OWN_SETTINGS: Final = f"{HALL_PREFIX}FRAME, {ZONES_SETTING} and {CAMERA_PREFIX}NAME"
+OWN_SETTINGS: Final = f"{HALL_PREFIX}FRAME, {STOP_SETTING}, {ZONES_SETTING} and {CAMERA_PREFIX}NAME"
 
 ApplyOverride: TypeAlias = Callable[[Mapping[str, Any]], None]
 """Puts a setting's keys in place of the file's; all other keys return to the file's values. If the values cannot be
@@ -46,7 +48,7 @@ def is_hall(name: str) -> bool:
 
 def is_saved_work(name: str) -> bool:
     """Return whether a setting outlasts the revocation of its operator, since its end could start a machine."""
-    return is_override(name) or is_hall(name)
+    return is_override(name) or is_hall(name) or name == STOP_SETTING
 
 
 def is_unknown(name: str) -> bool:

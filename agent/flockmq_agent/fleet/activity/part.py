@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from flockmq_agent.contract.local_topics import OPERATOR_CAUSE
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import ReportEvent
+from flockmq_agent.core.parts.events import ReportEvent, StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import VARIABLE, Activity
 from flockmq_agent.operations.agents import LocalAgents
@@ -40,7 +41,7 @@ class ActivityPart(Part):
         self._error = ""
 
     def listens(self) -> Listeners:
-        return {"inference": self._on_result, ReportEvent: self._write}
+        return {"inference": self._on_result, ReportEvent: self._write, StopEvent: self._on_stop}
 
     def problems(self) -> Iterator[ProblemFinding]:
         if self._error:
@@ -52,6 +53,12 @@ class ActivityPart(Part):
     def _on_result(self, message: Delivered, _: object) -> None:
         if message.topic.startswith(self._own_results) and message.payload and not message.rebuild:
             self._has_new_result = True
+
+    def _on_stop(self, stop: StopEvent) -> None:
+        """Forget the results before an operator's stop, which an update could not repeat for the installer."""
+        if stop.cause == OPERATOR_CAUSE and stop.why:
+            self._has_new_result = False
+            self._results_s.clear()
 
     def _write(self, event: ReportEvent) -> None:
         now_s = time.monotonic()

@@ -7,11 +7,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, SETTINGS_TOPIC
 from flockmq_agent.core.config.swarm_folder import config_files
-from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, ApplyOverride, is_hall
+from flockmq_agent.core.interfaces.commissioning import (
+    STOP_SETTING,
+    ZONES_SETTING,
+    ApplyOverride,
+    is_hall,
+)
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import HallChangedEvent, NoteEvent
+from flockmq_agent.core.parts.events import HallChangedEvent, NoteEvent, StopEvent
 from flockmq_agent.core.parts.protocols import OverridesConfig
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.fleet.settings.halls import Halls
@@ -41,7 +46,8 @@ class SettingsPart(Part, OverridesConfig):
         """By the setting of each hall: the keys of `[floor]` that it replaces."""
         self._settings: SettingStore | None = None
         self._overrides: Overrides | None = None
-        self._config_files = config_files(has_swarm_folder=bool(context.config.swarm))
+        self._is_rover = bool(context.config.swarm)
+        self._config_files = config_files(has_swarm_folder=self._is_rover)
         self._followers: dict[str, ApplyOverride] = {}
 
     def follow(self, name: str, apply: ApplyOverride) -> None:
@@ -114,6 +120,9 @@ class SettingsPart(Part, OverridesConfig):
                 key for key in ("walls", "solid", "zones") if key in (value or ())
             ]
             self._emit(HallChangedEvent())
+        elif name == STOP_SETTING and self._is_rover:
+            why = "" if value in (None, False) else "an operator has stopped the swarm"
+            self._emit(StopEvent(OPERATOR_CAUSE, why))
         elif self._overrides is not None:
             self._overrides.take(name, value, is_confirmed=is_confirmed)
 

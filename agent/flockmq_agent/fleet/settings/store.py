@@ -26,6 +26,7 @@ from flockmq_agent.contract.local_topics import SETTING_TOPIC
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.interfaces.commissioning import (
     OWN_SETTINGS,
+    STOP_SETTING,
     is_hall,
     is_override,
     is_saved_work,
@@ -194,7 +195,7 @@ class SettingStore:
     def _own_problems(self) -> Iterator[ProblemFinding]:
         for key, (setting, _, version, is_confirmed) in self._current.items():
             name, about = format_key(key), f"setting {key}"
-            if not is_confirmed:
+            if not is_confirmed and setting.name != STOP_SETTING:  # a stop holds either way
                 yield ProblemFinding(
                     "signed", f"{name} awaits confirmation, so the area that it covers counts as unwatched",
                     f"it was saved by {version.operator}, who has since been revoked",

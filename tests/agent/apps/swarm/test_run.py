@@ -204,12 +204,15 @@ async def test_agent_that_fails_is_quoted(tmp_path):
 @slow
 def test_swarm_follows_edits_and_survives_broken_ones(folder):
     with own_swarm(folder, "--devices", 2) as swarm:
-        output = swarm.read("r2 | this is r2 of site orchard", "--wait-for")
+        output = swarm.read("r2 | this is r2 of site orchard", "--wait-for", "flockmq swarm stop")
         assert f"r2 | MQTT at port {swarm.port + 1}, page at http://127.0.0.1:" in output
         (line,) = (line for line in output.splitlines() if "--wait-for" in line)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         subprocess.run(["sh", "-c", line], env=os.environ | {"PATH": path}, check=True)
         swarm.read("r2 | device: runs version 2 of drive")
+        (stop,) = (line for line in output.splitlines() if "flockmq swarm stop" in line)
+        for line in stop, stop.replace(" stop ", " go "):
+            subprocess.run(["sh", "-c", line], env=os.environ | {"PATH": path}, check=True)
         output_of("pub", "-p", swarm.port, "local/flockmq/count/apples/add", 7)
 
         append(folder / "hardware.py", "print('new motors'")

@@ -143,6 +143,24 @@ async def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet
 
 
 @pytest.mark.slow
+async def test_swarms_stop_outlasts_its_operator_until_another_lifts_it(fleet):
+    topic = SPEED.replace("speed", "flockmq-stop")
+    async with running(fleet, "a") as a:
+        await a.node.publish(topic, signed(fleet, "bert", topic, COUNTER_MAX, value=True))
+        await until((fleet.directory / "state-a" / "settings.json").exists, "the write")
+        await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+        await until(lambda: a.report()["identity"]["revoked"], "the revocation")
+    async with running(fleet, "a") as a:
+        assert a.setting("flockmq-stop") is True
+        assert "unwatched" not in str(a.report()["problems"])
+        access = NodeAccess(
+            a.node, fleet.directory / "anna", a._parts.require(SettingsPart).current
+        )
+        await publish_setting(access, SettingChange("flockmq-stop", "null"))
+        await until(lambda: a.setting("flockmq-stop") is None, "its end")
+
+
+@pytest.mark.slow
 async def test_saved_hall_stays_unconfirmed_until_a_successor_is_signed(fleet):
     topic = SPEED.replace("speed", "flockmq-hall-map")
     draft, real = ({"zones": {"press": [[0, 0], [side, 0], [0, side]]}} for side in (1, 4))

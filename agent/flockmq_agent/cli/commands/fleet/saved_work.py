@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flockmq_agent.cli.output.text import print_line
-from flockmq_agent.core.interfaces.commissioning import is_saved_work
+from flockmq_agent.core.interfaces.commissioning import STOP_SETTING, is_saved_work
 from flockmq_agent.core.signed_documents.kinds import format_key
 from flockmq_agent.fleet.settings.report import KnownSetting
 
@@ -32,9 +32,11 @@ def _lines(operator: str, report: bytes | None) -> Iterator[str]:
     settings = msgspec.json.decode(report, type=dict[str, KnownSetting]).items()
     last = {key: setting.history[-1] for key, setting in settings if setting.history}
     saved = [key for key, version in last.items() if version.operator == operator]
-    work_keys = [key for key in saved if is_saved_work(key.rpartition("/")[2])]
-    ended = [key for key in saved if key not in work_keys]
+    stops = [key for key in saved if key.rpartition("/")[2] == STOP_SETTING]
+    ended = [key for key in saved if not is_saved_work(key.rpartition("/")[2])]
+    work_keys = [key for key in saved if key not in stops and key not in ended]
     for keys, heading in (
+        (stops, "the swarm's stop stays as it is, until another operator changes it:"),
         (
             work_keys,
             f"these settings of {operator} remain in force, but their areas count as unwatched until {confirm}:",

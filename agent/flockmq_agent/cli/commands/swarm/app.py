@@ -2,7 +2,7 @@
 
 import shlex
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -18,12 +18,17 @@ from flockmq_agent.contract.text.typed_values import expanded
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
-    help="Create your own swarm, run it, and publish its models.",
+    help="Create your own swarm, run it, publish its models, and stop it.",
 )
 
 Folder = Annotated[
     Path, typer.Argument(parser=expanded, metavar="FOLDER", help="The swarm's folder.")
 ]
+ConfirmWithin = Annotated[
+    int, typer.Option(min=1, max=3600, help="Seconds to wait for the rovers' confirmations.")
+]
+CONFIRM_S: Final = 12
+"""Long enough for two of the resources messages that each device sends every five seconds."""
 
 
 @app.command()
@@ -107,3 +112,26 @@ def publish(
 
     target = connection.target()
     print_result(lambda: publish_from_folder(folder, version, target, settings), as_json=json)
+
+
+@app.command()
+@connects_to_any_device
+def stop(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> None:
+    """Stop all rovers, until `flockmq swarm go`.
+
+    Every device of the site that runs a swarm's folder stops its rover, also after a restart, or once it is reached
+    again. The command fails if a device has not confirmed that, and names it. This is no emergency stop, since it needs
+    the network.
+    """
+    from flockmq_agent.cli.commands.swarm.stop import change_stop
+
+    run_async(change_stop(connection.target(), within, is_stop=True))
+
+
+@app.command()
+@connects_to_any_device
+def go(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> None:
+    """Let the rovers go on after `flockmq swarm stop`."""
+    from flockmq_agent.cli.commands.swarm.stop import change_stop
+
+    run_async(change_stop(connection.target(), within, is_stop=False))

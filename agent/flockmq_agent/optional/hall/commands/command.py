@@ -75,6 +75,8 @@ class Command:
         self.lapses = Lapses()
         self.fallback_since_ns = self._published_ns = now_ns = time.monotonic_ns()
         self._fallbacks = 0
+        self.held_by = ""
+        """The reason of an operator's stop, while that keeps the command at its safest value."""
         self._checked: tuple[FloorBasis, OfGround] | None = None
         """The last ground that was checked ahead of its result."""
         self._result = Result(
@@ -154,6 +156,11 @@ class Command:
         self._checked = None
         self._update(self.decision.memory)
 
+    def hold(self, why: str) -> None:
+        """Keep the safest value for this reason, whatever the results are. An empty reason ends that."""
+        self.held_by = why
+        self._update(self.decision.memory)
+
     def release(self) -> None:
         """End the hold that earlier results, or the start, have on the fallback."""
         self._update(self.decision.memory.released(self.settings, time.monotonic_ns()))
@@ -171,7 +178,14 @@ class Command:
             )
         named = self._requires.sources(basis, now_ns)
         ground = self._checked[1] if self._checked and self._checked[0] is basis else None
-        return decide(self.settings, memory, basis, named, self._result, now_ns, ground)
+        decision = decide(self.settings, memory, basis, named, self._result, now_ns, ground)
+        if not self.held_by:
+            return decision
+        safest = self.settings.safest
+        return decision._replace(
+            value=safest, fallback=safest, why=self.held_by, step_ns=math.inf,
+            memory=decision.memory._replace(value=safest),
+        )  # fmt: skip
 
     def _update(self, memory: Memory, *, is_result: bool = False) -> None:
         if self._timer is None:

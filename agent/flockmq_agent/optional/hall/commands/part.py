@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq_agent.contract.local_topics import OPERATOR_CAUSE
 from flockmq_agent.core.optional_names.commands import curve_warning
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
@@ -29,6 +30,7 @@ from flockmq_agent.core.parts.events import (
     ResourcesChangedEvent,
     ResultEvent,
     SightEvent,
+    StopEvent,
 )
 from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -110,6 +112,7 @@ class CommandsPart(Part):
             NoResultEvent: self._on_failure,
             ReleasedEvent: self._on_release,
             SightEvent: self._on_sight,
+            StopEvent: self._on_stop,
             **dict.fromkeys(("tracks", "sensor"), self._on_observation),
         }
 
@@ -195,6 +198,10 @@ class CommandsPart(Part):
     def _on_sight(self, _: SightEvent) -> None:
         for command in self._commands:
             command.on_sight()
+
+    def _on_stop(self, stop: StopEvent) -> None:
+        for command in self._commands if stop.cause == OPERATOR_CAUSE else ():
+            command.hold(stop.why)
 
     def _check_ground(self, basis: FloorBasis) -> None:
         for command in self._of_model:

@@ -1,0 +1,165 @@
+"""`flockmq swarm stop` and `go`."""
+
+import asyncio
+import json
+import sys
+import time
+
+import pytest
+
+from flockmq.testing import LocalFleet, LocalSwarm
+from flockmq_agent.apps.swarm.template import create_swarm
+from flockmq_agent.cli.board.update_trial import signs_in
+from flockmq_agent.cli.commands.swarm.stop import Confirmations
+from flockmq_agent.contract.local_topics import STOP_TOPIC
+from flockmq_agent.core.reports.activity import VARIABLE, read_activity
+from flockmq_agent.fleet.activity.part import ActivityPart
+from flockmq_agent.fleet.settings.part import SettingsPart
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
+from flockmq_agent.inference.models.publishing.node_access import NodeAccess
+from tests.support.program import run_cli
+
+POSE = "flock/v1/farm/sensor/{}/pose"
+STOPPED = {"operator": "an operator has stopped the swarm"}
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+    (tmp_path / "rover.toml").touch()
+    return tmp_path
+
+
+def reasons_of(device):
+    return json.loads(device.node.retained_entry(STOP_TOPIC).payload)
+
+
+async def operate(device, verb):
+    return await asyncio.to_thread(run_cli, "swarm", verb, "-p", device.port, "--within", 60)
+
+
+async def set_stop(device, value):
+    access = NodeAccess(device.node, None, device._parts.require(SettingsPart).current)
+    await publish_setting(access, SettingChange("flockmq-stop", value))
+
+
+@pytest.mark.slow
+async def test_rovers_stop_stay_stopped_and_go_on(folder):
+    async def until_speed(rover, condition):
+        await swarm.wait_for(rover, POSE.format(rover), lambda pose: condition(pose["speed_mps"]))
+
+    create_swarm(folder / "swarm", "farm", 2)
+    async with LocalSwarm(folder / "swarm") as swarm:
+        await swarm.publish_model(1)
+        for rover in swarm.names:
+            await until_speed(rover, bool)
+        swarm.cut("r2")
+        done = await operate(swarm.device("r1"), "stop")
+        assert done.code and "not confirmed by r2" in done.err
+        assert "stopped: r1\nr2 has not confirmed: it is lost" in done.out
+        await until_speed("r1", lambda speed: speed == 0)
+        await swarm.heal()
+        await until_speed("r2", lambda speed: speed == 0)
+
+        await swarm.publish_model(2)
+        results = "flock/v1/farm/inference/+/drive"
+        with pytest.raises(AssertionError, match="timed out"):
+            await swarm.wait_for("r1", results, lambda result: result["version"] == "2", timeout=1)
+        done = await operate(swarm.device("r2"), "go")
+        assert (done.code, done.out.splitlines()[-1]) == (0, "going on: r1, r2")
+        for rover in swarm.names:
+            await until_speed(rover, bool)
+
+
+@pytest.mark.virtual_time
+async def test_stop_holds_only_rovers_outlasts_a_restart_and_is_in_the_status(folder):
+    def stopped_rovers():
+        problems = fleet.device("camera").report()["problems"]
+        return [each["device"] for each in problems if each["what"] == "the rover is stopped"]
+
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "camera"})
+        await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        await set_stop(fleet.device("camera"), "true")
+        await asyncio.sleep(10)
+        assert stopped_rovers() == ["r1"]
+        fleet.cut("r1")
+        await fleet.restart("r1")
+        assert reasons_of(fleet.device("r1")) == STOPPED
+        await fleet.heal()
+        await set_stop(fleet.device("camera"), "null")
+        await asyncio.sleep(10)
+        assert (reasons_of(fleet.device("r1")), stopped_rovers()) == ({}, [])
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_update_of_a_stopped_rover_needs_no_results(folder, monkeypatch):
+    monkeypatch.setenv(VARIABLE, str(file := folder / "activity.json"))
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        device._parts.require(ActivityPart)._results_s.extend([time.monotonic()] * 2)
+        await asyncio.sleep(2)
+        assert signs_in(read_activity(file)).has_results
+        await set_stop(device, "true")
+        await asyncio.sleep(2)
+        assert not signs_in(read_activity(file)).has_results
+
+
+@pytest.mark.slow
+async def test_stop_without_a_rover_fails():
+    async with LocalFleet() as fleet:
+        done = await operate(await fleet.add_device({"device": "camera"}), "stop")
+    assert done.code and "no device of site home runs a swarm's folder" in done.err
+
+
+def answers_of(*, is_stop, state="up", **resources):
+    """Return the confirmations after the status and any resources of a device `a`, beside a fixed camera."""
+    answers = Confirmations("farm", is_stop=is_stop)
+    usage = {"cpu_percent": 1, "rss_mb": 1, "loop_lag_ms": 1, "temperature_c": None, "at_ms": 1}
+    status = {
+        "state": "up",
+        "incarnation": 1,
+        "refutation": 0,
+        "at_ms": 1,
+        "by": "a",
+    }
+    messages = {
+        "farm/status/a": status | {"state": state},
+        "farm/status/camera": status,
+        "town/status/b": status,
+        "farm/resources/camera": usage | {"release": "0.14.0"},
+    }
+    if resources:
+        messages["farm/resources/a"] = usage | {"release": "0.14.0"} | resources
+    for topic, value in messages.items():
+        assert not answers.is_complete() or topic == "farm/resources/a"
+        answers.update(f"flock/v1/{topic}", json.dumps(value).encode())
+    return answers
+
+
+@pytest.mark.parametrize(
+    ("case", "why", "is_complete"),
+    [
+        ({"is_stop": True, "stop": "on"}, "", True),
+        ({"is_stop": False, "stop": "off"}, "", True),
+        ({"is_stop": True, "stop": "off"}, "may still drive", False),
+        ({"is_stop": False, "stop": "unheard"}, "is still stopped", False),
+        ({"is_stop": True}, "does not answer", False),
+        ({"is_stop": True, "state": "down"}, "it is down", True),
+        ({"is_stop": True, "release": "0.13.0"}, "0.13.0 cannot obey", True),
+        ({"is_stop": False, "release": "0.13.0"}, "", True),
+    ],
+)
+def test_each_device_that_may_be_a_rover_must_confirm(case, why, is_complete):
+    answers = answers_of(**case)
+    assert list(answers.unconfirmed()) == (["a"] if why else [])
+    assert why in answers.unconfirmed().get("a", "")
+    assert answers.is_complete() == is_complete
+
+
+@pytest.mark.slow
+async def test_stop_warns_of_a_rover_whose_agent_does_not_listen(folder):
+    async with LocalFleet() as fleet:
+        done = await operate(await fleet.add_device({"device": "r1", "swarm": str(folder)}), "stop")
+    assert done.code == 0 and "stopped: r1\nwarning: no agent of r1 listens" in done.out
