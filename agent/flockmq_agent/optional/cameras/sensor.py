@@ -8,7 +8,8 @@ A frame in which nothing has moved (`motion_gate.py`) skips the model, and repea
 stands still stays counted, and readings keep their rate. The model does not rest while an object is unconfirmed or
 missed, since one wrong result would otherwise be repeated until it counts.
 
-A camera whose frames do not show its ground claims none (`sight/check.py`).
+A camera whose frames do not show its ground claims none (`sight/check.py`). A blind one also stops the models
+and commands that require it (`sight/blindness.py`).
 
 While the camera or the runtime is unavailable, the sensor waits and yields nothing, so other devices forget its
 obstacles after `ttl_ms`. Frames alone do not prove health: the state is also `away` if the model produces no results.
@@ -45,7 +46,9 @@ from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.optional.cameras.options import Options, read_camera_options
 from flockmq_agent.optional.cameras.scene import OBJECTS_NAME, FrameBoxes, Scene
 from flockmq_agent.optional.cameras.setting import overridden
+from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.check import SightCheck
+from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR
 from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.optional.cameras.tracking.lens import Lens
@@ -130,6 +133,9 @@ class CameraSensor:
         """Gets each whole frame with the objects in sight. Set it before the camera starts."""
         self._gate = MotionGate(options.rest_ns)
         self._sight = SightCheck(options, {})
+        self._report_blindness: Callable[[str], None] = lambda _: None
+        self._blindness = Blindness(self._tell_blindness, NO_DETECTOR)
+        self._configure_blindness(options)
         self._view_file: ViewFile | None = None
         self._exposed_ns = 0
         """When the last observed frame was exposed."""
@@ -238,6 +244,7 @@ class CameraSensor:
         options = self._options = overridden(self._file_options, values)
         self._scene.configure(options)
         self._sight.configure(options)
+        self._configure_blindness(options)
         self._masks = Masks(options.masks)
         self._gate = MotionGate(options.rest_ns)
         if self.pictures is not None:
@@ -258,6 +265,19 @@ class CameraSensor:
         """See `CountsObjects.counting_reading`."""
         return self._scene.name or OBJECTS_NAME
 
+    def report_blindness_to(self, report: Callable[[str], None]) -> None:
+        """See `MayBeBlind.report_blindness_to`."""
+        self._report_blindness = report
+        self._tell_blindness()
+
+    def _tell_blindness(self) -> None:
+        self._report_blindness(self._blindness.fault.state if self._blindness.fault else "")
+
+    def _configure_blindness(self, options: Options) -> None:
+        self._blindness.configure(
+            deadline_ms=options.deadline_ms, frozen_ms=options.frozen_ms, masks=options.masks
+        )
+
     def keep_field(self, reading: str, field: str) -> None:
         """See `DynamicFieldSensor.keep_field`."""
         self._scene.keep_field(reading, field)
@@ -274,7 +294,9 @@ class CameraSensor:
         if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
             yield slow
         is_delivering = self._capture and self._capture.statistics().state == "delivering"
-        if is_delivering and (blind := self._sight.problem(self._scene.name or UNNAMED)):
+        if is_delivering and (
+            blind := self._sight.problem(self._scene.name or UNNAMED, self._blindness.fault)
+        ):
             yield blind
 
     def _missing_results(self) -> Iterator[ProblemFinding]:
@@ -329,6 +351,7 @@ class CameraSensor:
     async def _running(self) -> AsyncIterator[asyncio.Task[None]]:
         """Run the worker, the inference loop and the capture thread for the duration of the context."""
         deciding: asyncio.Task[None] | None = None
+        watching: asyncio.Task[None] | None = None
         storing = start_task(self._view_file.run(), "camera view") if self._view_file else None
         try:
             height, width = await self._detector.start()
@@ -339,14 +362,16 @@ class CameraSensor:
                 partial(self._opener(), width, height),
                 self._options.frames_per_s,
                 self._take,
+                arrivals=self._blindness.arrivals,
             )
             deciding = asyncio.create_task(self._loop.run())
             deciding.add_done_callback(lambda _: self._decided_or_ended.set())
             self._capture.start()
+            watching = start_task(self._blindness.run(), "camera sight")
             yield deciding
         finally:
-            if storing is not None:
-                storing.cancel()
+            for task in filter(None, (storing, watching)):
+                task.cancel()
             if self._capture is not None:
                 await self._capture.close()
             if self._stall is not None:
@@ -372,10 +397,12 @@ class CameraSensor:
     def _take(self, frame: Frame) -> None:
         """Pass a new frame to the model, or repeat the last detections if it shows nothing new."""
         frame = frame._replace(picture=self._masks.apply(frame.picture))
+        self._blindness.see(frame)
         self._expect_next(frame)
         self._rate.note_frame(frame.captured_ns)
         if self._gate.passes(frame, is_needed=not self._scene.is_settled):
             self._awaited = frame
+            self._blindness.expect_result(self._rate.longest_ns)
             self._loop.submit_nowait(frame)
             return
         self._still += 1
@@ -422,6 +449,9 @@ class CameraSensor:
         lens = Lens(options.view_deg, model.heights_m, options.approaches)
         self._scene.want(model.kinds)
         self._sight.see(frame, [detection.box for detection in self._detections])
+        self._blindness.confirm(self._sight.fault)
+        if self._awaited is not None:
+            self._blindness.expect_result(self._rate.longest_ns)
         if self._sight.is_old:
             return
         exposed_ns = frame.captured_ns - frame.lag_ns - options.delay_ms * 1_000_000

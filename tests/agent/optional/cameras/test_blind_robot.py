@@ -1,0 +1,178 @@
+"""Whole devices whose camera fails: which models lose their results, and what agents and the status are told."""
+
+import asyncio
+import json
+import sys
+import time
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from flockmq_agent.contract.local_topics import STOP_TOPIC
+from flockmq_agent.optional.cameras import sensor
+from flockmq_agent.optional.cameras.capture.reader import SourceLost
+from flockmq_agent.optional.cameras.model_pictures import part
+from tests.agent.inference import model_kinds as kinds
+from tests.agent.inference.workbench import MODEL, Workbench
+from tests.agent.optional.cameras.scripted import DETECTOR, Scripted, endless, yard
+from tests.support.waiting import until
+
+cv2 = pytest.importorskip("cv2")
+onnx = pytest.importorskip("onnx")
+
+pytestmark = pytest.mark.slow
+
+MEANS = kinds.colour_means([1, 64, 64, 3], [1, 2])
+COUNTER = f'[[sensor]]\nname = "front"\nsource = 0\nmodel = "{DETECTOR}"\nframes_per_s = 20\nfrozen_ms = 300\n'
+CAMERA = "inputs.input = { camera = 0, frames_per_s = 20, frozen_ms = 300 }\n"
+TOPIC = 'inputs.input = { pictures = "local/photo" }\n'
+
+
+def summing(inputs):
+    """Return a model that gives its input `value`, and takes these further inputs."""
+    text = f"m ({inputs} float[1,1] value) => (float[1,1] y) {{ y = Identity(value) }}"
+    return onnx.parser.parse_model(
+        f'<ir_version: 8, opset_import: ["": 13]> {text}'
+    ).SerializeToString()
+
+
+@pytest.fixture
+def workbench(tmp_path, call, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    (tmp_path / "rover.toml").touch()
+    return Workbench(tmp_path, call)
+
+
+@pytest.fixture
+def lens(monkeypatch):
+    """The camera of every device. It shows what `state` says."""
+    lens, noise = SimpleNamespace(state=""), np.random.default_rng(0)
+
+    def look():
+        time.sleep(0.05)
+        if lens.state == "silent":
+            return SourceLost("it is unplugged")
+        grain = noise.integers(0, 4, (64, 64, 3), np.uint8) * (lens.state != "frozen")
+        return yard() // (64 if lens.state == "dark" else 1) + grain
+
+    def open_source(*_, **__):
+        return Scripted(endless(look)).open()
+
+    for module in (sensor, part):
+        monkeypatch.setattr(module, "opener_for", lambda _: open_source)
+    return lens
+
+
+def rover(workbench, tables):
+    """Return a device of a swarm's folder."""
+    return workbench.device(tables, top='swarm = "."')
+
+
+def stop_reason(pi):
+    return json.loads(pi.device.node.retained_entry(STOP_TOPIC).payload).get("model", "")
+
+
+def findings(pi):
+    return [
+        (each.what, each.level)
+        for each in pi.device._parts.require(part.ModelPicturesPart).problems()
+    ]
+
+
+async def gives_results(pi):
+    """Return whether a reading, which runs the model, gives a result."""
+    before = pi.device._inference.count_results(), pi.worker["failed"]
+    pi.send({"x": 1})
+    await until(
+        lambda: (pi.device._inference.count_results(), pi.worker["failed"]) != before, "a run"
+    )
+    return pi.worker["failed"] == before[1]
+
+
+async def stands_while_blind(pi, lens, camera):
+    for state in ("dark", "frozen", "silent"):
+        await until(lambda: not stop_reason(pi), "the end of the stop")
+        decided = pi.device._inference.count_results()
+        await until(
+            lambda decided=decided: pi.device._inference.count_results() > decided, "a result"
+        )
+        lens.state = state
+        await until(lambda state=state: f"{camera} is {state}" in stop_reason(pi), "the stop")
+        assert not await gives_results(pi)
+        lens.state = ""
+    await until(lambda: not stop_reason(pi), "the end of the stop")
+
+
+async def test_pilot_requires_its_camera_although_another_input_runs_it(workbench, lens):
+    async with rover(workbench, f'{MODEL}{CAMERA}inputs.value = "sensor/pi/s/x"') as pi:
+        assert not stop_reason(pi), "without a version, it may be driven by hand"
+        await pi.publish(workbench.version(summing("uint8[1,64,64,3] input,")))
+        pi.send({"x": 1})
+        await stands_while_blind(pi, lens, "the camera of inputs.input")
+        lens.state = "dark"
+        what = "the camera of inputs.input is dark, so the model gives no results"
+        await until(lambda: findings(pi) == [(what, "bad")], "the problem")
+        await pi.publish(workbench.version(summing("")))
+        await until(lambda: not (stop_reason(pi) or findings(pi)), "a version without pictures")
+
+
+@pytest.mark.parametrize("place", ["", "height_m = 0.3\ntilt_deg = 0\nview_deg = 45\n"])
+async def test_requires_honours_a_detectors_camera(workbench, lens, place):
+    tables = f'{MODEL}inputs.value = "sensor/pi/s/x"\nrequires = ["{{device}}/front"]\n'
+    async with workbench.device(f'[floor]\npose = "pose"\n{tables}{COUNTER}{place}') as pi:
+        await pi.publish(workbench.version(summing("")))
+
+        async def keep_running():
+            for number in range(10**6):
+                pi.send({"x": number})
+                pi.send({"x_m": 0, "y_m": 0, "heading_rad": 0}, sensor="pose")
+                await asyncio.sleep(0.05)
+
+        running = asyncio.create_task(keep_running())
+        await stands_while_blind(pi, lens, "the camera pi/front")
+        running.cancel()
+
+
+async def test_requires_honours_the_counting_camera_of_another_device(workbench, lens):
+    model = f'{MODEL}inputs.value = "sensor/pi/s/x"\nrequires = ["gate/front"]\n'
+    async with (
+        workbench.device(COUNTER, "gate") as gate,
+        workbench.device(model, beside=gate) as pi,
+    ):
+        await pi.publish(workbench.version(summing("")))
+        lens.state = "dark"
+        await until(lambda: "the camera gate/front is dark" in stop_reason(pi), "the stop")
+        lens.state = ""
+        await until(lambda: not stop_reason(pi), "the end of the stop")
+
+
+async def test_fixed_camera_keeps_its_results_at_night(workbench, lens):
+    lens.state = "dark"
+    async with workbench.device(f"{MODEL}{CAMERA}") as pi:
+        await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        await until(lambda: findings(pi) == [("the camera of inputs.input is dark", "note")], "it")
+        await pi.results(10)
+        assert (pi.worker["failed"], stop_reason(pi)) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("top", "command", "is_robot"),
+    [
+        ('swarm = "."', "", True),
+        ("", '[[command]]\ntopic = "local/speed"\nfallback = 0', True),
+        ("", "", False),
+    ],
+)
+async def test_only_a_robot_needs_pictures_on_a_topic_to_go_on(workbench, top, command, is_robot):
+    tables = f'{MODEL}{TOPIC}inputs.value = "sensor/pi/s/x"\n{command}'
+    async with workbench.device(tables, top=top) as pi:
+        await pi.publish(workbench.version(summing("uint8[1,64,64,3] input,")))
+        pi.send({"x": 1})
+        await pi.device.node.publish("local/photo", cv2.imencode(".png", yard())[1].tobytes())
+        await pi.results(1)
+        if is_robot:
+            await until(lambda: "on local/photo is silent" in stop_reason(pi), "the stop")
+        else:
+            await asyncio.sleep(1)
+        assert await gives_results(pi) != is_robot
