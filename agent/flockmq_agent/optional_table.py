@@ -78,6 +78,7 @@ FEATURES: Final = (
             "prepare detector": "cli.detectors:prepare_detector",
             "describe detector": "cli.detectors:describe_detector",
             "read picture": "cli.detectors:read_stretched",
+            "films of cameras": "cli.films:Films",
             "recorded pictures": "model_pictures.replay:RecordedPictures",
         },
         factories={"sensor:make": ("source", "film", "model", "edge_tpu_model", "labels", "lens")},

@@ -73,7 +73,9 @@ class FolderModels:
     def __init__(self, folder: Path, config: Config, named_files: Collection[Path]) -> None:
         self._folder = folder
         self._named_files = named_files
-        self._cameras = _cameras_by_detector(config)
+        self.cameras = _cameras_by_detector(config)
+        """By detector: the tables of the cameras that name it."""
+        self.site = config.site
         self.main = config.model.name if config.model else ""
         """The model of `[model]`; empty if there is none."""
         self.picture_keys = list(config.model.picture_inputs) if config.model else []
@@ -81,7 +83,7 @@ class FolderModels:
         ask = config.ask
         own_detectors = (
             name
-            for name, cameras in self._cameras.items()
+            for name, cameras in self.cameras.items()
             if not (config.uses_offloading or all(camera.get("model") for camera in cameras))
         )
         self.required = _distinct(*own_detectors, self.main)
@@ -91,7 +93,7 @@ class FolderModels:
         self.on_rovers = _distinct(*self.required, *whole_models, ask.gate if ask else None)
         """The models that every rover runs. Those that are not required may be packed and published by hand."""
         advisers = (ask.teacher, *ask.experts) if ask else ()
-        self._names = _distinct(*self.on_rovers, *self._cameras, *advisers)
+        self._names = _distinct(*self.on_rovers, *self.cameras, *advisers)
 
     def versions(self) -> list[Version]:
         """Return the versions of all models, beginning with the lowest."""
@@ -173,7 +175,7 @@ class FolderModels:
         has_file = not is_bare and path_exists(file)
         table = read_table(file, "a version's options", "save it again") if has_file else {}
         pack_options_of(table, file)  # an error in it must name this file
-        cameras = self._cameras.get(version.model, [])
+        cameras = self.cameras.get(version.model, [])
         for key in CAMERA_KEYS:
             values = [camera[key] for camera in cameras if key in camera]
             if key in table or not values:

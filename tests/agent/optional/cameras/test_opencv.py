@@ -314,7 +314,7 @@ def test_usb_camera_gets_its_resolution_or_names_the_nearest(monkeypatch):
     driver = SimpleNamespace(
         set=state.__setitem__, get=lambda key: min(state.get(key, 0), 1280), release=state.clear
     )
-    monkeypatch.setattr(opencv, "_open", lambda *_, **__: driver)
+    monkeypatch.setattr(opencv, "open_capture", lambda *_, **__: driver)
     opencv.OpenCvSource(source_of(0), 64, 64, resolution=(1280, 720))
     assert state[cv2.CAP_PROP_FRAME_HEIGHT] == 720
     with pytest.raises(SourceLost, match=r"write \[1280, 1080\]"):

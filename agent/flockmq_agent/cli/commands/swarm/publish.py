@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.cli.commands.model.publish import publish
+from flockmq_agent.cli.commands.swarm.compared_versions import FleetVersions, read_runnable
+from flockmq_agent.cli.commands.swarm.film_check import FilmCheck
 from flockmq_agent.cli.commands.swarm.packing import pack_version
 from flockmq_agent.cli.output.text import print_line
-from flockmq_agent.contract.errors import ConfigError, NoDevice
+from flockmq_agent.contract.errors import ConfigError, ModelUnusable, NoDevice
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.core.signed_documents.retained import fetch_retained
@@ -34,7 +36,7 @@ def publish_from_folder(
 
     Raises:
         ConfigError: A file of the folder is missing or broken.
-        AgentError: See `pack_version` and `publish`.
+        AgentError: See `pack_version`, `FilmCheck.run` and `publish`.
     """
     models = SwarmFolder(folder).models()
     for warning in models.misnamed():
@@ -83,6 +85,16 @@ def _publish_lacking(
 def _publish(
     models: FolderModels, version: Version, target: Target, settings: PublishSettings
 ) -> PublishResult:
+    fleet = FleetVersions(models, version.model, target, settings.sites)
+    check = FilmCheck(models, version, fleet) if version.model in models.cameras else None
     with temporary_folder() as directory:
-        pack_version(models, version, directory / "package")
-        return publish(str(directory / "package"), target, settings)
+        package = directory / "package"
+        try:
+            pack_version(models, version, package)
+        except ModelUnusable as error:
+            raise ModelUnusable(
+                check.with_tried_advice(str(error)) if check else str(error)
+            ) from None
+        if check and not (settings.first and fleet.running):
+            check.run(read_runnable(package), ignores_readers="ignores_readers" in settings.rollout)
+        return publish(str(package), target, settings)

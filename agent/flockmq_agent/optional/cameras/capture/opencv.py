@@ -122,7 +122,7 @@ class OpenCvSource:
         self._buffer: Picture | None = None
         """The last frame's memory, which the next one reuses: new memory costs 3 ms at 1080p."""
         self._attempts = 1 if source.kind is SourceKind.DEVICE else DAMAGED_MAX
-        self._capture = _open(source, threads=1)
+        self._capture = open_capture(source, threads=1)
         if resolution is not None:
             self._set_resolution(*resolution)
         pixels = self._number(cv2.CAP_PROP_FRAME_WIDTH) * self._number(cv2.CAP_PROP_FRAME_HEIGHT)
@@ -140,7 +140,7 @@ class OpenCvSource:
         )
         if threads > 1 and is_video and source.kind is not SourceKind.DEVICE:
             self.close()
-            self._capture = _open(source, threads)
+            self._capture = open_capture(source, threads)
 
     def grab(self) -> bool:
         """Wait for the next frame. Return False if the source has ended.
@@ -242,7 +242,7 @@ class RepeatingSource(OpenCvSource):
         return status.st_ino, status.st_ctime_ns, status.st_size
 
 
-def _open(source: Source, threads: int) -> cv2.VideoCapture | PhotoCapture:
+def open_capture(source: Source, threads: int) -> cv2.VideoCapture | PhotoCapture:
     """Open a source with a number of decoder threads. Raises SourceLost."""
     if source.kind is SourceKind.FILE:
         with contextlib.suppress(OSError):  # it is diagnosed below

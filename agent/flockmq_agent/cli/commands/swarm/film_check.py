@@ -1,0 +1,151 @@
+"""Tries a detector on the films of a swarm's folder before it is published.
+
+A wrong format or wrong labels can leave all shapes right, so a device's trial passes a version that finds nobody. Only
+real pictures show that. Whatever keeps this check from running is printed, and does not keep the version back.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from contextlib import redirect_stdout, suppress
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.apps.swarm.layout import ROVERS_MAX
+from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
+from flockmq_agent.cli.commands.swarm.compared_versions import Runnable, read_runnable
+from flockmq_agent.cli.commands.swarm.film_counts import (
+    best_versions,
+    describe_counts,
+    first_lost_kind,
+)
+from flockmq_agent.cli.commands.swarm.packing import pack_with
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.text import count_of, print_line
+from flockmq_agent.contract.errors import AgentError, ModelUnusable, NoDevice
+from flockmq_agent.core.config.paths import temporary_folder
+from flockmq_agent.optional_table import load_hook
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.apps.swarm.models import FolderModels, Version
+    from flockmq_agent.cli.commands.swarm.compared_versions import FleetVersions
+    from flockmq_agent.cli.commands.swarm.film_counts import FilmCounter, FilmCounts
+
+_FORMAT_ADVICE: Final = re.compile(r'format = "[\w-]+"( or "[\w-]+")*')
+"""How `flockmq model pack` names the formats that fit a file's shapes."""
+
+
+class FilmCheck:
+    """The check of one version of a detector.
+
+    Args:
+        models: The folder's models.
+        version: The new version.
+        fleet: The detector's versions in the fleet.
+    """
+
+    def __init__(self, models: FolderModels, version: Version, fleet: FleetVersions) -> None:
+        self._models = models
+        self._version = version
+        self._fleet = fleet
+
+    def run(self, new: Runnable, *, ignores_readers: bool) -> None:
+        """Print what the new and the current version find.
+
+        Raises:
+            ModelUnusable: The new one never finds a kind that the current one finds in most frames of a film.
+            NoDevice: No device answers.
+        """
+        stem = self._version.stem
+        try:
+            films = self._films()
+            if self._fleet.has_run(new.draft):
+                print_line(f"{stem} has run before, so it is not tried on films")
+                return
+            current = self._current()
+            counts = _count(films, [new, *current])
+        except NoDevice:
+            raise
+        except AgentError as error:
+            print_line(f"{stem} is not tried on films: {error}")
+            return
+        for name, reason in films.unreadable.items():
+            print_line(f"warning: {stem} is not tried on {name}: {reason}")
+        titles = [f"the new version {new.draft.version}"]
+        titles += (f"the current version {each.draft.version}" for each in current)
+        for line in describe_counts(counts, titles):
+            print_line(line)
+        if not current or (lost := first_lost_kind(counts)) is None:
+            return
+        kind, film = lost
+        problem = (
+            f'{stem} never finds "{kind}" in the films, although version {current[0].draft.version} finds it in '
+            f"{film.found[1][kind]} of {count_of(film.frames, 'frame')} of {film.film}"
+        )
+        if ignores_readers:
+            print_line(f"warning: {problem}")
+            return
+        remedy = "check its format and labels"
+        if working := self._working_formats(films, current):
+            remedy = f"{working} works on the films, so write that"
+        raise ModelUnusable(
+            f"nothing was published: {problem}; {remedy} in {self._version.options_file.name}; "
+            "--ignore-readers overrules this"
+        )
+
+    def with_tried_advice(self, problem: str) -> str:
+        """Return an error of packing that names the formats which work on the films, in place of all that fit."""
+        working = ""
+        if re.search(r"\bformat\b", problem):
+            with suppress(AgentError):
+                working = self._working_formats(self._films(), self._current())
+        if not working:
+            return problem
+        advised, replaced = _FORMAT_ADVICE.subn(f"{working}, which works on the films", problem)
+        return advised if replaced else f"{problem}; {working} works on the films"
+
+    def _films(self) -> FilmCounter:
+        cameras = self._models.cameras[self._version.model]
+        rovers = SwarmFolder(self._version.options_file.parent).rovers(ROVERS_MAX)
+        films: FilmCounter = load_hook("films of cameras", "a camera")(cameras, rovers)
+        return films
+
+    def _current(self) -> list[Runnable]:
+        """Return the current version, if there is one and its file can be had."""
+        try:
+            running = self._fleet.running
+            return [self._fleet.fetch(running)] if running else []
+        except AgentError as error:
+            print_line(
+                f"warning: {self._version.stem} is not compared with the current version: {error}"
+            )
+            return []
+
+    def _working_formats(self, films: FilmCounter, current: list[Runnable]) -> str:
+        """Return `format = "..."` with the formats in which the new file does best; empty if none works."""
+        packed = dict(filter(None, map(self._packed_as, films.formats)))
+        try:
+            counts = _count(films, [*packed.values(), *current])
+        except AgentError:
+            return ""
+        best = [f'"{list(packed)[at]}"' for at in best_versions(counts, len(packed))]
+        return f"format = {' or '.join(best)}" if best else ""
+
+    def _packed_as(self, format_: str) -> tuple[str, Runnable] | None:
+        """Pack the new version in another format; return None if that does not fit its file or its labels."""
+        options = replace(self._models.pack_options(self._version), format=format_)
+        with suppress(AgentError), temporary_folder() as directory, redirect_stdout(io.StringIO()):
+            pack_with(self._models, self._version, options, directory / "package")
+            packed = read_runnable(directory / "package")
+            return packed.draft.detection.format, packed
+        return None
+
+
+def _count(films: FilmCounter, versions: Sequence[Runnable]) -> list[FilmCounts]:
+    with without_info_lines() as errors, waiting("trying it on the films", errors):
+        return films.count(versions)

@@ -1,0 +1,121 @@
+"""Runs versions of a detector on the films of its cameras, and counts the frames in which each finds each kind."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+from msgspec.structs import replace
+
+from flockmq_agent.cli.commands.swarm.film_counts import FilmCounts
+from flockmq_agent.contract.errors import ModelUnusable, SensorError
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.optional.cameras.capture.libraries import OPENCV
+from flockmq_agent.optional.cameras.capture.reader import SourceLost
+from flockmq_agent.optional.cameras.capture.rotation import rotated
+from flockmq_agent.optional.cameras.detection.detections import match_names
+from flockmq_agent.optional.cameras.detection.formats import Format
+from flockmq_agent.optional.cameras.options import read_camera_options
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.inference.models.manifest import Draft
+    from flockmq_agent.optional.cameras.capture.reader import Picture
+    from flockmq_agent.optional.cameras.options import Options
+
+LOOK_S: Final = 8.0
+"""Time for one look at all films, after which each gives only FRAMES_MIN frames. A user waits for it."""
+FRAMES_MIN: Final = 3
+"""The fewest frames of which one can say that most show something."""
+
+
+class Films:
+    """The films of the cameras that use one detector; see `FilmCounter`.
+
+    Args:
+        cameras: The table of each camera.
+        devices: The names for which `{device}` may stand.
+
+    Raises:
+        SensorError: There are no films, OpenCV is missing, or a table is invalid.
+    """
+
+    formats = tuple(map(str, Format))
+
+    def __init__(self, cameras: Sequence[Mapping[str, Any]], devices: Sequence[str]) -> None:
+        self._films = [
+            (film, options)
+            for options in map(read_camera_options, cameras)
+            for film in _films_of(options, devices)
+        ]
+        self.unreadable: dict[str, str] = {}
+        if not self._films:
+            raise SensorError("the folder has no films of its cameras")
+        try:
+            import cv2  # noqa: F401, PLC0415 - OpenCV is optional
+        except ImportError:
+            raise SensorError(f"reading films needs OpenCV; {OPENCV.how_to_install()}") from None
+
+    def count(self, versions: Sequence[tuple[Draft, bytes]]) -> list[FilmCounts]:
+        """Run versions, each with its file for the CPU, on the same frames of each film.
+
+        Raises:
+            AgentError: A version does not run, or a camera cannot use it.
+        """
+        from flockmq_agent.optional.cameras.capture.film_frames import spread_frames  # noqa: PLC0415 - it needs OpenCV
+
+        counts, finders, camera = [], [], None
+        for film, options in self._films:
+            if options is not camera:
+                finders, camera = [_KindFinder(*version, options) for version in versions], options
+            found: list[Counter[str]] = [Counter() for _ in versions]
+            frames, until_s = 0, time.monotonic() + LOOK_S / len(self._films)
+            try:
+                with closing(spread_frames(film)) as pictures:
+                    for picture in pictures:
+                        upright = np.ascontiguousarray(rotated(picture, options.rotate))
+                        for counter, finder in zip(found, finders, strict=True):
+                            counter.update(finder.kinds_in(upright))
+                        frames += 1
+                        if frames >= FRAMES_MIN and time.monotonic() > until_s:
+                            break
+            except SourceLost as error:
+                self.unreadable[film.name] = str(error)
+                continue
+            kinds = list(options.kinds) or sorted(set().union(*found))
+            counts.append(FilmCounts(film.name, frames, kinds, found))
+        return counts
+
+
+class _KindFinder:
+    """Says which of a camera's kinds a version finds. A kind that its labels lack is never found."""
+
+    def __init__(self, draft: Draft, data: bytes, options: Options) -> None:
+        from flockmq_agent.optional.cameras.photo_check import PackedDetector  # noqa: PLC0415 - it needs OpenCV
+
+        self._title = f"version {draft.version}"
+        self._detector = PackedDetector(draft, data, replace(options, kinds=(), heights_m={}))
+        self._labels, _ = match_names(options.kinds, self._detector.model.names)
+        self._wants_all = not options.kinds
+
+    def kinds_in(self, picture: Picture) -> set[str]:
+        """Return the kinds in a BGR frame, spelt as the camera's table does, or else in lower case."""
+        try:
+            labels = {detection.kind for detection in self._detector.detect(picture)}
+        except InferenceError as error:
+            raise ModelUnusable(f"{self._title} does not run: {error.reason}") from None
+        if self._wants_all:
+            return set(map(str.casefold, labels))
+        return {kind for kind, label in self._labels.items() if label in labels}
+
+
+def _films_of(options: Options, devices: Sequence[str]) -> list[Path]:
+    """Return the files that a camera plays on any device: those of `film`, or else of `source`."""
+    name = options.film or str(options.source)
+    paths = dict.fromkeys(Path(name.replace("{device}", device)) for device in devices)
+    return [path for path in paths if path.is_absolute() and path.is_file()]
