@@ -195,7 +195,7 @@ class Fleet:
 
     def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
         """Say that an agent is alive; see `Device.heartbeat`."""
-        self._operate("agent", agent, "heartbeat", timeout_s)
+        self._thread.run(self._member.heartbeat(agent, timeout_s))
 
     def goodbye(self, agent: str) -> None:
         """Say that an agent ends on purpose."""

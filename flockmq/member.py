@@ -22,6 +22,7 @@ from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.contract.errors import ConfigError, NoDevice, OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
+from flockmq_agent.contract.operations import OperationMessage
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.contract.typed_names import READING_NAME_KEY
@@ -32,10 +33,11 @@ from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.optional_table import load_hook
 from flockmq_agent.world.changes import WorldChanges
+from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import CallFailed, PublishForbidden
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
-from flockmq_broker.api.node import COMMANDS_PREFIX, Neighbour, RpcEndpoint, ask_ports
+from flockmq_broker.api.node import COMMANDS_PREFIX, Neighbour, RpcEndpoint, ask_ports, matched_filter
 from flockmq_broker.api.runtime import payload_bytes, time_limit
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import (
@@ -52,7 +54,6 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike
 
-    from flockmq_agent.contract.operations import OperationMessage
     from flockmq_agent.core.optional_names.fleet_models import Answered, FleetModels
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
     from flockmq_agent.world.changes import ChangeKind, ChangeStream
@@ -73,6 +74,8 @@ CONFIRM_S: Final = 1.0
 """Interval between checks that the device has received what was published. The device reports this equally often."""
 LEAVE_S: Final = 5.0
 """How long an exiting program waits for its device, which may be restarting. An estimate."""
+FILTERS_BYTES_MAX: Final = 2_048
+"""How much of a heartbeat the program's topic filters may take: half of an operation. More are sent as `#`."""
 RETRY_S: Final = 0.2
 """Delay before retrying a device that has not answered and may still be starting."""
 
@@ -96,6 +99,8 @@ class FleetClient:
         self._inner = inner = cast("broker_node.BrokerNode", node)
         self._confirming: asyncio.TimerHandle | None = None
         """Timer of the next check; set until the device is known to have received everything that was published."""
+        self._filters: set[str] = set()
+        """The topic filters that the program has read; `#` once it has read the world or asked a model."""
         self.world = World(site, node.device)
         self._halls = Halls(self.world)
         self.calls = RpcEndpoint(inner, site)
@@ -126,6 +131,7 @@ class FleetClient:
 
     async def snapshot(self) -> Snapshot:
         """Return a snapshot of the current world."""
+        self._filters = {"#"}
         self.world.expire_until(time.monotonic_ns())
         return self.world.snapshot()
 
@@ -135,14 +141,20 @@ class FleetClient:
 
     async def messages(self, topic_filter: str) -> MessageStream:
         """See `Node.messages`."""
-        return self.node.messages(topic_filter)
+        stream = self.node.messages(topic_filter)
+        self._filters.add(matched_filter(topic_filter))
+        if len(orjson.dumps(list(self._filters))) > FILTERS_BYTES_MAX:
+            self._filters = {"#"}
+        return stream
 
     async def changes(self, kinds: tuple[ChangeKind, ...]) -> ChangeStream:
         """See `Device.changes`."""
+        self._filters = {"#"}
         return self._changes.stream(kinds)
 
     async def infer(self, model: str, values: ArrayLike, deadline_ms: int) -> Answered:
         """See `Device.infer`."""
+        self._filters = {"#"}
         return await self._models.infer(model, values, deadline_ms=deadline_ms)
 
     async def publish(self, topic: str, payload: Payload, qos: QoS, *, retain: bool) -> None:
@@ -156,6 +168,12 @@ class FleetClient:
                 )
         if self._confirming is None:
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
+
+    async def heartbeat(self, agent: str, timeout_s: float) -> None:
+        """See `Device.heartbeat`. It also names what the program reads, so that no other model is blamed for its end."""
+        topic, timeout = message_for("agent", agent, "heartbeat", timeout_s)
+        fields = {"timeout_s": orjson.loads(timeout), "subscribes": sorted(self._filters)}
+        await self.operate(OperationMessage(topic, orjson.dumps(fields)))
 
     async def operate(self, message: OperationMessage) -> None:
         """Have the device apply an operation: it keeps the replicas, since this node's state ends with the program."""

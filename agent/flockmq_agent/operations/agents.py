@@ -12,6 +12,9 @@ The device's own heartbeat (`fleet/telemetry/heartbeat.py`) cannot show that, si
 An agent that is restarted within its timeout is never lost. The device therefore also counts how often the agent's
 connection ends without a goodbye (`agent_ends.py`). One that keeps crashing is a problem, but its state stays `up`.
 
+A rollout asks whether its version has ended an agent. Only agents that subscribe to something which the model produces
+or drives count for that (`driven_topics.py`), and those whose subscriptions are unknown, as in the device's own process.
+
 The states are also stored, so an agent that does not return after a restart of its device is lost, too.
 """
 
@@ -42,6 +45,7 @@ from flockmq_agent.core.parts.protocols import WatchesAgents
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import LastHeartbeat
 from flockmq_agent.operations.agent_ends import CALM_S, CRASHES_MIN, AgentEnds
+from flockmq_agent.operations.driven_topics import driven_topics, reads_any
 from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.operations.refusals import HarmlessRefusal
 from flockmq_agent.operations.writer import CHECK_S, StateWriter
@@ -68,6 +72,8 @@ CONSEQUENCES_S: Final = 60.0
 RETURN_S: Final = 20.0
 """How long a rollout waits for a lost agent to return, before it blames the version. `flockmq swarm run` restarts an
 agent after 8 s, and a small board may take as long again to start it."""
+FILTERS_MAX: Final = 256
+"""How many of its latest topic filters are remembered of an agent. An estimate."""
 
 
 class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -107,7 +113,12 @@ class LocalAgents(StateWriter, WatchesAgents):
         """The agents that have sent a heartbeat since the device's start, and since their last `restarting`."""
         self._programs: dict[str, str] = {}
         """For each agent that uses `flockmq.connect`, the name of its link."""
+        self._filters: dict[str, dict[str, None]] = {}
+        """The topic filters of each agent, as far as they are known, the latest last. Those of its earlier connections
+        stay, since an agent may end before it has subscribed again."""
+        self._config = context.config
         context.node.watch_agent_ends(self._on_client_end)
+        context.node.watch_agent_subscriptions(self._on_client_subscriptions)
         for agent_id, value in self._store.restored(_STORED_PREFIX).items():
             with suppress(msgspec.DecodeError):
                 self._agents[agent_id] = msgspec.json.decode(value, type=_Agent)
@@ -168,8 +179,9 @@ class LocalAgents(StateWriter, WatchesAgents):
         self._ends.pop(agent_id, None)
         self._returned.discard(agent_id)
         self._programs.pop(agent_id, None)
+        self._filters.pop(agent_id, None)
 
-    def watch_living(self) -> AgentWatch:
+    def watch_living(self, model: str) -> AgentWatch:
         now_s = time.monotonic()
         living = [
             agent_id
@@ -179,15 +191,17 @@ class LocalAgents(StateWriter, WatchesAgents):
                 not self._ends[agent_id].is_crashing(now_s) or self._ends[agent_id].is_steady(now_s)
             )
         ]
-        return partial(self._judge, living, now_s)
+        return partial(self._judge, living, driven_topics(self._config, model), now_s)
 
-    def _judge(self, agent_ids: Sequence[str], from_s: float, until_s: float) -> AgentsVerdict:
+    def _judge(self, agent_ids: Sequence[str], driven: set[str], from_s: float, until_s: float) -> AgentsVerdict:
         """Return what has become of these agents in a health window, which has lasted from `from_s` until `until_s`.
 
         An agent that has not returned from a goodbye or from an intended restart was not ended by the version.
         """
         now_s, is_open = time.monotonic(), False
         for agent_id in filter(self._returned.__contains__, agent_ids):
+            if agent_id in self._filters and not reads_any(self._filters[agent_id], driven):
+                continue
             agent, ends = self._agents[agent_id], self._ends[agent_id]
             name, is_lost = agent.name or agent_id, agent.state == "lost"
             if ends.has_crashed_throughout(from_s, until_s):
@@ -275,12 +289,27 @@ class LocalAgents(StateWriter, WatchesAgents):
             self._ends[agent_id].note_end(now_s)
 
     def _on_client_end(self, heartbeat_topic: str) -> None:
-        with suppress(OperationRefused):  # the broker does not check the agent's name
-            self._note_end(id_for(read_operation(heartbeat_topic, b"").arguments[0]))
+        with suppress(OperationRefused):
+            self._note_end(_agent_of(heartbeat_topic))
+
+    def _note_filters(self, agent_id: str, filters: Sequence[str]) -> None:
+        if agent_id in self._returned:
+            known = self._filters.setdefault(agent_id, {})
+            for topic_filter in filters if len(filters) <= FILTERS_MAX else ["#"]:
+                known.pop(topic_filter, None)
+                known[topic_filter] = None
+            while len(known) > FILTERS_MAX:
+                del known[next(iter(known))]
+
+    def _on_client_subscriptions(self, heartbeat_topic: str, filters: list[str]) -> None:
+        with suppress(OperationRefused):
+            self._note_filters(_agent_of(heartbeat_topic), filters)
 
     def _on_program(self, heartbeat: ProgramHeartbeatEvent) -> None:
         if (agent_id := id_for(heartbeat.agent)) in self._returned:
             self._programs[agent_id] = heartbeat.program
+            if heartbeat.filters is not None:
+                self._note_filters(agent_id, heartbeat.filters)
 
     def _on_link(self, link: LinkChangedEvent) -> None:
         """Have the next `check` repeat the states, which a new neighbour may have missed. Note a program's end."""
@@ -301,3 +330,8 @@ class LocalAgents(StateWriter, WatchesAgents):
         """Ask `TelemetryPart` to publish `Resources` now, unless it has done so since the change."""
         if self._must_announce and not self._local_device.node.has_stopped:
             self._emit(ResourcesChangedEvent())
+
+
+def _agent_of(heartbeat_topic: str) -> str:
+    """Return the id of the agent that a topic names. Raises OperationRefused, since the broker checks no names."""
+    return id_for(read_operation(heartbeat_topic, b"").arguments[0])

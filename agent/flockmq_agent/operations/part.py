@@ -176,9 +176,8 @@ class OperationsPart(Part, HasWriters):
         except OperationRefused as refusal:
             return {"refused": [refusal.reason, refusal.remedy]}
         if topic.endswith("/heartbeat"):
-            self._emit(
-                ProgramHeartbeatEvent(request.sender, read_operation(topic, b"").arguments[0])
-            )
+            agent = read_operation(topic, b"").arguments[0]
+            self._emit(ProgramHeartbeatEvent(request.sender, agent, _filters_in(payload)))
         return {}
 
     async def wait_for_effect(self, topic: str, payload: Payload) -> None:
@@ -248,3 +247,15 @@ class OperationsPart(Part, HasWriters):
             await asyncio.sleep(seconds_to_tick(CHECK_S, time.monotonic_ns()))
             for writer in self.writers.values():
                 writer.check()
+
+
+class _ProgramHeartbeat(msgspec.Struct):
+    subscribes: tuple[str, ...]
+
+
+def _filters_in(payload: str) -> tuple[str, ...] | None:
+    """Return the topic filters in a program's heartbeat. Programs of releases up to 0.13.0 send none."""
+    try:
+        return msgspec.json.decode(payload, type=_ProgramHeartbeat).subscribes
+    except msgspec.DecodeError:
+        return None

@@ -262,6 +262,13 @@ class NodeCore:
         """
         self._publisher.operations.on_agent_end = callback
 
+    def watch_agent_subscriptions(self, callback: Callable[[str, list[str]], None]) -> None:
+        """Call back with the topic of an agent's heartbeats, and the topic filters of the connection that carries them.
+
+        Each heartbeat and each change of the subscriptions causes a call. The filters lack `$share/` and `$past/`.
+        """
+        self._publisher.operations.on_agent_subscriptions = callback
+
     def report_refusal(self, topic: str, payload: bytes, rejection: InvalidOperation) -> None:
         """Publish that an operation was refused after its message had been accepted."""
         self._publisher.operations.report(topic, payload, rejection)

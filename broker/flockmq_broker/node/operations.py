@@ -51,6 +51,8 @@ class Operations:
         """The function that executes operations, set by `BrokerNode.serve_operations`. The default refuses them all."""
         self.on_agent_end: Callable[[str], None] = lambda _: None
         """Set by `BrokerNode.watch_agent_ends`."""
+        self.on_agent_subscriptions: Callable[[str, list[str]], None] = lambda _, __: None
+        """Set by `BrokerNode.watch_agent_subscriptions`."""
         self.unfinished: Future[None] | None = None
         """The most recent operation, if it did not finish during its publish; otherwise None."""
         self._request_sync = request_sync

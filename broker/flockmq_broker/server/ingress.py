@@ -118,6 +118,9 @@ class Ingress(Protocol):
     def report_agent_end(self, heartbeat_topic: str) -> None:
         """Tell the device that the connection which has carried an agent's heartbeats has ended."""
 
+    def report_agent_subscriptions(self, heartbeat_topic: str, filters: list[str]) -> None:
+        """Tell the device the topic filters of the connection that carries an agent's heartbeats."""
+
     def report_early_expiry(self, correction: Correction) -> None:
         """Tell the device's status of stored messages that may expire early, because the clock was ahead."""
 

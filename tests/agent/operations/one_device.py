@@ -7,6 +7,7 @@ from contextlib import suppress
 from itertools import count
 from types import SimpleNamespace
 
+from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.contract.messages import decode
 from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.operations.part import OperationsPart
@@ -39,10 +40,11 @@ def lone_writer(cls, local_device):
     """Return a `StateWriter` without other parts, for a stand-in of `LocalDevice` that also has the world."""
     local_device.node.operation_values = Disk()
     local_device.node.watch_agent_ends = lambda _: None
+    local_device.node.watch_agent_subscriptions = lambda _: None
     parts = SimpleNamespace(emit=lambda _: None, require=lambda _: SimpleNamespace(writers={}))
     return cls(
         SimpleNamespace(
-            local_device=local_device, node=local_device.node, world=local_device.world, parts=parts
+            local_device=local_device, node=local_device.node, world=local_device.world, parts=parts, config=None
         )
     )
 
@@ -63,6 +65,7 @@ class OneDevice:
             clock=lambda: clock(next(_CLOCKS)), has_neighbours=lambda: False, take_dated_events=dict,
             committed=self._committed, effects_stored=self._committed, clock_may_lag=False,
             watch_agent_ends=lambda callback: setattr(self, "end_connection", callback),
+            watch_agent_subscriptions=lambda callback: setattr(self, "subscribe_agent", callback),
             serve_operations=lambda serve: setattr(self, "_serve", serve),
         )  # fmt: skip
         local_device = SimpleNamespace(
@@ -76,7 +79,7 @@ class OneDevice:
         caught_up = SimpleNamespace(is_worth_waiting=lambda: False, has_fleet=lambda: False)
         context = SimpleNamespace(
             local_device=local_device, world=self.world, node=self.node,
-            config=SimpleNamespace(floor=None, model=None, rule=(), hourly=()),
+            config=Config(device="a", site=SITE),
             tls=object() if is_secured else None,
             parts=SimpleNamespace(emit=self._emit, require=lambda kind: by_type.get(kind, caught_up)),
             calls=SimpleNamespace(serve=lambda _, serve: setattr(self, "on_call", serve)),

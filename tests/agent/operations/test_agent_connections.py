@@ -104,3 +104,57 @@ async def test_only_an_agent_that_ends_without_a_goodbye_crashes(tmp_path, life,
         else:
             async with aiomqtt.Client(HOST, device.node.port):  # earlier connections have ended
                 assert problems() == []
+
+
+async def subscriber_raises(port, topic_filter, *, subscribes_first):
+    with suppress(ZeroDivisionError):
+        async with aiomqtt.Client(HOST, port, protocol=aiomqtt.ProtocolVersion.V5) as client:
+            steps = [client.publish(HEARTBEAT, "60", qos=1), client.subscribe(topic_filter)]
+            for step in reversed(steps) if subscribes_first else steps:
+                await step
+            await client.unsubscribe(topic_filter)
+            raise ZeroDivisionError
+
+
+def reading_program_raises(port, read):
+    with suppress(ZeroDivisionError), flockmq.connect(f"{HOST}:{port}") as fleet:
+        read(fleet)
+        fleet.heartbeat("driver", timeout_s=60)
+        raise ZeroDivisionError
+
+
+def subscriber(topic_filter, *, subscribes_first=True):
+    return lambda port: subscriber_raises(port, topic_filter, subscribes_first=subscribes_first)
+
+
+def program(read):
+    return in_thread(reading_program_raises, read=read)
+
+
+RESULTS = "flock/v1/home/inference/a/drive"
+READERS = {
+    "results": (subscriber(RESULTS), True),
+    "results, after the heartbeat": (subscriber(RESULTS, subscribes_first=False), True),
+    "work queue": (subscriber(f"$share/drivers/{RESULTS}"), True),
+    "past results": (subscriber(f"$past/10/{RESULTS}"), True),
+    "the device's name": (subscriber("local/flockmq/device"), False),
+    "another work queue": (subscriber("$share/loggers/jobs/#"), False),
+    "program with results": (program(lambda fleet: fleet.messages(RESULTS).close()), True),
+    "program with the world": (program(lambda fleet: fleet.snapshot()), True),
+    "program with jobs": (program(lambda fleet: fleet.messages("jobs/#").close()), False),
+}
+
+
+@pytest.mark.parametrize(("life", "is_blamed"), READERS.values(), ids=READERS)
+async def test_only_a_reader_of_the_model_fails_its_version(tmp_path, life, is_blamed):
+    (path := tmp_path / "device.toml").write_text('device = "a"\n[broker]\nport = 0\n')
+    async with Device(load(path)) as device:
+        agents = device._parts.require(LocalAgents)
+        await life(device.node.port)
+        judge = agents.watch_living("drive")
+        for _ in range(4):
+            await life(device.node.port)
+        await until(lambda: list(agents.problems()), "the crashes")
+        verdict = judge(0)
+        assert bool(verdict.failure) == is_blamed
+        assert not verdict.is_open

@@ -39,8 +39,11 @@ class Agent:
     def problems(self):
         return [problem.what for problem in self._device.problems.values()]
 
+    def subscribe(self, *filters):
+        self._device.subscribe_agent(HEARTBEAT, list(filters))
+
     def watch(self):
-        return self._device.parts[LocalAgents].watch_living()
+        return self._device.parts[LocalAgents].watch_living("drive")
 
 
 @pytest.fixture
@@ -145,6 +148,22 @@ async def test_window_fails_if_the_agent_still_crashes(agent, life_s, pause_s):
         agent, 5 if life_s < 5 else 90, lambda: agent.crash(999, life_s=life_s, pause_s=pause_s)
     )
     assert "Driver_1 keeps crashing" in failure
+
+
+@pytest.mark.parametrize("times", [1, 999], ids=["lost", "crashing"])
+async def test_window_neither_fails_nor_waits_for_an_agent_that_reads_nothing_of_the_model(agent, times):
+    await agent.run(1)
+    agent.subscribe("local/flockmq/device")
+    began_s = time.monotonic()
+    assert await failure_after(agent, 15, lambda: agent.crash(times)) == ""
+    assert time.monotonic() - began_s < 16
+
+
+async def test_window_blames_a_reader_that_ends_before_it_has_subscribed_again(agent):
+    await agent.run(1)
+    agent.subscribe("flock/v1/+/inference/a/drive")
+    agent.subscribe()
+    assert await failure_after(agent, 15, lambda: agent.crash(999))
 
 
 async def test_window_fails_if_the_agent_stays_lost(agent):

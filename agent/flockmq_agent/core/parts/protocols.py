@@ -48,8 +48,8 @@ class WatchesAgents(Protocol):
     """The part that follows the heartbeats of the device's agents."""
 
     @abstractmethod
-    def watch_living(self) -> AgentWatch:
-        """Begin to watch the agents that are up now."""
+    def watch_living(self, model: str) -> AgentWatch:
+        """Begin to watch the agents that are up now, as far as a new version of this model can end them."""
 
 
 class HasInputPaths(Protocol):

@@ -107,7 +107,7 @@ class DeviceModels:
         documents: The manifests that the device has accepted.
         accepts: Returns the validator for the manifests of a model, or of one of its stages.
         emit: Emits an event to the other parts.
-        watch_agents: See `FollowerContext`.
+        watch_agents: Given a model's name, begins to watch the agents that its new version can end.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class DeviceModels:
         documents: DeviceDocuments,
         accepts: Accepts,
         emit: Callable[[object], None],
-        watch_agents: Callable[[], AgentWatch],
+        watch_agents: Callable[[str], AgentWatch],
     ) -> None:
         self._local_device = local_device
         self._world = world
@@ -186,7 +186,7 @@ class DeviceModels:
             protect,
             describe_silenced,
             inputs or ModelInputs(),
-            self._watch_agents,
+            partial(self._watch_agents, model),
         )
         follower = ModelFollower(client, self.library, self._accepts(model, stage), context)
         self.clients.append(client)

@@ -19,12 +19,18 @@ class AgentHeartbeats:
     def __init__(self) -> None:
         self._is_repeated: dict[str, bool] = {}
 
-    def note(self, topic: str) -> None:
-        """Note an accepted message whose topic ends with HEARTBEAT_SUFFIX."""
+    @property
+    def topics(self) -> list[str]:
+        """The heartbeat topic of each agent."""
+        return list(self._is_repeated)
+
+    def note(self, topic: str) -> bool:
+        """Note an accepted message whose topic ends with HEARTBEAT_SUFFIX. Return whether it is an agent's."""
         if topic in self._is_repeated:
             self._is_repeated[topic] = True
         elif topic.startswith(_PREFIX) and len(self._is_repeated) < _TOPICS_MAX:
             self._is_repeated[topic] = False
+        return topic in self._is_repeated
 
     def ended(self, *, has_subscribed: bool, has_disconnected: bool) -> list[str]:
         """Return the heartbeat topic of each agent that ends with the connection."""
