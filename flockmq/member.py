@@ -37,7 +37,13 @@ from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import CallFailed, PublishForbidden
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
-from flockmq_broker.api.node import COMMANDS_PREFIX, Neighbour, RpcEndpoint, ask_ports, matched_filter
+from flockmq_broker.api.node import (
+    COMMANDS_PREFIX,
+    Neighbour,
+    RpcEndpoint,
+    ask_ports,
+    matched_filter,
+)
 from flockmq_broker.api.runtime import payload_bytes, time_limit
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import (
@@ -170,7 +176,7 @@ class FleetClient:
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
     async def heartbeat(self, agent: str, timeout_s: float) -> None:
-        """See `Device.heartbeat`. It also names what the program reads, so that no other model is blamed for its end."""
+        """See `Device.heartbeat`. It names what the program reads, so that no other model is blamed for its end."""
         topic, timeout = message_for("agent", agent, "heartbeat", timeout_s)
         fields = {"timeout_s": orjson.loads(timeout), "subscribes": sorted(self._filters)}
         await self.operate(OperationMessage(topic, orjson.dumps(fields)))

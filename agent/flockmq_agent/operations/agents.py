@@ -13,7 +13,7 @@ An agent that is restarted within its timeout is never lost. The device therefor
 connection ends without a goodbye (`agent_ends.py`). One that keeps crashing is a problem, but its state stays `up`.
 
 A rollout asks whether its version has ended an agent. Only agents that subscribe to something which the model produces
-or drives count for that (`driven_topics.py`), and those whose subscriptions are unknown, as in the device's own process.
+or drives count for that (`driven_topics.py`), and those whose subscriptions are unknown, as with `Device.heartbeat`.
 
 The states are also stored, so an agent that does not return after a restart of its device is lost, too.
 """
@@ -193,7 +193,9 @@ class LocalAgents(StateWriter, WatchesAgents):
         ]
         return partial(self._judge, living, driven_topics(self._config, model), now_s)
 
-    def _judge(self, agent_ids: Sequence[str], driven: set[str], from_s: float, until_s: float) -> AgentsVerdict:
+    def _judge(
+        self, agent_ids: Sequence[str], driven: set[str], from_s: float, until_s: float
+    ) -> AgentsVerdict:
         """Return what has become of these agents in a health window, which has lasted from `from_s` until `until_s`.
 
         An agent that has not returned from a goodbye or from an intended restart was not ended by the version.

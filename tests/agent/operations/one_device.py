@@ -7,8 +7,8 @@ from contextlib import suppress
 from itertools import count
 from types import SimpleNamespace
 
-from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.contract.messages import decode
+from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.part_table import PARTS
@@ -44,7 +44,11 @@ def lone_writer(cls, local_device):
     parts = SimpleNamespace(emit=lambda _: None, require=lambda _: SimpleNamespace(writers={}))
     return cls(
         SimpleNamespace(
-            local_device=local_device, node=local_device.node, world=local_device.world, parts=parts, config=None
+            local_device=local_device,
+            node=local_device.node,
+            world=local_device.world,
+            parts=parts,
+            config=None,
         )
     )
 

@@ -151,7 +151,9 @@ async def test_window_fails_if_the_agent_still_crashes(agent, life_s, pause_s):
 
 
 @pytest.mark.parametrize("times", [1, 999], ids=["lost", "crashing"])
-async def test_window_neither_fails_nor_waits_for_an_agent_that_reads_nothing_of_the_model(agent, times):
+async def test_window_neither_fails_nor_waits_for_an_agent_that_reads_nothing_of_the_model(
+    agent, times
+):
     await agent.run(1)
     agent.subscribe("local/flockmq/device")
     began_s = time.monotonic()

@@ -223,8 +223,8 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     error_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 1.1
     """Maximum forecast error within the health window, as a multiple of the previous version's; 0 allows any."""
     is_urgent: bool = False
-    """Whether devices skip the random delay before their trial, as in a rollback."""
-
+    """Whether this goes back to a version that has run. Devices then skip the random delay before their trial, and
+    need no consent."""
     ignores_readers: bool | msgspec.UnsetType = msgspec.UNSET
     """Whether the version may remove or reorder outputs and classes that rules, commands and inputs read, and may drop
     an input that comes from the map or lies behind a command."""
@@ -308,6 +308,26 @@ class VersionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """The shape of a detector's input."""
     detection: Detection | None = None
     """None if it is that of the manifest which lists this version."""
+    cases: Annotated[tuple[ShortDigest, ...], Meta(max_length=CASES_MAX)] = ()
+    """The digests of the cases that it has passed."""
+
+
+class EarlierConsent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An operator's last consent before a manifest, and the version that the fleet has reached since.
+
+    `publishing/consent.py` explains it.
+    """
+
+    counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
+    """The counter of the publication that had the consent."""
+    inputs: Annotated[tuple[TensorName, ...], Meta(max_length=TENSORS_MAX)]
+    """The inputs of the version that the fleet has reached."""
+    outputs: ShortDigest
+    """The digest of that version's outputs and classes."""
+    keeps_outputs: bool = False
+    """Whether the manifest's own version has all of those."""
+    is_repeated: bool = False
+    """Whether the manifest has `ignores_readers` only to repeat this consent for devices of release 0.13.0."""
 
 
 class Draft(msgspec.Struct, frozen=True, kw_only=True):
@@ -462,6 +482,8 @@ class Manifest(Draft, frozen=True, kw_only=True):
         Annotated[tuple[VersionRecord, ...], Meta(max_length=EARLIER_MAX)] | msgspec.UnsetType
     ) = msgspec.UNSET
     """The versions that the fleet has run, the latest last. Releases up to 0.13.0 ignore this field, and omit it."""
+    earlier_consent: EarlierConsent | msgspec.UnsetType = msgspec.UNSET
+    """Unset if no earlier publication had consent, or if a release up to 0.13.0 has signed this manifest."""
 
     def __post_init__(self) -> None:
         """Refuse an inconsistent draft, and an expiry that is not within EXPIRY_DAYS_MAX after signing."""
@@ -471,6 +493,22 @@ class Manifest(Draft, frozen=True, kw_only=True):
                 f"it expires {self.expires_ms - self.made_ms} ms after it was signed, which is not between 0 and "
                 f"{EXPIRY_DAYS_MAX} days"
             )
+
+    @property
+    def has_consent(self) -> bool:
+        """Whether the version may drop inputs, outputs and classes: by `--ignore-readers`, or since it goes back."""
+        is_repeated = self.earlier_consent and self.earlier_consent.is_repeated
+        return self.rollout.is_urgent or (self.rollout.ignores_readers is True and not is_repeated)
+
+    def consent_missed_by(self, running: "Manifest") -> EarlierConsent | None:
+        """Return the consent that an operator has given between the running version and this one, or None."""
+        consent = self.earlier_consent
+        return consent if consent and consent.counter > running.counter else None
+
+    def may_change_outputs_of(self, running: "Manifest") -> bool:
+        """Return whether an operator has consented to each output or class that this version has lost."""
+        missed = self.consent_missed_by(running)
+        return self.has_consent or (missed is not None and missed.keeps_outputs)
 
     def cases_kept_from(self, running: "Manifest") -> tuple[Case, ...]:
         """Return the cases of the running version that this version must pass besides its own."""

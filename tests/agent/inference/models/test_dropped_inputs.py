@@ -129,6 +129,25 @@ async def test_dropping_needs_consent_but_adding_and_rolling_back_do_not(fleet, 
         await fleet.model("publish drive-2 --ignore-readers --wait-for 1 --within 60")
         await fleet.publish(3, WITH_TANK.replace("Max", "Min"), "--wait-for 1")
         await fleet.model("rollback drive --to 2 --wait-for 1 --within 60")
+        await fleet.model("publish drive-3 --wait-for 1 --within 60")
+        assert "goes back" in await fleet.model("publish drive-2 --wait-for 1 --within 60")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("consents", [True, False])
+async def test_rover_that_has_missed_versions_decides_like_the_fleet(fleet, consents):
+    """Without `consents`, the operator's flag is for a version that still has the input."""
+    async with fleet:
+        rover, stored = await fleet.add("r1", FROM_MAP), await fleet.add("r2", FROM_MAP)
+        await fleet.run("fleet issue field --role operator")
+        await fleet.publish(1, WITH_TANK, "--wait-for 2")
+        await stored.stop()
+        second = FIRST if consents else WITH_TANK.replace("Max", "Min")
+        await fleet.publish(2, second, "--ignore-readers --wait-for 1")
+        await fleet.publish(3, FIRST.replace("Max", "Min"), operator="field")
+        await rover.reaches("3", "active" if consents else "failed")
+        await stored.restart(FROM_MAP)
+        await stored.reaches("3", "active" if consents else "failed")
 
 
 @pytest.mark.slow

@@ -14,9 +14,15 @@ from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.file_digests import digests_of, sha256_of
-from flockmq_agent.inference.models.manifest import RolloutPolicy, Variant
+from flockmq_agent.inference.models.manifest import (
+    Detection,
+    RolloutPolicy,
+    Variant,
+    encode_manifest,
+)
 from flockmq_agent.inference.models.publishing import rollback
-from flockmq_agent.inference.models.publishing.history import remember
+from flockmq_agent.inference.models.publishing.history import note_states, remember
+from flockmq_agent.inference.models.publishing.lineage import Lineage
 from flockmq_agent.inference.models.publishing.rollback import PreparedRollback, prepare_rollback
 from flockmq_agent.inference.models.publishing.signing import SignedVersion, sign_version
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -162,13 +168,52 @@ async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
 
 
 @pytest.mark.slow
-def test_operator_overrules_the_readers_for_one_rollback(tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("state", "flag", "consents"),
+    [("active", False, True), ("missing", False, False), ("missing", True, True)],
+)
+def test_rollback_needs_the_flag_only_for_a_version_that_never_ran(
+    tmp_path, monkeypatch, state, flag, consents
+):
     desk = Desk(tmp_path, monkeypatch)
-    desk.publish("1", "active")
+    desk.publish("1", state)
     desk.publish("2", "active")
-    prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, ignores_readers=True))
-    rollout = prepared.earlier.signed.manifest.rollout
-    assert rollout.ignores_readers and rollout.is_urgent
+    prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, ignores_readers=flag))
+    assert prepared.earlier.signed.manifest.has_consent == consents
+
+
+@pytest.mark.slow
+def test_version_that_ran_returns_at_once_although_its_last_publication_failed(
+    tmp_path, monkeypatch
+):
+    desk = Desk(tmp_path, monkeypatch)
+    for version, reported in (("1", "active"), ("2", "active"), ("1", "failed"), ("2", "active")):
+        desk.publish(version, reported)
+    prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, version="1"))
+    assert prepared.earlier.signed.manifest.rollout == rollback.AT_ONCE
+
+
+@pytest.mark.slow
+def test_operator_knows_the_versions_that_it_has_replaced_with_an_earlier_release(
+    tmp_path, monkeypatch
+):
+    desk = Desk(tmp_path, monkeypatch)
+    drafts = [manifest(version=str(counter), counter=counter) for counter in (1, 2, 3)]
+    for draft in drafts:
+        remember(desk.identity, draft, encode_manifest(draft), None)
+    note_states(desk.identity, drafts[1], ["failed"])
+    lineage = Lineage("forecast", desk.fleet, Signer(desk.identity, {}))
+    assert [lineage.has_run(draft) for draft in drafts] == [True, False, False]
+
+
+@pytest.mark.slow
+def test_rollback_undoes_a_version_that_has_only_other_labels(tmp_path, monkeypatch):
+    desk = Desk(tmp_path, monkeypatch)
+    for version, label in (("1", "person"), ("2", "bicycle")):
+        draft = manifest(version=version, detection=Detection(format="ssd", labels=(label,)))
+        signer = Signer(desk.identity, desk.fleet.retained)
+        desk.add(sign_version(draft, desk.fleet, signer, days=1), "active")
+    assert desk.roll_back() == "1"
 
 
 @pytest.mark.slow

@@ -9,8 +9,6 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
-
 from flockmq_agent.cli.commands.model.package_names import find_package
 from flockmq_agent.cli.commands.model.version_notes import notes_on
 from flockmq_agent.cli.commands.model.wait import wait_for_verdict, wait_for_version
@@ -24,7 +22,7 @@ from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
 from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,
     publish_signed,
-    sign_version,
+    sign_package,
     topics_of,
 )
 from flockmq_agent.inference.models.publishing.site_rollout import publish_to_sites
@@ -89,8 +87,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
     if settings.first and topic in fleet.retained:
         print_line(f"nothing was published, since the fleet has a version of {loaded.draft.name}")
         return PublishResult(loaded.draft.name, fleet.site)
-    rollout = msgspec.structs.replace(loaded.draft.rollout, **settings.rollout)
-    draft = msgspec.structs.replace(loaded.draft, rollout=rollout)
+    draft = loaded.draft
     signed = _sign(draft, fleet, target, settings)
     for note in notes_on(draft, fleet, target.identity):
         print_line(note)
@@ -113,6 +110,10 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
                 # Another operator has published during the upload.
                 signed = _sign(draft, fleet, target, settings)
     published = asyncio.run(publish_signed(signed, target, loaded.folder))
+    if signed.manifest.rollout.is_urgent:
+        print_line(
+            f"this goes back to version {draft.version}, so no later version's inputs, classes or cases apply"
+        )
     if inherited := len(signed.manifest.cases) - len(draft.cases):
         print_line(f"this version must also pass {count_of(inherited, 'case')} of earlier versions")
     print_line(published.describe(settings.days))
@@ -142,17 +143,15 @@ def _publish_to_sites(package: Package, target: Target, settings: PublishSetting
     """Publish to several sites through the backbone; return the result for the first site."""
     _check_options(settings)
     target = target.at_backbone()
-    draft = package.draft
-    rollout = msgspec.structs.replace(draft.rollout, **settings.rollout)
-    draft = msgspec.structs.replace(draft, rollout=rollout)
     published = asyncio.run(
         publish_to_sites(
             target,
             package,
-            draft,
+            package.draft,
             settings.sites,
             settings.days,
             settings.after,
+            options=settings.rollout,
             replace_cases=settings.replace_cases,
         )
     )
@@ -224,8 +223,14 @@ def _sign(
     """Sign a version, and warn if there is no identity."""
     signer = Signer(target.identity, fleet.of_all_sites)
     signer.check_after(model_topic(site=fleet.site, name=draft.name), settings.after)
-    signed = sign_version(
-        draft, fleet, signer, settings.days, settings.counter, replace_cases=settings.replace_cases
+    signed = sign_package(
+        draft,
+        settings.rollout,
+        fleet,
+        signer,
+        settings.days,
+        settings.counter,
+        replace_cases=settings.replace_cases,
     )
     if target.identity is None:
         print_line(UNSIGNED)

@@ -17,10 +17,12 @@ from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.core.signed_documents.history import PastVersion
+from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.tensors.named_arrays import describe_unconfigured, match_keys
 from flockmq_agent.inference.models.declared_inputs import declared_inputs, joined_names
 from flockmq_agent.inference.models.misspelt_keys import misspelt_keys
 from flockmq_agent.inference.models.publishing.history import read_published
+from flockmq_agent.inference.models.publishing.lineage import Lineage, differences, record_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -52,6 +54,7 @@ def notes_on(draft: Draft, fleet: FleetSnapshot, identity: Path | None) -> list[
         keys[fleet.device] = fleet.model_inputs[draft.name]
     notes = (
         *_reused_name(draft, earlier, fleet),
+        *_changed_meaning(draft, earlier, fleet, identity),
         *_changed_outputs(draft, earlier, rollout),
         *_input_notes(draft, keys),
     )
@@ -79,6 +82,20 @@ def _reused_name(draft: Draft, earlier: Sequence[Manifest], fleet: FleetSnapshot
         yield (
             f"warning: version {draft.version} was already published with other bytes, under counter {max(counters)}; "
             "results do not tell them apart, and `rollback --to` takes the later one, so give each version its own name"
+        )
+
+
+def _changed_meaning(
+    draft: Draft, earlier: Sequence[Manifest], fleet: FleetSnapshot, identity: Path | None
+) -> Iterator[str]:
+    """Warn if the version's name stood for other labels, another format or other options until now."""
+    lineage = Lineage(draft.name, fleet, Signer(identity, fleet.of_all_sites))
+    published = [*map(record_of, earlier[:-1]), *lineage.records, *map(record_of, earlier[-1:])]
+    namesakes = [old for old in published if old.version == draft.version]
+    if namesakes and (changes := differences(namesakes[-1], record_of(draft))):
+        yield (
+            f"warning: version {draft.version} now has {' and '.join(changes)} than when it was last published; "
+            "results do not tell the two apart, so give each version its own name"
         )
 
 

@@ -19,6 +19,7 @@ from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import (
     EARLIER_MAX,
+    Detection,
     InvalidManifestError,
     VersionRecord,
     read_manifest,
@@ -28,19 +29,41 @@ from flockmq_agent.inference.models.rollout.canaries.selection import BAD, RUNNI
 from flockmq_broker.api.topics import classify, model_topic, parse
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
     from flockmq_agent.contract.messages import ModelState
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.core.signed_documents.signer import Signer
+    from flockmq_agent.inference.models.cases import Case
     from flockmq_agent.inference.models.manifest import Draft, Manifest
 
 EARLIER_BYTES_MAX: Final = 32 * 1024
-"""Maximum size of a manifest's list of earlier versions. A version takes about 130 bytes, plus its labels if the
-manifest has others: 1 KB for COCO's, and 20 KB for those of LVIS."""
+"""Maximum size of a manifest's list of earlier versions. A version takes about 100 bytes, 19 more for each case, and
+its labels if the manifest has others: 1 KB for COCO's, and 20 KB for those of LVIS."""
 DIGEST_CHARACTERS: Final = 16
 """Length of the digests in that list. They only tell an operator's own versions apart, and no device trusts them."""
+
+
+class SiteModels(msgspec.Struct):
+    """What a site's summary says about its models. It is all that an operator at the backbone knows of its devices."""
+
+    counters: dict[str, int] = {}
+    models: dict[str, dict[str, int]] = {}
+    """How many devices run each version of each model."""
+
+    def mostly_runs(self, manifest: Manifest) -> bool:
+        """Return whether most devices run a version."""
+        devices = self.models.get(manifest.name, {})
+        return 2 * devices.get(manifest.version, 0) > sum(devices.values())
+
+
+def summary_of(site: str, retained: Mapping[str, bytes]) -> SiteModels:
+    """Return a site's summary; an empty one if there is none."""
+    try:
+        return msgspec.json.decode(retained.get(f"flock/v1/{site}/summary", b""), type=SiteModels)
+    except ValueError:  # summaries are not verified, and may be invalid
+        return SiteModels()
 
 
 def short_digest(value: object) -> str:
@@ -58,7 +81,28 @@ def record_of(draft: Draft) -> VersionRecord:
         usage=short_digest([options, classes and classes.names(), draft.labels]),
         shape=draft.inputs[0].shape if draft.detection.format and draft.inputs else (),
         detection=draft.detection,
+        cases=tuple(map(short_digest, draft.cases)),
     )
+
+
+def differences(old: VersionRecord, new: VersionRecord) -> list[str]:
+    """Name what two versions do differently with their files, as in "other labels"."""
+    was, now = old.detection or Detection(), new.detection or Detection()
+    differs = {
+        "other labels": _classes(was) != _classes(now),
+        "another format": was.format != now.format,
+        "another size": old.shape != new.shape,
+        "other labels or options": old.usage != new.usage,
+    }
+    return [what for what, is_different in differs.items() if is_different]
+
+
+def _is_same(old: VersionRecord, new: VersionRecord) -> bool:
+    return (old.version, old.file) == (new.version, new.file) and not differences(old, new)
+
+
+def _classes(detection: Detection) -> tuple[str, ...]:
+    return detection.labels
 
 
 class Lineage:
@@ -72,7 +116,7 @@ class Lineage:
 
     def __init__(self, name: str, fleet: FleetSnapshot, signer: Signer) -> None:
         topic = model_topic(site=fleet.site, name=name)
-        self.current = current_manifest(signer, fleet.site, name)
+        self.current = _current_manifest(signer, topic)
         """The manifest that is published now."""
         statuses, digest = list(_statuses(fleet, name)), signer.replaces(topic)
         self.states: list[ModelState] = [
@@ -86,8 +130,17 @@ class Lineage:
             and "--ignore-readers" in status.reason
             for status in statuses
         )
-        self.is_current_running = bool(RUNNING.intersection(self.states)) and not lacks_consent
+        self.is_current_running = self.current is not None and (
+            (not RUNNING.isdisjoint(self.states) and not lacks_consent)
+            or summary_of(fleet.site, fleet.retained).mostly_runs(self.current)
+        )
         """Whether the fleet has taken the current version."""
+        self.is_current_rejected = not (
+            RUNNING.intersection(self.states) or BAD.isdisjoint(self.states)
+        )
+        """Whether the current version has failed, and runs nowhere."""
+        self.is_outdated = signer.missed(topic) is not None
+        """Whether the device has missed a later publication of this operator."""
         records = list(_replaced_by_earlier_releases(signer.identity, fleet.site, name))
         if (current := self.current) is not None:
             records += (
@@ -96,17 +149,32 @@ class Lineage:
             )
             if self.is_current_running:
                 records.append(record_of(current))
-        self.records = list(dict.fromkeys(reversed(records)))[::-1]
+        self.records = [
+            record
+            for position, record in enumerate(records)
+            if not any(_is_same(record, later) for later in records[position + 1 :])
+        ]
         """The versions that have run, the latest last."""
 
     def has_run(self, draft: Draft) -> bool:
         """Return whether the fleet runs or has run this version, with the same name, file, labels and options."""
-        return record_of(draft) in self.records
+        return self._find(draft) is not None
 
     def is_going_back(self, draft: Draft) -> bool:
         """Return whether a version has run, and another has been published since."""
-        is_current = self.current is not None and record_of(self.current) == record_of(draft)
+        is_current = self.current is not None and _is_same(
+            record_of(self.current), record_of(draft)
+        )
         return self.has_run(draft) and not is_current
+
+    def cases_passed_by(self, draft: Draft) -> list[Case]:
+        """Return the cases of the current manifest that a version has passed when it ran."""
+        record, cases = self._find(draft), self.current.cases if self.current else ()
+        return [case for case in cases if record and short_digest(case) in record.cases]
+
+    def _find(self, draft: Draft) -> VersionRecord | None:
+        own = record_of(draft)
+        return next((record for record in self.records if _is_same(record, own)), None)
 
     def earlier_than(self, draft: Draft, room_bytes: int) -> tuple[VersionRecord, ...]:
         """Return the list for a new version's manifest, without the oldest versions if it needs more room."""
@@ -119,9 +187,9 @@ class Lineage:
         return tuple(records)
 
 
-def current_manifest(signer: Signer, site: str, name: str) -> Manifest | None:
+def _current_manifest(signer: Signer, topic: str) -> Manifest | None:
     """Return the manifest that is published now; None without one, or if its signature is invalid."""
-    current = signer.current(model_topic(site=site, name=name))
+    current = signer.current(topic)
     with suppress(InvalidManifestError):
         return None if current is None else read_manifest(current.data)
     return None

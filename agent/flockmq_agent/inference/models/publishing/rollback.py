@@ -20,7 +20,7 @@ from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.publishing.history import REJECTED, read_published
-from flockmq_agent.inference.models.publishing.lineage import current_manifest
+from flockmq_agent.inference.models.publishing.lineage import Lineage
 from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,
     SignedVersion,
@@ -29,7 +29,6 @@ from flockmq_agent.inference.models.publishing.signing import (
     topics_of,
 )
 from flockmq_agent.inference.models.publishing.upload import UploadResult, upload
-from flockmq_broker.api.topics import model_topic
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -43,10 +42,14 @@ if TYPE_CHECKING:
 ROLLBACK_DAYS: Final = 365.0
 """Default number of days for which devices may adopt the republished version."""
 AT_ONCE: Final = RolloutPolicy(
-    error_share_max=1.0, latency_factor_max=0.0, error_factor_max=0.0, is_urgent=True
+    error_share_max=1.0,
+    latency_factor_max=0.0,
+    error_factor_max=0.0,
+    is_urgent=True,
+    ignores_readers=True,
 )
 """The rollout of a version that has run before. It has no canaries and no health window, and is not compared with the
-bad version, which may well be faster."""
+bad version, which may well be faster, or have more inputs, outputs and classes."""
 MISSING_FILES: Final = (
     "devices without these files keep their present version until another device can supply them"
 )
@@ -134,7 +137,7 @@ async def prepare_rollback(
         replaces: Precondition: this version must be current, and its predecessor must be in the identity folder. None
             accepts any.
         days: For how long devices may adopt the version.
-        ignores_readers: See `RolloutPolicy`. The choice at the first publication does not count.
+        ignores_readers: The consent for a version that has not run. That of its first publication does not count.
 
     Raises:
         ModelMissing: The operator's identity folder has no such version.
@@ -175,8 +178,9 @@ def _sign_earlier(
     """Find the version to go back to, and sign it with a new counter."""
     history = _with_states(read_published(identity, fleet.site, name), fleet, name)
     signer = Signer(identity, fleet.of_all_sites)
-    current = current_manifest(signer, fleet.site, name)
-    if current is None or signer.missed(model_topic(site=fleet.site, name=name)):
+    lineage = Lineage(name, fleet, signer)
+    current = lineage.current
+    if current is None or lineage.is_outdated:
         current = history[-1].manifest
     if replaces is not None and current.version != replaces:
         raise ModelUnusable(
@@ -194,8 +198,12 @@ def _sign_earlier(
         )
     package = _package_of(old, folder)
     draft = old if package is not None else msgspec.structs.replace(old, deltas=())
-    rollout = AT_ONCE if not unused and old.counter != current.counter else old.rollout
-    rollout = msgspec.structs.replace(rollout, ignores_readers=ignores_readers or msgspec.UNSET)
+    if old.counter != current.counter and (not unused or lineage.is_going_back(old)):
+        rollout = AT_ONCE
+    else:
+        rollout = msgspec.structs.replace(
+            old.rollout, ignores_readers=ignores_readers or msgspec.UNSET
+        )
     draft = msgspec.structs.replace(draft, rollout=rollout)
     return _Earlier(sign_version(draft, fleet, signer, days, replace_cases=True), folder, package)
 

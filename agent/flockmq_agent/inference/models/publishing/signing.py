@@ -26,6 +26,7 @@ from flockmq_agent.inference.models.manifest import (
     manifest_from_draft,
     read_manifest,
 )
+from flockmq_agent.inference.models.publishing.consent import with_earlier_consent
 from flockmq_agent.inference.models.publishing.history import note_states, remember
 from flockmq_agent.inference.models.publishing.lineage import Lineage
 from flockmq_broker.api.errors import SecretUnusable
@@ -34,6 +35,7 @@ from flockmq_broker.api.security import DAY_MS
 from flockmq_broker.api.topics import model_topic
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from pathlib import Path
 
     from flockmq_agent.core.signed_documents.access import FleetAccess
@@ -134,6 +136,7 @@ def sign_version(
             replaces=signer.replaces(topic),
             cases_since=cases_since,
         )
+        manifest = with_earlier_consent(manifest, lineage)
         room_bytes = MANIFEST_BYTES_MAX - len(encode_manifest(manifest)) - len(',"earlier":')
         manifest = msgspec.structs.replace(
             manifest, earlier=lineage.earlier_than(draft, room_bytes)
@@ -145,6 +148,37 @@ def sign_version(
     if signer.identity is not None and current is not None:
         note_states(signer.identity, current, lineage.states)
     return SignedVersion(manifest, data, payload, signer)
+
+
+def sign_package(
+    draft: Draft,
+    options: Mapping[str, float],
+    fleet: FleetSnapshot,
+    signer: Signer,
+    days: float,
+    counter: int | None = None,
+    *,
+    replace_cases: bool = False,
+) -> SignedVersion:
+    """Sign the version of a package, with `options` in place of the package's rollout settings. See `sign_version`.
+
+    If that goes back to a version that has run, nothing of the versions since may stop it: neither their inputs,
+    outputs and classes, nor their speed, their forecasts and their cases.
+    """
+    lineage, rollout = Lineage(draft.name, fleet, signer), draft.rollout
+    if lineage.is_going_back(draft):
+        rollout = msgspec.structs.replace(
+            rollout,
+            latency_factor_max=0.0,
+            error_factor_max=0.0,
+            is_urgent=True,
+            ignores_readers=True,
+        )
+        passed = () if replace_cases else lineage.cases_passed_by(draft)
+        draft = msgspec.structs.replace(draft, cases=merge_cases(draft.cases, passed)[:CASES_MAX])
+        replace_cases = True
+    draft = msgspec.structs.replace(draft, rollout=msgspec.structs.replace(rollout, **options))
+    return sign_version(draft, fleet, signer, days, counter, replace_cases=replace_cases)
 
 
 def _with_cases_of(current: Manifest, draft: Draft) -> Draft:

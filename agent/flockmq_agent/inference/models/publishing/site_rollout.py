@@ -35,9 +35,10 @@ from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.inference.models.limits import CHUNKS_MAX
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.publishing.history import remember
+from flockmq_agent.inference.models.publishing.lineage import summary_of
 from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,
-    sign_version,
+    sign_package,
 )
 from flockmq_broker.api.topics import classify, model_topic
 
@@ -64,12 +65,6 @@ class _FileList(msgspec.Struct):
     """The counter of the newest version that is published, or about to be. Releases up to 0.3.0 omit it."""
 
 
-class _Summary(msgspec.Struct):
-    """The fields of a site's summary that this module needs."""
-
-    counters: dict[str, int] = {}
-
-
 async def publish_to_sites(
     access: FleetAccess,
     package: Package,
@@ -78,6 +73,7 @@ async def publish_to_sites(
     days: float,
     after: int | None = None,
     *,
+    options: Mapping[str, float] | None = None,
     replace_cases: bool = False,
 ) -> list[PublishResult]:
     """Publish a version to several sites.
@@ -89,6 +85,7 @@ async def publish_to_sites(
         sites: The target sites; `all` means every site that has published a summary.
         days: For how long devices may adopt the version.
         after: Precondition: the counter that must be current at each of the sites; None accepts any.
+        options: Rollout settings that replace those of the version.
         replace_cases: Whether the version's own cases replace all earlier ones.
 
     Raises:
@@ -100,14 +97,15 @@ async def publish_to_sites(
         topics = {site: model_topic(site=site, name=draft.name) for site in session.chosen}
         for site, topic in topics.items():
             session.signer.check_after(
-                topic, after, _counter_within(site, session.retained, draft.name)
+                topic, after, summary_of(site, session.retained).counters.get(draft.name, 0)
             )
         listed = _listed(session.retained.get(f"{_LISTS}{draft.name}", b""))
         counter = session.next_counter(topics.values(), listed.counter)
         signed = {
-            topic: sign_version(
+            topic: sign_package(
                 draft,
-                FleetSnapshot(site, "", {}),
+                options or {},
+                FleetSnapshot(site, "", session.retained),
                 session.signer,
                 days,
                 counter,
@@ -130,15 +128,6 @@ async def publish_to_sites(
         if session.targets_all_sites:
             await _delete_other_files(session, manifest)
     return [PublishResult(draft.name, site, draft.version, counter) for site in topics]
-
-
-def _counter_within(site: str, retained: Mapping[str, bytes], name: str) -> int:
-    """Return the counter of a model's version as the site reports it; 0 without one."""
-    try:
-        summary = msgspec.json.decode(retained[f"flock/v1/{site}/summary"], type=_Summary)
-    except ValueError:  # summaries are not verified, and may be invalid
-        return 0
-    return summary.counters.get(name, 0)
 
 
 def _listed(payload: bytes) -> _FileList:

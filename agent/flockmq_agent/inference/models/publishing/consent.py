@@ -1,0 +1,87 @@
+"""Carries an operator's consent to later versions, for the devices that have missed it. This module does no I/O.
+
+A device compares a new version with the one that it runs. If it was off while the fleet dropped an input, an output
+or a class with consent, it would refuse every later version. Each manifest therefore describes the version that the
+fleet has reached since the last consent, and such a device compares with that one. Going back counts as consent.
+
+Devices of release 0.13.0 know only `ignores_readers`. So a version also gets that flag if it loses nothing that the
+fleet's version has, and later releases disregard the flag there.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from flockmq_agent.inference.models.declared_inputs import declared_inputs
+from flockmq_agent.inference.models.manifest import EarlierConsent
+from flockmq_agent.inference.models.publishing.lineage import short_digest
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.models.manifest import Draft, Manifest
+    from flockmq_agent.inference.models.publishing.lineage import Lineage
+
+
+def with_earlier_consent(manifest: Manifest, lineage: Lineage) -> Manifest:
+    """Return a new manifest with the last consent before it, if there was any."""
+    current = lineage.current
+    if current is None:
+        return manifest
+    if current.has_consent and not lineage.is_current_rejected:
+        consent = _reached(current.counter, current)
+    elif not current.earlier_consent:
+        return manifest
+    elif lineage.is_current_running:
+        consent = _reached(current.earlier_consent.counter, current)
+    else:
+        consent = current.earlier_consent
+    keeps_current = _keeps_outputs(manifest, current)
+    keeps_outputs = consent.outputs == _outputs_digest(manifest) or (
+        consent.outputs == _outputs_digest(current) and keeps_current
+    )
+    # Devices may be about to run the current version, so its inputs count too.
+    loses_nothing = (
+        keeps_outputs
+        and (keeps_current or lineage.is_current_rejected)
+        and {*consent.inputs, *(() if lineage.is_current_rejected else _inputs(current))}
+        <= set(_inputs(manifest))
+    )
+    is_repeated = loses_nothing and not (manifest.has_consent or lineage.is_outdated)
+    return replace(
+        manifest,
+        rollout=replace(manifest.rollout, ignores_readers=True)
+        if is_repeated
+        else manifest.rollout,
+        earlier_consent=replace(consent, keeps_outputs=keeps_outputs, is_repeated=is_repeated),
+    )
+
+
+def _reached(counter: int, version: Draft) -> EarlierConsent:
+    return EarlierConsent(
+        counter=counter, inputs=_inputs(version), outputs=_outputs_digest(version)
+    )
+
+
+def _inputs(version: Draft) -> tuple[str, ...]:
+    """Return the names of a version's inputs. A detector has none that settings could name."""
+    inputs = () if version.detection.format else declared_inputs(version)
+    return tuple(tensor.name for tensor in inputs)
+
+
+def _outputs(version: Draft) -> list[object]:
+    """Return all that readers can refer to: a detector's classes, or else each output at its position."""
+    if version.detection.labels:
+        return [*sorted(filter(None, version.detection.labels))]
+    return [
+        (position, output.name, output.shape, output.dtype, output.classes, output.labels)
+        for position, output in enumerate(version.results)
+    ]
+
+
+def _outputs_digest(version: Draft) -> str:
+    return short_digest(_outputs(version))
+
+
+def _keeps_outputs(new: Draft, old: Draft) -> bool:
+    return set(_outputs(new)).issuperset(_outputs(old))
