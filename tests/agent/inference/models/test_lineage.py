@@ -104,6 +104,7 @@ def test_repeating_the_current_version_gives_no_consent(fleet):
     ("again", "goes_back", "warning"),
     [
         (detector(1, ["person"]), True, ""),
+        (detector(1, ["__background__", "person"]), True, ""),
         (detector(1, ["dog"]), False, "version 1 now has other labels than"),
         (detector(1, ["person"], "yolo"), False, "version 1 now has another format than"),
         (detector(3, ["person"]), False, ""),

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.inference.models.file_digests import sha256_of
+from flockmq_agent.inference.models.label_files.label_notations import is_placeholder
 from flockmq_agent.inference.models.manifest import (
     EARLIER_MAX,
     Detection,
@@ -102,7 +103,9 @@ def _is_same(old: VersionRecord, new: VersionRecord) -> bool:
 
 
 def _classes(detection: Detection) -> tuple[str, ...]:
-    return detection.labels
+    """Return a detector's labels without a first one for the background, which releases up to 0.13.0 have packed."""
+    labels = detection.labels
+    return labels[1:] if labels and labels[0] and is_placeholder(labels[0]) else labels
 
 
 class Lineage:

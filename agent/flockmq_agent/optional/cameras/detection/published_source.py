@@ -102,10 +102,11 @@ def describe_unusable(settings: ModelSettings, manifest: Manifest, running: Mani
         model = DetectionModel(ModelDescription.of_version(manifest), settings)
     except ValueError as error:
         return f"it is no usable detector: it {error}"
-    if model.missing_kind:
+    if (
+        model.missing_kind and not manifest.rollout.is_urgent
+    ):  # after going back, the status names it
         return f"it lacks one of a camera's kinds: {model.missing_kind}"
-    rollout = manifest.rollout
-    if running is None or settings.kinds or rollout.ignores_readers or rollout.is_urgent:
+    if running is None or settings.kinds or manifest.may_change_outputs_of(running):
         return ""
     # Any device may read what this camera reports, so only `kinds` or an operator can say that a class may go.
     before = running.detection.labels or (settings.labels.names.values() if settings.labels else ())
