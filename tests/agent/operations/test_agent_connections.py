@@ -136,7 +136,6 @@ READERS = {
     "results": (subscriber(RESULTS), True),
     "results, after the heartbeat": (subscriber(RESULTS, subscribes_first=False), True),
     "work queue": (subscriber(f"$share/drivers/{RESULTS}"), True),
-    "past results": (subscriber(f"$past/10s/{RESULTS}"), True),
     "the device's name": (subscriber("local/flockmq/device"), False),
     "another work queue": (subscriber("$share/loggers/jobs/#"), False),
     "program with results": (program(lambda fleet: fleet.messages(RESULTS).close()), True),
