@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs flockmq on an emulated Cortex-A53, with arm64 Debian of the release that apt uses here: `flockmq doctor`, then a
-# device that adopts a TFLite and an ONNX model, which were packed on this machine, and serves clients. Takes 90 seconds.
+# device that serves clients, and adopts models that were packed on this machine: a TFLite file, an ONNX file, and a
+# quantised detector, whose outputs depend on the processor. Takes 90 seconds.
 # Needs `apt install qemu-user-static`, but not root: its mounts, processes, ports and the registration of the emulator
 # exist in namespaces of its own, and end with it. Exits with 77 if this machine lacks something.
 set -euo pipefail
@@ -37,6 +38,17 @@ print("%d.%d" % sys.version_info[:2], os.confstr("CS_GNU_LIBC_VERSION").split(".
   "$PYTHON" -m compileall -q -j 0 "$root/opt/flockmq" "$root/usr/lib/python$version" >/dev/null || true
 }
 
+describe_processor() {  # The runtimes choose their kernels, and so their rounding, by files that the emulator lacks.
+  local cores=$root/sys/devices/system/cpu name core
+  mkdir -p "$cores"
+  for name in possible present online; do echo 0-3 >"$cores/$name"; done
+  echo 3 >"$cores/kernel_max"
+  for core in 0 1 2 3; do
+    printf '%s\t: %s\n' processor "$core" Features "fp asimd" "CPU implementer" 0x41 "CPU architecture" 8 "CPU part" 0xd03
+    echo
+  done >"$root/cpuinfo"
+}
+
 make_device() {  # in $root/device, and a package of each kind of model
   mkdir -p "$root/device/models"
   cp tests/data/models/dense.tflite "$scratch/1.tflite"
@@ -47,6 +59,8 @@ sys.stdout.buffer.write(random_dense(4, 2, seed=1))' >"$scratch/2.onnx"
     .venv/bin/flockmq model pack "$scratch/$file" --name occupancy --version "${file%.*}" --task "a test" \
       -o "$root/device/models/${file%.*}"
   done
+  .venv/bin/python -m tests.agent.inference.engine.quantised_detector "$scratch/detect.tflite"
+  .venv/bin/flockmq model pack "$scratch/detect.tflite" --name detect --version 1 --task "a test" -o "$root/device/detect"
   cat >"$root/device/device.toml" <<'TOML'
 device = "emulated"
 site = "here"
@@ -63,12 +77,17 @@ name = "occupancy"
 features = "flockmq.examples.occupancy_features:make"
 directory = "models"
 unsigned = true
+
+[share]
+models = ["detect"]
+unsigned = true
 TOML
 }
 
 check() {  # in the namespaces
   ip link set lo up
   mount -t proc proc "$root/proc"
+  mount --bind "$root/cpuinfo" "$root/proc/cpuinfo"
   mount --bind /dev/null "$root/dev/null"
   # Before Linux 6.7 there is one registration for all namespaces, made when Debian's package is installed.
   if mount -t binfmt_misc none /proc/sys/fs/binfmt_misc 2>/dev/null; then
@@ -78,7 +97,7 @@ check() {  # in the namespaces
     chroot "$root" python3 -m flockmq) version
   chroot "$root" /usr/bin/python3 -c '' || lacking "a registration of the emulator: systemctl restart systemd-binfmt"
   "${emulated[@]}" doctor
-  "${emulated[@]}" run --config /device/device.toml &
+  "${emulated[@]}" run --config /device/device.toml 2> >(tee "$root/device/log" >&2) &
   until .venv/bin/flockmq pub --retain home/lamp on 2>/dev/null; do
     kill -0 $!  # ends this program if the device has ended
     sleep 1
@@ -88,9 +107,14 @@ check() {  # in the namespaces
     .venv/bin/flockmq model publish "$root/device/models/$version" --wait-for 1
     .venv/bin/flockmq sub --count 1 -W 60 'flock/v1/here/inference/#'
   done
+  .venv/bin/flockmq model publish "$root/device/detect" --wait-for 1
   .venv/bin/flockmq status
   kill $!
   wait $!
+  if [ "$(uname -m)" != aarch64 ] && ! grep -q "detect version 1: the sample's output differs" "$root/device/log"; then
+    echo "check_arm64.sh: the detector gives the same outputs on both processors, so it proves nothing" >&2
+    exit 1
+  fi
 }
 export -f check lacking
 
@@ -110,6 +134,7 @@ fetch_debian
 .venv/bin/pip download -qq --disable-pip-version-check --no-deps -d "$scratch" hatchling ||
   lacking "a registry of Python packages"
 fetch_flockmq
+describe_processor
 make_device
 "${namespaces[@]}" bash -euo pipefail -c check &
 inside=$!

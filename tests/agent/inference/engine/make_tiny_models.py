@@ -5,6 +5,7 @@ Run it by hand after changing a model: `python tests/agent/inference/engine/make
 the files. A test holds the committed files equal to what this script builds.
 """
 
+import math
 from typing import Any
 
 import numpy as np
@@ -144,13 +145,14 @@ def detector(*, compiled: bool = False) -> bytes:
     scores = build.tensor("scores", tuple(shape), np.float32)
     options = (schema.BuiltinOptions.ReshapeOptions, schema.ReshapeOptionsT())
     build.operator(schema.BuiltinOperator.RESHAPE, [likeness, target], [scores], options=options)
-    outputs = _post_process(build, scores)
+    outputs = post_process(build, scores)
     return build.finish([picture], outputs)
 
 
-def _post_process(build: Builder, scores: int) -> list[int]:
-    """TFLite_Detection_PostProcess over boxes that are the cells themselves."""
-    cells, boxes = DETECTOR_CELLS, DETECTOR_CELLS**2
+def post_process(build: Builder, scores: int) -> list[int]:
+    """TFLite_Detection_PostProcess over boxes that are the cells themselves. The first score is the background's."""
+    _, boxes, kinds = build.tensors[scores].shape
+    cells = math.isqrt(boxes)
     middles = (np.arange(cells) + 0.5) / cells
     anchors = [(y, x, 1 / cells, 1 / cells) for y in middles for x in middles]
     offsets = build.tensor("offsets", (1, boxes, 4), np.float32, data=np.zeros((1, boxes, 4)))
@@ -165,7 +167,7 @@ def _post_process(build: Builder, scores: int) -> list[int]:
         "use_regular_nms": False,
         "nms_score_threshold": 0.25,
         "nms_iou_threshold": 0.5,
-        "num_classes": len(DETECTOR_COLOURS),
+        "num_classes": int(kinds) - 1,
         "y_scale": 10.0,
         "x_scale": 10.0,
         "h_scale": 5.0,
