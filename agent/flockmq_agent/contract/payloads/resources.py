@@ -74,6 +74,8 @@ class Offer(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """Whether the model keeps its state between requests, so that a caller must stay with this device."""
     jpeg: bool = False
     """Whether the device takes the model's picture as JPEG, and scales it itself."""
+    machine: Annotated[str, Meta(max_length=32)] = ""
+    """The architecture of the device's CPU, such as `aarch64`; empty up to release 0.13.0."""
 
 
 class Resources(Payload, frozen=True, omit_defaults=True):

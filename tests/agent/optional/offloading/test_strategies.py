@@ -181,10 +181,17 @@ async def test_experts_are_heard_although_the_own_model_is_slow():
     assert (await experts._ask(question)).output == 7.0
 
 
-async def test_device_that_may_be_right_is_not_blamed():
-    """Two devices that are each off by the tolerance differ by twice as much."""
-
-    outputs = dict(zip("abc", answers(0.0, 0.02, 0.15), strict=True))
+@pytest.mark.parametrize(
+    ("answer", "machine", "is_blamed"),
+    [
+        (0.15, "aarch64", False),  # two devices may each be off by the tolerance
+        (37.0, "aarch64", True),
+        (37.0, "riscv64", False),
+        (37.0, "", True),
+    ],
+)
+async def test_outvoted_device_is_blamed_unless_it_may_be_right(answer, machine, is_blamed):
+    outputs = dict(zip("abc", answers(0.0, 0.02, answer), strict=True))
     blamed = []
 
     async def ask(helper, job):
@@ -204,12 +211,15 @@ async def test_device_that_may_be_right_is_not_blamed():
     )
     helpers = SimpleNamespace(on_wrong_answer=lambda device, _: blamed.append(device))
     voting = VotingPlan(SimpleNamespace(ask=ask), helpers, 3, "vote")
-    others = [SimpleNamespace(device=device) for device in "bc"]
-    await voting._vote(question, "m", others)
+    others = [
+        SimpleNamespace(device=device, offer=SimpleNamespace(machine=its_machine))
+        for device, its_machine in (("b", "aarch64"), ("c", machine))
+    ]
+    assert (await voting._vote(question, "m", others)).output.max() < 0.1
     while voting._votes:
         await asyncio.sleep(0)
     await asyncio.sleep(0)
-    assert blamed == []
+    assert blamed == ["c"] * is_blamed
 
 
 async def test_model_with_another_shape_meanwhile_costs_one_decision():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import platform
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
@@ -215,6 +216,7 @@ class ServedModel:
             self._queue.waiting,
             self.streams,
             takes_jpeg,
+            platform.machine(),
         )
 
     def _takes_jpeg(self, manifest: Manifest) -> bool:

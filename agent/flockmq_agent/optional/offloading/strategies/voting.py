@@ -1,14 +1,17 @@
 """Majority voting: runs the same input on several devices, and uses the answer on which most of them agree.
 
 Different runtimes give slightly different answers, so two answers agree if they differ by at most the tolerance of the
-manifest's sample. A device whose answer contradicts the majority is suspended for a while.
+manifest's sample. A device whose answer contradicts the majority is suspended for a while, unless no device of
+that majority has its architecture: processors round differently, which a quantised network may amplify far beyond the
+tolerance.
 """
 
 from __future__ import annotations
 
 import asyncio
+import platform
 import time
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 import numpy as np
 
@@ -42,6 +45,12 @@ def majority(answers: Sequence[FloatArray], tolerance: float, voters: int) -> li
         if 2 * (len(agreeing) + 1) > voters:
             return [index, *agreeing]
     return []
+
+
+class _Decision(NamedTuple):
+    output: FloatArray
+    machines: set[str]
+    """The architectures of the devices that gave this output."""
 
 
 class VotingPlan(OffloadPlan):
@@ -80,24 +89,25 @@ class VotingPlan(OffloadPlan):
         self, query: OffloadQuery, model_id: str, workers: list[RemoteWorker]
     ) -> InferenceResult:
         job = query.job(model_id)
-        chosen: asyncio.Future[FloatArray] = asyncio.get_running_loop().create_future()
-        votes = {query.own(), *(self._ask(query, worker, job, chosen) for worker in workers)}
-        waiting = votes
-        results: list[InferenceResult] = []
+        chosen: asyncio.Future[_Decision] = asyncio.get_running_loop().create_future()
+        machines = {query.own(): platform.machine()}
+        machines |= {self._ask(query, each, job, chosen): each.offer.machine for each in workers}
+        waiting = set(machines)
+        votes: list[asyncio.Future[InferenceResult]] = []
         while waiting:
             done, waiting = await asyncio.wait(waiting, return_when="FIRST_COMPLETED")
-            results += [vote.result() for vote in done if vote.exception() is None]
-            outputs = [result.output for result in results]
-            agreeing = majority(outputs, query.manifest.sample.tolerance, len(votes))
+            votes += [vote for vote in done if vote.exception() is None]
+            outputs = [vote.result().output for vote in votes]
+            agreeing = majority(outputs, query.manifest.sample.tolerance, len(machines))
             if agreeing:
                 output = outputs[agreeing[0]]
                 if self._combine == "median":
                     alike = [outputs[index] for index in agreeing]
                     output = np.median(alike, axis=0).astype(np.float32)
-                chosen.set_result(output)
-                return results[agreeing[0]]._replace(output=output)
+                chosen.set_result(_Decision(output, {machines[votes[at]] for at in agreeing}))
+                return votes[agreeing[0]].result()._replace(output=output)
         raise JobRefusedError(
-            "failed", f"{len(results)} of {len(votes)} devices answered, and disagree"
+            "failed", f"{len(votes)} of {len(machines)} devices answered, and disagree"
         )
 
     def _ask(
@@ -105,14 +115,17 @@ class VotingPlan(OffloadPlan):
         query: OffloadQuery,
         worker: RemoteWorker,
         job: InferenceJob,
-        chosen: asyncio.Future[FloatArray],
+        chosen: asyncio.Future[_Decision],
     ) -> asyncio.Future[InferenceResult]:
         """Request one worker's vote. It is checked against the majority even if it arrives after the decision."""
 
-        def check_vote(chosen: asyncio.Future[FloatArray]) -> None:
+        def check_vote(chosen: asyncio.Future[_Decision]) -> None:
+            output, machines = chosen.result()
+            if worker.offer.machine and worker.offer.machine not in machines:
+                return
             # Each answer may be off by the tolerance, in either direction.
             tolerance = 2 * query.manifest.sample.tolerance
-            if not _agree(vote.result().output, chosen.result(), tolerance):
+            if not _agree(vote.result().output, output, tolerance):
                 logger.warning("%s gave a wrong answer; it is not asked for now", worker.device)
                 self._selector.on_wrong_answer(worker.device, time.monotonic())
 
