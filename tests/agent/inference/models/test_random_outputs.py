@@ -84,4 +84,3 @@ def test_pack_names_the_random_output(outputs, tmp_path, monkeypatch, call):
     )
     assert (status, output.count("is random")) == (0, 1)
     assert "output action is random" in output
-    assert ("only shows that the model runs" in output) == (len(outputs) == 1)

@@ -64,7 +64,7 @@ HIGH = number_option(min=-1e30, max=1e30, help="Maximum of that random input.")
 TOLERANCE = number_option(
     min=0,
     max=1e30,
-    help="How far a device's output for the sample may differ; by default as much as runtimes differ.",
+    help="How far the outputs of the version's files may differ; by default as much as runtimes differ.",
 )
 
 
@@ -133,7 +133,7 @@ def pack(
     """Create a package from model files.
 
     The package contains the files, their digests and tensor shapes, and a sample: a random input and its output,
-    with which each device tests the version before running it.
+    with which the files are compared. Each device runs it before it uses the version.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.commands.model.model_options import parse_model_options
@@ -380,7 +380,7 @@ def verify(
 ) -> None:
     """Check a package, and whether the fleet has this version.
 
-    Checks digests and the sample; with --host or --port, also the version and signature that are published.
+    Checks digests, shapes and cases; with --host or --port, also the version and signature that are published.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.connection.connect import target_of

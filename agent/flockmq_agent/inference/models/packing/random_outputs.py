@@ -49,15 +49,13 @@ def find_random_spans(
 
 
 def describe_random_outputs(sample: Sample, outputs: Sequence[TensorInfo]) -> Iterator[str]:
-    """Yield a note for each output that a sample leaves out, and a warning if it checks none."""
+    """Yield a note for each output that a sample leaves out."""
     for name, span in _spans(outputs):
         if span in (sample.random_spans or ()):
             yield (
                 f"output {name} is random, so the sample does not check it; "
                 "a case that names it must allow every value that it can draw"
             )
-    if sample.random_spans and not sample.checked_positions():
-        yield "the sample only shows that the model runs; to check its weights, also export a deterministic output"
 
 
 def _spans(outputs: Sequence[TensorInfo]) -> Iterator[tuple[str, tuple[int, int]]]:
