@@ -87,7 +87,7 @@ async def test_version_that_finds_nobody_needs_consent_but_going_back_does_not(f
     (folder / "detect-2.tflite").rename(folder / "detect-3.tflite")  # the device has its file
     swap_labels(folder, 3)
     refused = await publish(3)
-    assert refused.code and "uploaded" not in refused.out
+    assert refused.code and "uploaded" not in refused.out and "yolo" not in refused.err
     assert (
         'detect-3 never finds "Person" in the films, although version 2 finds it in 12 of 16'
         in refused.err

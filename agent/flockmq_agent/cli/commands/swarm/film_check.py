@@ -9,34 +9,30 @@ from __future__ import annotations
 import io
 import re
 from contextlib import redirect_stdout, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
-
-from msgspec.structs import replace
 
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.layout import ROVERS_MAX
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
-from flockmq_agent.cli.commands.swarm.compared_versions import Runnable, read_runnable
 from flockmq_agent.cli.commands.swarm.film_counts import (
     best_versions,
     describe_counts,
     first_lost_kind,
 )
-from flockmq_agent.cli.commands.swarm.packing import pack_with
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import AgentError, ModelUnusable, NoDevice
-from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.optional_table import load_hook
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.apps.swarm.models import FolderModels, Version
-    from flockmq_agent.cli.commands.swarm.compared_versions import FleetVersions
+    from flockmq_agent.cli.commands.swarm.compared_versions import FleetVersions, Runnable
     from flockmq_agent.cli.commands.swarm.film_counts import FilmCounter, FilmCounts
 
-_FORMAT_ADVICE: Final = re.compile(r'format = "[\w-]+"( or "[\w-]+")*')
+_FORMAT_ADVICE: Final = re.compile(r'format = "[\w-]+"( or "[\w-]+")*( if it is one)?')
 """How `flockmq model pack` names the formats that fit a file's shapes."""
 
 
@@ -128,22 +124,18 @@ class FilmCheck:
 
     def _working_formats(self, films: FilmCounter, current: list[Runnable]) -> str:
         """Return `format = "..."` with the formats in which the new file does best; empty if none works."""
-        packed = dict(filter(None, map(self._packed_as, films.formats)))
         try:
-            counts = _count(films, [*packed.values(), *current])
+            options = self._models.pack_options(self._version)
+            labels = Path(options.labels) if options.labels else None
+            with without_info_lines(), redirect_stdout(io.StringIO()):
+                packed = films.in_each_format(self._version.files, labels, options.size)
+            counts = _count(films, [*packed, *current])
         except AgentError:
             return ""
-        best = [f'"{list(packed)[at]}"' for at in best_versions(counts, len(packed))]
+        best = [
+            f'"{packed[at].draft.detection.format}"' for at in best_versions(counts, len(packed))
+        ]
         return f"format = {' or '.join(best)}" if best else ""
-
-    def _packed_as(self, format_: str) -> tuple[str, Runnable] | None:
-        """Pack the new version in another format; return None if that does not fit its file or its labels."""
-        options = replace(self._models.pack_options(self._version), format=format_)
-        with suppress(AgentError), temporary_folder() as directory, redirect_stdout(io.StringIO()):
-            pack_with(self._models, self._version, options, directory / "package")
-            packed = read_runnable(directory / "package")
-            return packed.draft.detection.format, packed
-        return None
 
 
 def _count(films: FilmCounter, versions: Sequence[Runnable]) -> list[FilmCounts]:

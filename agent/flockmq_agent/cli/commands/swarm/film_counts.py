@@ -9,6 +9,7 @@ from flockmq_agent.cli.output.text import count_of
 if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Iterator, Sequence
+    from pathlib import Path
 
     from flockmq_agent.cli.commands.swarm.compared_versions import Runnable
 
@@ -28,13 +29,16 @@ class FilmCounts(NamedTuple):
 class FilmCounter(Protocol):
     """The films of the cameras that use one detector."""
 
-    formats: tuple[str, ...]
-    """All formats that a detector may have."""
     unreadable: dict[str, str]
     """Why each film that `count` has left out cannot be read."""
 
     def count(self, versions: Sequence[Runnable]) -> list[FilmCounts]:
         """Run versions on the same frames of each film. Raises AgentError if one does not run."""
+
+    def in_each_format(
+        self, files: Sequence[Path], labels: Path | None, size: tuple[int, int] | None
+    ) -> list[Runnable]:
+        """Return a detector in each format that fits its files and labels. Raises AgentError."""
 
 
 def describe_counts(counts: Sequence[FilmCounts], titles: Sequence[str]) -> Iterator[str]:

@@ -4,19 +4,26 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 from msgspec.structs import replace
 
+from flockmq_agent.cli.commands.model.pack import DetectorOptions
+from flockmq_agent.cli.commands.swarm.compared_versions import Runnable
 from flockmq_agent.cli.commands.swarm.film_counts import FilmCounts
 from flockmq_agent.contract.errors import ModelUnusable, SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, kind_of
+from flockmq_agent.inference.engine.runtimes.stated_classes import SSD_OPERATOR
+from flockmq_agent.inference.models.manifest import RolloutPolicy
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack, read_models
 from flockmq_agent.optional.cameras.capture.libraries import OPENCV
 from flockmq_agent.optional.cameras.capture.reader import SourceLost
 from flockmq_agent.optional.cameras.capture.rotation import rotated
+from flockmq_agent.optional.cameras.cli.detectors import describe_detector, prepare_detector
 from flockmq_agent.optional.cameras.detection.detections import match_names
 from flockmq_agent.optional.cameras.detection.formats import Format
 from flockmq_agent.optional.cameras.options import read_camera_options
@@ -32,6 +39,8 @@ LOOK_S: Final = 8.0
 """Time for one look at all films, after which each gives only FRAMES_MIN frames. A user waits for it."""
 FRAMES_MIN: Final = 3
 """The fewest frames of which one can say that most show something."""
+_TRIAL: Final = VersionDescription("detector", "0", "detection", RolloutPolicy(), 0.0, 1.0, 1, None)
+"""Describes a version that is only tried here."""
 
 
 class Films:
@@ -44,8 +53,6 @@ class Films:
     Raises:
         SensorError: There are no films, OpenCV is missing, or a table is invalid.
     """
-
-    formats = tuple(map(str, Format))
 
     def __init__(self, cameras: Sequence[Mapping[str, Any]], devices: Sequence[str]) -> None:
         self._films = [
@@ -61,8 +68,8 @@ class Films:
         except ImportError:
             raise SensorError(f"reading films needs OpenCV; {OPENCV.how_to_install()}") from None
 
-    def count(self, versions: Sequence[tuple[Draft, bytes]]) -> list[FilmCounts]:
-        """Run versions, each with its file for the CPU, on the same frames of each film.
+    def count(self, versions: Sequence[Runnable]) -> list[FilmCounts]:
+        """Run versions on the same frames of each film.
 
         Raises:
             AgentError: A version does not run, or a camera cannot use it.
@@ -90,6 +97,26 @@ class Films:
             kinds = list(options.kinds) or sorted(set().union(*found))
             counts.append(FilmCounts(film.name, frames, kinds, found))
         return counts
+
+    def in_each_format(
+        self, files: Sequence[Path], labels: Path | None, size: tuple[int, int] | None
+    ) -> list[Runnable]:
+        """Return a detector in each format that fits its files and labels. Raises AgentError."""
+        sources = [file for file in read_models(files) if kind_of(file[1]) in SOURCE_KINDS][:1]
+        # An SSD has the shapes of a YOLO, as which it would find objects everywhere.
+        is_ssd = any(SSD_OPERATOR in data for _, data in sources)
+        drafts: dict[bytes, Draft] = {}  # most formats run the same file
+        versions = {}
+        for format_ in [Format.SSD] if is_ssd else Format:
+            options = DetectorOptions(format_, labels, size)
+            with suppress(ModelUnusable):
+                prepared = prepare_detector(sources, options)
+                ((_, data),) = prepared
+                if data not in drafts:
+                    drafts[data], _ = pack(_TRIAL, prepared)
+                draft = describe_detector(drafts[data], options, prepared)
+                versions[draft.detection.format] = Runnable(draft, data)
+        return list(versions.values())
 
 
 class _KindFinder:
