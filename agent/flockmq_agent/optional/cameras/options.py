@@ -87,8 +87,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     and is not used if their results differ by more than rounding explains."""
     labels: str = ""
     """A file with the class names: one on each line, lines such as `0 person`, CSV with a column `name`, JSON such as
-    Hugging Face's config.json, YAML with `names`, or TensorFlow's label map. Number them from 1 for a model trained
-    with rfdetr up to 1.4.3. Default: the names in `model`, or else `class-0` and so on."""
+    Hugging Face's config.json, YAML with `names`, or TensorFlow's label map. A first name such as `background` is
+    dropped if there is one name too many. Number them from 1 for a model trained with rfdetr up to 1.4.3. Names that
+    [contradict the file](../guide/published-models.md#a-detectors-labels) are a problem in the status.
+    Default: the names in `model`, or else `class-0` and so on."""
     kinds: tuple[str, ...] = ()
     """The classes to report, in upper or lower case; default: all."""
     score_min: Fraction = 0.5

@@ -179,7 +179,7 @@ def names_by_number(text: str) -> dict[int, str]:
     Raises:
         ValueError: There are no names, or they are in another notation. The message is meant for the user.
     """
-    if text.lstrip().startswith("<"):
+    if text.lstrip().startswith("<") and not is_placeholder(text.split(maxsplit=1)[0]):
         raise ValueError("it is not a list of names; write one name on each line")
     text = "\n".join(without_title(text.splitlines()))
     if nameless := _NAMELESS.search(text):

@@ -355,7 +355,9 @@ class _CaptureThread(threading.Thread):
         try:
             while not self.ended.is_set():
                 self.waits_since_ns = began_ns = time.monotonic_ns()
-                if (wanted := self._capture.size) is not None and wanted != size:
+                wanted = self._capture.size
+                # A program's own source may be older than `resize`. The camera then resizes its frames.
+                if wanted is not None and wanted != size and hasattr(source, "resize"):
                     size = wanted
                     source.resize(size)
                 if not source.grab():

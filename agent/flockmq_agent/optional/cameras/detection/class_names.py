@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 COCO_FIRST: Final = ("person", "bicycle", "car", "motorcycle", "airplane", "bus", "train", "truck")
 """The names with which all lists of COCO begin. Users who want only people or vehicles list no more."""
+NAMES_SHOWN: Final = 6
+"""As many names of 32 characters fit into the remedy of a problem."""
 
 
 class Contradiction(NamedTuple):
@@ -65,8 +67,12 @@ def name_classes(
     if classes is None:
         own = of_file.fit_loosely(stated.count) if of_file else {}
         count = stated.count or max(own, default=-1) + 1
+        if max(own, default=-1) + 1 != count:  # an SSD's archive may begin with another document
+            own = {}
         names = labels.fit_loosely(count)
-        return names, _other_order(names, own) or _other_count(names, own, count)
+        is_coco = count == COCO_LAST and (not own or own[count - 1] == COCO_ENDS[1])
+        of_coco = _other_numbers_than_coco(names) if is_coco else None
+        return names, of_coco or _other_order(names, own) or _other_count(names, own, count)
     names = labels.fit(classes, may_name_nothing=may_name_nothing)
     with contextlib.suppress(ValueError):  # the file's names may be those of an earlier training
         own = of_file.fit(classes, may_name_nothing=may_name_nothing) if of_file else {}
@@ -93,7 +99,7 @@ def _other_order(names: Mapping[int, str], own: Mapping[int, str]) -> Contradict
     for number, right in renumbered(names, own).items():
         is_merged = comparable(names.get(right, "")) == comparable(names[number])
         if not is_merged:
-            first = ", ".join(name for _, name in sorted(own.items())[:4])
+            first = ", ".join(name for _, name in sorted(own.items())[:NAMES_SHOWN])
             return Contradiction(
                 f'calls its class {right} "{own[right]}", but the labels give that name to class {number}',
                 f"write the labels in the file's order, which begins with {first}",
@@ -106,10 +112,8 @@ def _other_count(
 ) -> Contradiction | None:
     if not count or not names:
         return None
-    if count == COCO_LAST and not own and (of_coco := _other_numbers_than_coco(names)):
-        return of_coco
     length = max(names) + 1
-    why = f"has {count} classes, but the labels have {length} names"
+    why = f"has {count} classes, but the number of labels is {length}"
     if length < count:
         known = own or dict(enumerate(COCO_FIRST))
         is_start = all(comparable(names[at]) == comparable(known.get(at, "")) for at in names)

@@ -59,7 +59,7 @@ class FileSource(ModelSource):
             select(loaded)
         except NoModel as error:
             raise SensorError(error.reason) from None
-        height, width = image_size(loaded.takes)
+        height, width = image_size(info.input.shape)
         if info.kind is Kind.TFLITE and self._size not in {None, (width, height)}:
             raise SensorError(
                 f"{self._title} takes pictures of {[width, height]}; remove size in [sensor], or export the "
