@@ -105,6 +105,10 @@ def publish(
     options of `flockmq model pack` as keys, such as mean = 0, deviation = 255 or size = [160, 120]. A detector takes
     format, labels and size from its camera, unless that file has others.
 
+    A detector is first tried on some frames of each rover's film, beside the current version. It is refused if it never
+    finds a kind that the current one finds in most frames of a film, unless it has run before or --ignore-readers is
+    given. Boxes are not compared.
+
     The options are those of `flockmq model publish`. `flockmq swarm run` prints those that reach its swarm.
     """
     from flockmq_agent.cli.commands.swarm.publish import publish_from_folder

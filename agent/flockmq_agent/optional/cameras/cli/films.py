@@ -103,6 +103,8 @@ class Films:
     ) -> list[Runnable]:
         """Return a detector in each format that fits its files and labels. Raises AgentError."""
         sources = [file for file in read_models(files) if kind_of(file[1]) in SOURCE_KINDS][:1]
+        if not sources:
+            return []
         # An SSD has the shapes of a YOLO, as which it would find objects everywhere.
         is_ssd = any(SSD_OPERATOR in data for _, data in sources)
         drafts: dict[bytes, Draft] = {}  # most formats run the same file
