@@ -48,6 +48,7 @@ class EditWatcher:
         self._folder = folder
         self._revisions: dict[Path, tuple[int, int]] = {}
         self._device_files: set[Path] = set()
+        self._label_files: set[Path] = set()
         self._devices_import_code = False
         self._code_folders = {folder, *(path for path, has_code in _search(folder) if has_code)}
         self._search = _search(folder)
@@ -64,6 +65,16 @@ class EditWatcher:
             for file in self._python_files()
         )
         self._revisions = self._read_revisions()
+
+    def watch_labels(self, files: set[Path]) -> None:
+        """Also watch these files, which the options of versions name."""
+        old, self._label_files = self._label_files, files
+        revisions = self._read_revisions()
+        for file in old - revisions.keys() - files:
+            self._revisions.pop(file, None)
+        self._revisions = {
+            file: revisions[file] for file in (files - old) & revisions.keys()
+        } | self._revisions
 
     async def next_edit(self) -> Edit:
         """Wait until files have changed, and have then stayed the same for one poll."""
@@ -82,7 +93,7 @@ class EditWatcher:
         models = model_files(self._folder)
         options = (file.with_suffix(".toml") for file in models)
         cases = self._folder.glob("cases*.toml")
-        others = self._folder / REQUIREMENTS, *models, *options, *cases
+        others = self._folder / REQUIREMENTS, *models, *options, *cases, *self._label_files
         revisions = {}
         for file in (*self._device_files, *self._python_files(), *others):
             with contextlib.suppress(OSError):

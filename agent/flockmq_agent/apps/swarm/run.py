@@ -18,6 +18,7 @@ from flockmq_agent.apps.swarm.edits import POLL_S, EditWatcher
 from flockmq_agent.apps.swarm.folder import SwarmFolder, own_control_warning
 from flockmq_agent.apps.swarm.launcher import Launcher
 from flockmq_agent.apps.swarm.pretending import pretending
+from flockmq_agent.apps.swarm.version_edits import VersionEdits
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_broker.api.errors import FlockmqError
 
@@ -58,6 +59,7 @@ class _LiveSwarm:
         )
         self._fleet = self._launcher.fleet
         self._edits = EditWatcher(folder.path, folder.settings())
+        self._version_edits = VersionEdits()
         self._was_edited = False
         self._last_problem = ""
         self._published: set[tuple[str, str]] = set()
@@ -107,6 +109,7 @@ class _LiveSwarm:
             # Refused settings are tried again with each edit, which may bring a file that they lack.
             devices_are_outdated |= edit.concerns_devices
             if devices_are_outdated and self._configure_devices():
+                self._warn_of_edits(self._fleet.models)  # before the devices forget their versions
                 return
             if edit.concerns_agents:
                 write_line("The agents restart.")
@@ -136,6 +139,7 @@ class _LiveSwarm:
         """
         models = self._fleet.models
         self._warn_of_names(models)
+        self._warn_of_edits(models)
         for model in models.on_rovers:
             try:
                 await self._publish_once(model)
@@ -177,6 +181,13 @@ class _LiveSwarm:
         for warning in self._warnings:
             if warning not in shown:
                 write_line(f"Warning: {warning}")
+
+    def _warn_of_edits(self, models: FolderModels) -> None:
+        """Name each new edit of labels, format or size that does not reach a running version."""
+        running = (pair for versions in self._fleet.versions.values() for pair in versions.items())
+        for warning in self._version_edits.describe(models, running):
+            write_line(f"Warning: {warning}")
+        self._edits.watch_labels(self._version_edits.label_files)
 
     async def _show_devices(self) -> None:
         """Print the devices' warnings, and the versions that each begins to run."""

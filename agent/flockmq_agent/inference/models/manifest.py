@@ -366,6 +366,8 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """The test cases that the version must pass, including those that the manifest inherits from its predecessor."""
     declared: ModelOptions | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="usage")
     """The package's settings for running the model, such as state, classes and softmax; unset if it has none."""
+    own_keys: Annotated[tuple[Id, ...], Meta(max_length=8)] | msgspec.UnsetType = msgspec.UNSET
+    """The keys of a camera, such as `labels`, in which this detector differs from it on purpose."""
 
     def __post_init__(self) -> None:
         """Refuse a draft whose variants, tensors, sample, deltas or stages are inconsistent."""

@@ -13,8 +13,11 @@ from flockmq.testing import LocalFleet
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.pack_options import PackOptions
 from flockmq_agent.apps.swarm.template import create_swarm
-from flockmq_agent.cli.commands.swarm import publish
+from flockmq_agent.cli.commands.swarm import compared_versions, publish
+from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.inference.models.publishing.lineage import Lineage
 from tests.project.docs.pages import append
 from tests.support.core_alone import delete_optional_features
 from tests.support.paths import ROOT
@@ -154,6 +157,8 @@ def test_detector_has_its_own_keys_or_else_those_of_its_cameras(folder):
 @pytest.mark.slow
 def test_compiled_file_labels_and_format_are_in_the_package(folder, monkeypatch):
     drafts = []
+    nothing = Lineage("detect", FleetSnapshot("farm", "r1", {}), Signer(None, {}))
+    monkeypatch.setattr(compared_versions, "fetch_lineage", lambda *_: nothing)
     monkeypatch.setattr(
         publish, "publish", lambda path, *_: drafts.append(read_package(folder / path).draft)
     )

@@ -9,9 +9,16 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.backend import InvokeFailed
+from flockmq_agent.inference.models.label_files.label_notations import Labels
+from flockmq_agent.inference.models.manifest import Detection
 from flockmq_agent.optional.cameras import sensor
 from flockmq_agent.optional.cameras.capture.reader import Frame, FrameSize
-from flockmq_agent.optional.cameras.detection.formats import ImageFit
+from flockmq_agent.optional.cameras.detection.formats import JOINED, ImageFit
+from flockmq_agent.optional.cameras.detection.model import (
+    DetectionModel,
+    ModelDescription,
+    ModelSettings,
+)
 from flockmq_agent.optional.cameras.sight.repeats import Repeats
 from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.workbench import Running, Workbench
@@ -95,7 +102,7 @@ async def test_device_with_only_a_camera_gets_versions_and_rolls_back(workbench)
         await workbench.upload(second, pi, "--wait-for 1")
         await sees(pi, "person", "car", "dog")
         await status_with(workbench, pi, "model m: version 2 on the CPU")
-        await workbench.upload(first, pi, "--wait-for 1 --ignore-readers")
+        await workbench.upload(first, pi, "--wait-for 1")
         await sees(pi, "person")
     async with workbench.device(camera("unsigned = true")) as pi:
         await sees(pi, "person")
@@ -168,10 +175,42 @@ async def test_package_names_the_classes_and_scales_the_pixels(workbench):
     async with workbench.device(DRIVER + camera('labels = "own.txt"\nformat = "yolo"')) as pi:
         assert not await pi.publish(first)
         await sees(pi, "person")
+        noted = await problem(pi, "does not use the camera's labels and format")
+        assert "under a new number" in noted["do"]
         assert not await pi.publish(renamed, ignores_readers=True)
         await sees(pi, "human")
         assert not await pi.publish(faint)
         await sees(pi)
+
+
+async def test_camera_goes_back_to_a_version_that_lacks_one_of_its_kinds(workbench):
+    first, second = ssd(workbench), yolo(workbench)
+    async with workbench.device(camera("unsigned = true")) as pi:
+        await workbench.upload(first, pi, "--wait-for 1")
+        await workbench.upload(second, pi, "--wait-for 1")
+    async with workbench.device(camera('unsigned = true\nkinds = ["person", "dog"]')) as pi:
+        await sees(pi, "person", "dog")
+        await workbench.upload(first, pi, "--wait-for 1")
+        await sees(pi, "person")
+        await problem(pi, "lacks one of the kinds")
+
+
+@pytest.mark.parametrize(
+    ("keys", "own_keys", "overruled"),
+    [
+        ({"labels": Labels({0: "person", 1: "car", 2: "dog"}), "format": "yolo", "size": (160, 80)}, (), []),
+        ({"labels": Labels({0: "car", 1: "person", 2: "dog"})}, (), ["labels"]),
+        ({"labels": Labels({0: "person"}), "format": "yolox", "size": (80, 160)}, (), ["labels", "format", "size"]),
+        ({"labels": Labels({0: "person"}), "format": "yolox"}, ("labels",), ["format"]),
+    ],
+)  # fmt: skip
+def test_camera_notes_the_keys_that_a_version_does_not_use(keys, own_keys, overruled):
+    packed = Detection(format="yolo", labels=(*NAMES, "dog"))
+    description = ModelDescription(
+        "m", (1, 3, 80, 160), ((JOINED, (1, 7, 100)),), packed=packed, own_keys=own_keys
+    )
+    model = DetectionModel(description, ModelSettings(**{"format": "ssd"} | keys))
+    assert model.overruled_keys == overruled
 
 
 async def test_version_that_fails_on_its_canary_costs_no_frame_and_reaches_nobody_else(workbench):

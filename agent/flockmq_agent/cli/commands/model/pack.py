@@ -66,6 +66,8 @@ class DetectorOptions(NamedTuple):
     """Width and height of the input images, if the model file does not fix them."""
     has_run: Callable[[Draft], bool] = lambda _: False
     """Tells whether the fleet has run a version. Going back to it is allowed even if its labels contradict its file."""
+    own_keys: tuple[str, ...] = ()
+    """See `Draft.own_keys`."""
 
 
 class ExampleOptions(NamedTuple):

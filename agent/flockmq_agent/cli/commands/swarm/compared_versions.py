@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.swarm.models import FolderModels
     from flockmq_agent.cli.connection.connect import Target
-    from flockmq_agent.inference.models.manifest import Draft, Manifest, Variant
+    from flockmq_agent.inference.models.manifest import Draft, Manifest, Variant, VersionRecord
     from flockmq_agent.inference.models.publishing.lineage import Lineage
 
 
@@ -46,13 +46,13 @@ def read_runnable(package: Path) -> Runnable:
 
 
 class FleetVersions:
-    """The versions of a detector that a fleet runs and has run. The device is asked at the first use.
+    """The versions of a model that a fleet runs and has run. The device is asked at the first use.
 
     A backbone broker keeps no such list, and sends no files. With `--site`, the operator's history therefore counts.
 
     Args:
         models: The folder's models.
-        name: The detector.
+        name: The model.
         target: The device, or with `sites` the backbone.
         sites: The values of `--site`.
     """
@@ -70,6 +70,16 @@ class FleetVersions:
         if self._sites:
             return record_of(draft) in map(record_of, self._history(self._sites))
         return self._lineage.has_run(draft)
+
+    def earlier(self, version: str) -> VersionRecord | None:
+        """Return the last version of this name that has run, unless that name is the current one. Raises NoDevice."""
+        if self._sites:
+            current, records = self.running, [*map(record_of, self._history(self._sites))]
+        else:
+            current, records = self._lineage.current, self._lineage.records
+        if current is None or current.version == version:
+            return None
+        return next((record for record in reversed(records) if record.version == version), None)
 
     @cached_property
     def running(self) -> Manifest | None:

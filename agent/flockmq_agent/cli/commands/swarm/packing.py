@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from flockmq_agent.apps.swarm.pack_options import PackOptions, as_keys
+from flockmq_agent.apps.swarm.pack_options import CAMERA_KEYS, PackOptions, as_keys
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.model_options import parse_model_options
 from flockmq_agent.cli.commands.model.pack import DetectorOptions, ExampleOptions, pack
 from flockmq_agent.cli.output.text import print_line
-from flockmq_agent.contract.errors import AgentError, ModelUnusable
+from flockmq_agent.contract.errors import AgentError, ConfigError, ModelUnusable
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, kind_of
@@ -24,17 +24,22 @@ from flockmq_agent.inference.models.packing.builder import VersionDescription, l
 from flockmq_agent.inference.models.packing.case_file import read_cases
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from flockmq_agent.apps.swarm.models import FolderModels, Version
     from flockmq_agent.core.interfaces.backend import TensorInfo
+    from flockmq_agent.inference.models.manifest import Draft
+
+    HasRun = Callable[[Draft], bool]
 
 BYTES_SCALE_MIN: Final = 0.5
 """The least step of a quantised input whose numbers are the pixels themselves. Scaled pixels have steps below 0.03."""
 
 
-def pack_version(models: FolderModels, version: Version, package: Path) -> None:
-    """Create the package of a version.
+def pack_version(
+    models: FolderModels, version: Version, package: Path, has_run: HasRun = lambda _: False
+) -> None:
+    """Create the package of a version. `DetectorOptions` explains `has_run`.
 
     Releases up to 0.13.0 did not read the file of a version of `[model]`, so it may hold anything, such as notes on the
     training. If the version can be packed only without that file, the file is therefore left out, with a warning.
@@ -46,7 +51,7 @@ def pack_version(models: FolderModels, version: Version, package: Path) -> None:
     options = None
     try:
         options = models.pack_options(version)
-        pack_with(models, version, options, package)
+        pack_with(models, version, options, package, has_run)
     except AgentError as error:
         if version.model != models.main or not path_exists(version.options_file):
             raise
@@ -58,17 +63,27 @@ def pack_version(models: FolderModels, version: Version, package: Path) -> None:
         print_line(f"warning: {version.options_file.name} is not used: {error}")
 
 
-def pack_with(models: FolderModels, version: Version, options: PackOptions, package: Path) -> None:
+def pack_with(
+    models: FolderModels,
+    version: Version,
+    options: PackOptions,
+    package: Path,
+    has_run: HasRun = lambda _: False,
+) -> None:
     """Create the package of a version with these options. Raises AgentError."""
     named = (Path(path) for path in (options.labels, options.cases) if path)
     files = *version.files, version.options_file, *named
     names = ", ".join(file.name for file in files if path_exists(file))
     print_line(f"packing version {version.name} of {version.model} from {names}")
     picture_keys = models.picture_keys if version.model == models.main else ()
+    own_keys = _own_keys(models, version)
     if picture_keys or options.size or _scales_pixels(options):
         options = _fitted(options, version, picture_keys)
+    detector = DetectorOptions(
+        options.format, _path(options.labels), options.size, has_run, own_keys
+    )
     try:
-        _pack(version, options, package)
+        _pack(version, options, detector, package)
     except ModelUnusable as error:
         problem = as_keys(str(error))
         if options.format and re.search(r"\b(format|labels|size)\b", problem):
@@ -81,7 +96,18 @@ def pack_with(models: FolderModels, version: Version, options: PackOptions, pack
         raise ModelUnusable(problem) from None
 
 
-def _pack(version: Version, options: PackOptions, package: Path) -> None:
+def _own_keys(models: FolderModels, version: Version) -> tuple[str, ...]:
+    """Return the keys of a camera that a detector's own file replaces."""
+    if version.model not in models.cameras:
+        return ()
+    try:
+        own, bare = (models.pack_options(version, is_bare=each) for each in (False, True))
+    except ConfigError:  # the cameras differ
+        return CAMERA_KEYS
+    return tuple(key for key in CAMERA_KEYS if getattr(own, key) != getattr(bare, key))
+
+
+def _pack(version: Version, options: PackOptions, detector: DetectorOptions, package: Path) -> None:
     rollout = RolloutPolicy(
         canary_share=options.canary_share,
         health_window_s=options.health_window,
@@ -96,8 +122,7 @@ def _pack(version: Version, options: PackOptions, package: Path) -> None:
         parse_model_options(options.state, options.constant, _typed(options.mean), _typed(options.deviation)),
     )  # fmt: skip
     pack(
-        version.files, description, package, options.base, options.cut, options.stage,
-        DetectorOptions(options.format, _path(options.labels), options.size),
+        version.files, description, package, options.base, options.cut, options.stage, detector,
         ExampleOptions(_path(options.examples), options.features),
         options.length, softmax=options.softmax, is_temporary=True,
     )  # fmt: skip

@@ -13,7 +13,7 @@ from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.cli.commands.model.publish import publish
 from flockmq_agent.cli.commands.swarm.compared_versions import FleetVersions, read_runnable
 from flockmq_agent.cli.commands.swarm.film_check import FilmCheck
-from flockmq_agent.cli.commands.swarm.packing import pack_version
+from flockmq_agent.cli.commands.swarm.published_options import pack_for_fleet, warn_of_edits
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError, ModelUnusable, NoDevice
 from flockmq_agent.core.config.paths import temporary_folder
@@ -71,6 +71,8 @@ def _publish_lacking(
             print_line(
                 f"the fleet keeps its version of {model}; to replace it, name one after the folder, such as {example}"
             )
+            if running := FleetVersions(models, model, target, ()).running:
+                warn_of_edits(models, running)
             continue
         try:
             results.append(_publish(models, models.lowest(model), target, only_first))
@@ -88,9 +90,8 @@ def _publish(
     fleet = FleetVersions(models, version.model, target, settings.sites)
     check = FilmCheck(models, version, fleet) if version.model in models.cameras else None
     with temporary_folder() as directory:
-        package = directory / "package"
         try:
-            pack_version(models, version, package)
+            package = pack_for_fleet(models, version, fleet, directory)
         except ModelUnusable as error:
             raise ModelUnusable(
                 check.with_tried_advice(str(error)) if check else str(error)

@@ -125,7 +125,11 @@ def describe_detector(
     except ValueError as error:
         raise ModelUnusable(f"{name} {error}") from None
     names = tuple(model.names.get(number, "") for number in range(max(model.names, default=-1) + 1))
-    draft = msgspec.structs.replace(draft, detection=Detection(format=model.format, labels=names))
+    draft = msgspec.structs.replace(
+        draft,
+        detection=Detection(format=model.format, labels=names),
+        own_keys=options.own_keys or msgspec.UNSET,
+    )
     if contradiction := model.contradiction:
         problem = f"{name} {contradiction.why}; {contradiction.do}"
         if contradiction.is_certain and not options.has_run(draft):

@@ -88,6 +88,14 @@ class Detector:
             yield from self.file.runner.problems()
         for source, model in self._used.items():
             yield from _label_problems(source.name, model)
+            if model.overruled_keys and self.file is None:  # otherwise the keys describe that file
+                keys = " and ".join(model.overruled_keys)
+                yield ProblemFinding(
+                    "model", f"the detector {source.name} does not use the camera's {keys}",
+                    f"{model.description.title} was published with other values, and keeps them",
+                    f"to apply {keys} in [sensor], publish the model under a new number; if the version is right, "
+                    "remove that from [sensor]", NOTE, about=f"{source.name}/keys",
+                )  # fmt: skip
 
     async def start(self) -> tuple[int, int]:
         """Wait until there is a model. Return the height and the width of its input.

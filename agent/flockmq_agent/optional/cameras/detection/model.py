@@ -38,7 +38,7 @@ from flockmq_agent.optional.cameras.detection.letterbox import place, unpad_boxe
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray, InputArray
     from flockmq_agent.inference.engine.model_options import PixelScaling
@@ -71,6 +71,7 @@ class ModelSettings:
     kinds: Sequence[str] = ()
     heights_m: Mapping[str, float] = field(default_factory=dict)
     pixels: Pixels = Pixels(127.5, 127.5)  # noqa: RUF009 - a tuple
+    size: tuple[int, int] | None = None
     _warned: set[str] = field(default_factory=set)
 
     @classmethod
@@ -78,7 +79,7 @@ class ModelSettings:
         """Return the settings of a camera. Raises SensorError if the file of `labels` cannot be used."""
         labels = read_label_file(Path(options.labels)) if options.labels else None
         pixels = Pixels(options.mean, options.deviation)
-        return cls(options.format, labels, options.kinds, options.heights_m, pixels)
+        return cls(options.format, labels, options.kinds, options.heights_m, pixels, options.size)
 
     def warn_once(self, problem: str) -> None:
         """Log a warning about these settings, once per text."""
@@ -102,6 +103,8 @@ class ModelDescription(NamedTuple):
     pixels: PixelScaling | None = None
     may_be_renamed: bool = False
     """Whether the camera's `labels` may rename the package's classes, as a camera that asks other devices may."""
+    own_keys: tuple[str, ...] = ()
+    """See `Draft.own_keys`."""
 
     @classmethod
     def of_version(
@@ -111,7 +114,15 @@ class ModelDescription(NamedTuple):
         takes = next((tensor.shape for tensor in version.inputs), ())
         outputs = tuple((JOINED, tensor.shape) for tensor in version.outputs)
         title = f"version {version.version} of {version.name}"
-        return cls(title, takes, outputs, stated, version.detection, version.options.pixels)
+        return cls(
+            title,
+            takes,
+            outputs,
+            stated,
+            version.detection,
+            version.options.pixels,
+            own_keys=version.own_keys or (),
+        )
 
 
 class DetectionModel:
@@ -139,6 +150,8 @@ class DetectionModel:
         """How these names contradict the model's file."""
         self.renumbered = ""
         """A class because of whose number the camera's `labels` do not rename those of the package."""
+        self.overruled_keys: list[str] = []
+        """The camera's keys for which the package has other values, and does not say that it means to."""
         self._fit(settings)
         kinds, unknown = match_names(settings.kinds, self.names)
         self.kinds = frozenset(kinds.values())
@@ -166,6 +179,8 @@ class DetectionModel:
             stated=description.stated,
             may_name_nothing=traits is not None and traits.may_name_nothing,
         )
+        if description.packed is not None and not description.may_be_renamed:
+            self.overruled_keys = _overruled_keys(description, settings, size, name)
         labels = settings.labels
         if description.packed is not None and any(description.packed.labels):
             labels = Labels({at: each for at, each in enumerate(description.packed.labels) if each})
@@ -261,6 +276,36 @@ class DetectionModel:
                     )
                 return {**arrays, scores: arrays[scores][..., :-1]}
         return arrays
+
+
+def _overruled_keys(
+    description: ModelDescription,
+    settings: ModelSettings,
+    size: tuple[int, int],
+    name: Callable[[Labels], tuple[Mapping[int, str], object]],
+) -> list[str]:
+    """See `DetectionModel.overruled_keys`. `size` is the height and the width, and `name` fits labels to the model."""
+
+    def names_of(labels: Labels) -> Mapping[int, str] | None:
+        with contextlib.suppress(ValueError):
+            return name(labels)[0]
+        return None
+
+    packed, labels = description.packed, settings.labels
+    assert packed is not None, "the caller checked it"
+    own = Labels({at: each for at, each in enumerate(packed.labels) if each})
+    # The default format counts as unset, and packing turns "rtdetr" into "rtdetr-yolo" where the file needs that.
+    formats = {
+        "",
+        settings.format,
+        *([Format.RTDETR_YOLO] if settings.format == Format.RTDETR else []),
+    }
+    differs = {
+        "labels": labels is not None and any(packed.labels) and names_of(labels) != names_of(own),
+        "format": settings.format != Format.SSD and packed.format not in formats,
+        "size": settings.size not in {None, size[::-1]},
+    }
+    return [key for key in differs if differs[key] and key not in description.own_keys]
 
 
 def _format_of(description: ModelDescription, settings: ModelSettings) -> Format:
