@@ -48,7 +48,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     film: str = ""
     """A video or photo that repeats in place of `source` while the hardware is pretended (`FLOCKMQ_PRETEND=1`): in
     `swarm run`, `LocalSwarm` and a swarm's Compose file. `{device}` stands for the device's id. `rotate` turns it too.
-    A board never reads it."""
+    A board never reads it. A phone's JPEG or video plays upright, as in a viewer. An HDR film takes some seconds to
+    begin, and looks pale with OpenCV 4.11."""
     resolution: tuple[Side, Side] | None = None
     """Width and height that a USB camera must deliver; default: its driver's choice, usually 640 x 480."""
     rotate: Literal[0, 90, 180, 270] = 0

@@ -20,6 +20,7 @@ from flockmq_agent.inference.engine.runtimes.stated_classes import stated_classe
 from flockmq_agent.inference.engine.tensors.image_input import ImageBackend
 from flockmq_agent.inference.models.packing.builder import load
 from flockmq_agent.optional.cameras.capture.opencv import prepared
+from flockmq_agent.optional.cameras.capture.photo import PHOTO_BYTES_MAX
 from flockmq_agent.optional.cameras.capture.reader import Frame
 from flockmq_agent.optional.cameras.capture.rotation import rotated
 from flockmq_agent.optional.cameras.detection.detector import Detector
@@ -45,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.cameras.geometry.polygons import Point
     from flockmq_agent.optional.cameras.options import Options
 
-PHOTO_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Maximum size of a photo: more than any camera's JPEG."""
 POLL_S: Final = 0.2
 """Interval for checking whether the model has failed to start."""
 OBJECT, ZONE, LINE, WHITE = (0, 130, 0), (190, 100, 0), (0, 0, 210), (255, 255, 255)
