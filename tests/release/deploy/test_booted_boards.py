@@ -1,4 +1,4 @@
-"""The last two sections of docs/guide/swarm.md, on two booted boards with Debian 12 and 13.
+"""The last three sections of docs/guide/swarm.md, on two booted boards with Debian 12 and 13.
 
 The commands are those of the page, except that `cp` stands in for `scp`, and addresses for the boards' names.
 """
@@ -16,6 +16,7 @@ pytestmark = MARKS
 INIT, ISSUE, COPY, INVITE, INSTALL, PUBLISH, UPDATE, LOG = commands(
     "docs/guide/swarm.md", "Put it on boards"
 )
+STOP, GO = commands("docs/guide/swarm.md", "Stop all rovers")
 STATUS, SUBSCRIBE, _ = commands("docs/guide/swarm.md", "Watch from the laptop")
 PROCESSES = "systemctl show --property=InvocationID flockmq flockmq-agent"
 
@@ -131,10 +132,14 @@ def test_page_leads_to_two_driving_rovers(tmp_path):
         laptop.shell(PUBLISH.replace("my-swarm", "my-swarm drive-2").replace("-for 1", "-for 2"))
         until_driving(boards, "2")
 
+        assert "stopped: rover1, scout" in laptop.shell(STOP)
         for board in boards:
             board.switch_off()
         for board in boards:
             board.switch_on()
+        for board in boards:
+            first.until_printed("flockmq status || true", f"{board.name}: the rover is stopped")
+        laptop.shell(GO)
         until_driving(boards, "2")
         second.shell("sudo kill -9 $(systemctl show --value --property=MainPID flockmq-agent)")
         until_driving(boards, "2")

@@ -182,7 +182,7 @@ def test_page_works_as_printed(reader):
         [line for heading in headings for line in commands(PAGE, heading)]
         for headings in (
             ("Create it", "Run it", "Test it"),
-            ("Put it on boards", "Watch from the laptop"),
+            ("Put it on boards", "Stop all rovers", "Watch from the laptop"),
         )
     )
     assert before + reader.typed + after == commands(PAGE)
