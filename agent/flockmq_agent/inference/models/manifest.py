@@ -303,7 +303,7 @@ class VersionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     file: ShortDigest
     """The digest of its first file."""
     usage: ShortDigest
-    """The digest of its options, its class names and its learned labels."""
+    """The digest of its options, its class names and its learned labels. Empty if only its name and file are known."""
     shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)] = ()
     """The shape of a detector's input."""
     detection: Detection | None = None

@@ -2,10 +2,13 @@
 
 import json
 
+import msgspec
 import pytest
 
 from flockmq_agent.cli.commands.model.version_notes import notes_on
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, encode
+from flockmq_agent.core.signed_documents.history import TriedVersion
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.model_kinds import Kind
@@ -17,10 +20,12 @@ from flockmq_agent.inference.models.manifest import (
     TensorForm,
     Tensors,
     Variant,
+    encode_manifest,
     read_manifest,
 )
 from flockmq_agent.inference.models.publishing.lineage import EARLIER_BYTES_MAX
 from flockmq_agent.inference.models.publishing.signing import sign_package
+from flockmq_broker.api.security import write_envelope
 from tests.agent.inference.models.manifests import manifest
 
 NO_CONSENT = "wrong shape: it no longer takes inputs.rock; --ignore-readers overrules this"
@@ -124,6 +129,22 @@ def test_operator_at_the_backbone_learns_from_the_summary_what_has_run(fleet):
         summary = json.dumps({"models": {"forecast": running}})
         fleet.seen.retained["flock/v1/town/summary"] = summary.encode()
     assert [old.version for old in fleet.publish(driver(4)).earlier] == ["1", "3"]
+
+
+def test_first_version_of_an_earlier_release_is_known_from_the_devices_history(fleet):
+    drafts = driver(1), driver(2), driver(3, "lidar rock")
+    tried = [
+        TriedVersion(
+            draft.version, int(draft.version), "", 0, "", file=draft.variants[0].content.sha256
+        )
+        for draft in drafts
+    ]
+    fleet.seen.retained[VERSIONS_TOPIC] = msgspec.json.encode({"forecast": tried})
+    current = encode_manifest(msgspec.structs.replace(drafts[2], counter=3))
+    fleet.seen.retained["flock/v1/town/model/forecast"] = write_envelope(current)
+    assert not fleet.publish(drafts[1], NO_CONSENT).has_consent, "it may have been refused"
+    assert notes_on(drafts[0], fleet.seen, None) == []
+    assert fleet.publish(drafts[0]).has_consent
 
 
 def test_list_of_versions_is_bounded_and_keeps_the_latest(fleet):

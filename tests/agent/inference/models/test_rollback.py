@@ -199,11 +199,21 @@ def test_operator_knows_the_versions_that_it_has_replaced_with_an_earlier_releas
 ):
     desk = Desk(tmp_path, monkeypatch)
     drafts = [manifest(version=str(counter), counter=counter) for counter in (1, 2, 3)]
+    drafts[0] = msgspec.structs.replace(drafts[0], rollout=RolloutPolicy(ignores_readers=True))
     for draft in drafts:
         remember(desk.identity, draft, encode_manifest(draft), None)
     note_states(desk.identity, drafts[1], ["failed"])
     lineage = Lineage("forecast", desk.fleet, Signer(desk.identity, {}))
     assert [lineage.has_run(draft) for draft in drafts] == [True, False, False]
+    signer = Signer(desk.identity, {})
+    payload = signer.sign(
+        topic := "flock/v1/town/model/forecast", encode_manifest(drafts[2]), wall_ms()
+    )
+    desk.fleet.retained[topic] = payload
+    signed = sign_version(
+        manifest(), desk.fleet, Signer(desk.identity, desk.fleet.retained), days=1
+    )
+    assert signed.manifest.earlier_consent.counter == 1
 
 
 @pytest.mark.slow

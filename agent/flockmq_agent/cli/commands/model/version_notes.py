@@ -10,19 +10,20 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from flockmq_agent.cli.commands.model.rollout_view import RolloutView
 from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.core.signed_documents.history import PastVersion
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.tensors.named_arrays import describe_unconfigured, match_keys
 from flockmq_agent.inference.models.declared_inputs import declared_inputs, joined_names
 from flockmq_agent.inference.models.misspelt_keys import misspelt_keys
 from flockmq_agent.inference.models.publishing.history import read_published
-from flockmq_agent.inference.models.publishing.lineage import Lineage, differences, record_of
+from flockmq_agent.inference.models.publishing.lineage import (
+    Lineage,
+    differences,
+    record_of,
+    tried_versions,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -68,15 +69,11 @@ def _reused_name(draft: Draft, earlier: Sequence[Manifest], fleet: FleetSnapshot
         for old in earlier
         if old.version == draft.version
     }
-    with suppress(msgspec.DecodeError):
-        past = msgspec.json.decode(
-            fleet.retained.get(VERSIONS_TOPIC, b"{}"), type=dict[str, list[PastVersion]]
-        )
-        files |= {
-            old.counter: old.file
-            for old in past.get(draft.name, ())
-            if old.version == draft.version and old.file
-        }
+    files |= {
+        old.counter: old.file
+        for old in tried_versions(fleet, draft.name)
+        if old.version == draft.version and old.file
+    }
     own = {variant.content.sha256 for variant in draft.variants}
     if counters := [counter for counter, file in files.items() if file not in own]:
         yield (

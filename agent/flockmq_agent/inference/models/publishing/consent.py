@@ -25,17 +25,9 @@ if TYPE_CHECKING:
 
 def with_earlier_consent(manifest: Manifest, lineage: Lineage) -> Manifest:
     """Return a new manifest with the last consent before it, if there was any."""
-    current = lineage.current
-    if current is None:
+    current, consent = lineage.current, _last_consent(lineage)
+    if current is None or consent is None:
         return manifest
-    if current.has_consent and not lineage.is_current_rejected:
-        consent = _reached(current.counter, current)
-    elif not current.earlier_consent:
-        return manifest
-    elif lineage.is_current_running:
-        consent = _reached(current.earlier_consent.counter, current)
-    else:
-        consent = current.earlier_consent
     keeps_current = _keeps_outputs(manifest, current)
     keeps_outputs = consent.outputs == _outputs_digest(manifest) or (
         consent.outputs == _outputs_digest(current) and keeps_current
@@ -55,6 +47,18 @@ def with_earlier_consent(manifest: Manifest, lineage: Lineage) -> Manifest:
         else manifest.rollout,
         earlier_consent=replace(consent, keeps_outputs=keeps_outputs, is_repeated=is_repeated),
     )
+
+
+def _last_consent(lineage: Lineage) -> EarlierConsent | None:
+    """Return the last consent, with the version that the fleet has reached since; None if there was none."""
+    if (current := lineage.current) is None:
+        return None
+    if current.has_consent and not lineage.is_current_rejected:
+        return _reached(current.counter, current)
+    consent = current.earlier_consent or None
+    if consent is None and (given := [old for old in lineage.unlisted if old.has_consent]):
+        consent = _reached(given[-1].counter, lineage.unlisted[-1])
+    return _reached(consent.counter, current) if consent and lineage.is_current_running else consent
 
 
 def _reached(counter: int, version: Draft) -> EarlierConsent:

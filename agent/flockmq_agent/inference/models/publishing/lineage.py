@@ -3,7 +3,7 @@
 Each manifest lists the versions that ran before it. Its successor inherits that list, and adds the manifest's own
 version if the devices report that they run it. Every operator therefore has the same list, with or without an
 identity, and whatever release the devices run. Commands up to release 0.13.0 pass no list on, so the operator's
-own history (`history.py`) supplies the versions that they have replaced.
+own history (`history.py`) supplies the versions that they have replaced, and the device's history the first one.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ import msgspec
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
+from flockmq_agent.core.signed_documents.history import TriedVersion
 from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.label_files.label_notations import is_placeholder
 from flockmq_agent.inference.models.manifest import (
@@ -24,6 +26,7 @@ from flockmq_agent.inference.models.manifest import (
     InvalidManifestError,
     VersionRecord,
     read_manifest,
+    status_name,
 )
 from flockmq_agent.inference.models.publishing.history import read_published
 from flockmq_agent.inference.models.rollout.canaries.selection import BAD, RUNNING
@@ -87,7 +90,9 @@ def record_of(draft: Draft) -> VersionRecord:
 
 
 def differences(old: VersionRecord, new: VersionRecord) -> list[str]:
-    """Name what two versions do differently with their files, as in "other labels"."""
+    """Name what two versions do differently with their files, as in "other labels", as far as that is known."""
+    if not old.usage:
+        return []
     was, now = old.detection or Detection(), new.detection or Detection()
     differs = {
         "other labels": _classes(was) != _classes(now),
@@ -121,7 +126,9 @@ class Lineage:
         topic = model_topic(site=fleet.site, name=name)
         self.current = _current_manifest(signer, topic)
         """The manifest that is published now."""
-        statuses, digest = list(_statuses(fleet, name)), signer.replaces(topic)
+        stages = self.current.stages if self.current else ()
+        names = {name, *(status_name(name, stage.name) for stage in stages)}
+        statuses, digest = list(_statuses(fleet, names)), signer.replaces(topic)
         self.states: list[ModelState] = [
             status.state if status.manifest == digest else "missing" for status in statuses
         ]
@@ -144,8 +151,12 @@ class Lineage:
         """Whether the current version has failed, and runs nowhere."""
         self.is_outdated = signer.missed(topic) is not None
         """Whether the device has missed a later publication of this operator."""
-        records = list(_replaced_by_earlier_releases(signer.identity, fleet.site, name))
+        self.unlisted = _replaced_by_earlier_releases(signer.identity, fleet.site, name)
+        """The manifests that have run, and that no later one lists."""
+        records = [*map(record_of, self.unlisted)]
         if (current := self.current) is not None:
+            if current.earlier is msgspec.UNSET and current.counter > 1:
+                records[:0] = _first_version(fleet, name, records)
             records += (
                 replace(record, detection=record.detection or current.detection)
                 for record in current.earlier or ()
@@ -198,18 +209,42 @@ def _current_manifest(signer: Signer, topic: str) -> Manifest | None:
     return None
 
 
-def _statuses(fleet: FleetSnapshot, name: str) -> Iterator[ModelStatus]:
+def tried_versions(fleet: FleetSnapshot, name: str) -> list[TriedVersion]:
+    """Return the versions of a model that the connected device has accepted, the latest last."""
+    try:
+        tried = msgspec.json.decode(
+            fleet.retained.get(VERSIONS_TOPIC, b"{}"), type=dict[str, list[TriedVersion]]
+        )
+    except ValueError:
+        return []
+    return tried.get(name, [])
+
+
+def _first_version(
+    fleet: FleetSnapshot, name: str, known: Sequence[VersionRecord]
+) -> list[VersionRecord]:
+    """Return the fleet's first version from the device's history, unless it has failed or is known already.
+
+    That history does not show a refusal for lack of consent, which only the first version cannot have met.
+    """
+    return [
+        VersionRecord(version=old.version, file=old.file[:DIGEST_CHARACTERS], usage="")
+        for old in tried_versions(fleet, name)
+        if old.counter == 1 and old.file and not old.state
+        if all(record.version != old.version for record in known)
+    ]
+
+
+def _statuses(fleet: FleetSnapshot, names: set[str]) -> Iterator[ModelStatus]:
     for topic, payload in fleet.retained.items():
-        if classify(topic).name == "model-status" and parse(topic)["name"] == name:
+        if classify(topic).name == "model-status" and parse(topic)["name"] in names:
             with suppress(PayloadInvalid):
                 status = decode("model-status", payload)
                 assert isinstance(status, ModelStatus)
                 yield status
 
 
-def _replaced_by_earlier_releases(
-    identity: Path | None, site: str, name: str
-) -> Sequence[VersionRecord]:
+def _replaced_by_earlier_releases(identity: Path | None, site: str, name: str) -> list[Manifest]:
     """Return the versions that ran when this operator replaced them with a command of release 0.13.0 or earlier."""
     try:
         history = read_published(identity, site, name) if identity is not None else []
@@ -218,8 +253,4 @@ def _replaced_by_earlier_releases(
     unlisted = {
         old.manifest.counter - 1 for old in history if old.manifest.earlier is msgspec.UNSET
     }
-    return [
-        record_of(old.manifest)
-        for old in history
-        if old.manifest.counter in unlisted and not old.unused
-    ]
+    return [old.manifest for old in history if old.manifest.counter in unlisted and not old.unused]

@@ -13,14 +13,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable, NoDevice
-from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.core.signed_documents.history import TriedVersion
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.publishing.history import REJECTED, read_published
-from flockmq_agent.inference.models.publishing.lineage import Lineage
+from flockmq_agent.inference.models.publishing.lineage import Lineage, tried_versions
 from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,
     SignedVersion,
@@ -216,13 +214,9 @@ def _with_states(
     The local history has no state for those versions, because states are recorded when this operator replaces a
     version.
     """
-    try:
-        tried = msgspec.json.decode(
-            fleet.retained.get(VERSIONS_TOPIC, b"{}"), type=dict[str, list[TriedVersion]]
-        )
-    except ValueError:
-        return history
-    states = {(attempt.counter, attempt.version): attempt.state for attempt in tried.get(name, [])}
+    states = {
+        (attempt.counter, attempt.version): attempt.state for attempt in tried_versions(fleet, name)
+    }
     counters = {entry.manifest.counter for entry in history}
     return [
         entry
