@@ -68,12 +68,10 @@ class SwarmFleet(OperatedFleet):
         """Read `rover.toml`, and write the settings for the devices' next start.
 
         Raises:
-            ConfigError: `rover.toml` is invalid, or its model has no file. The earlier settings then remain.
+            ConfigError: `rover.toml` is invalid. The earlier settings then remain.
         """
         config, settings = self._folder.config(self._first), self._folder.settings()
         models = self._folder.models()
-        if models.main:
-            models.lowest(models.main)
         self.site, self.models = config.site, models
         self.left_out = [key for key in _LEFT_OUT if _remove(settings, key)]
         self.advice = advise_requires(config)

@@ -144,7 +144,8 @@ class _LiveSwarm:
             try:
                 await self._publish_once(model)
             except FlockmqError as error:
-                if model == models.main:
+                # The rovers may be driven by hand before their model has been trained.
+                if model == models.main and models.numbered(model):
                     raise
                 write_line(f"Warning: {model} is not published: {error}")
         if saved_files:

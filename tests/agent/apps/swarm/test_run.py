@@ -53,7 +53,6 @@ def test_rovers_are_those_of_compose(folder):
         ("agent.py", None, "has no agent.py; .*flockmq swarm new"),
         ("rover.toml", "site = swarm", "rover.toml is not TOML: .*line 1"),
         ("rover.toml", "[histroy]", "my orchard/rover.toml: .*histroy"),
-        ("rover.toml", "model.name = 'dose'", "has no dose-1.tflite or dose-1.onnx"),
         ("docker-compose.yml", "services: [", "docker-compose.yml cannot be read"),
         pytest.param(
             "hardware.py", "\ndef", "hardware.py is not valid Python in line 2", marks=slow
@@ -234,7 +233,7 @@ def test_swarm_follows_edits_and_survives_broken_ones(folder):
 
 
 @slow
-def test_refused_settings_apply_once_their_missing_file_is_saved(folder):
+def test_model_without_a_file_is_published_once_that_is_saved(folder):
     with own_swarm(folder) as swarm:
         swarm.read("--wait-for")
         edit(folder / "rover.toml", '"drive"', '"dose"')
