@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -18,6 +19,8 @@ PictureAtSize: TypeAlias = Callable[[tuple[int, int]], Array]
 
 LUMA: Final = np.array([[0.299], [0.587], [0.114]], np.float32)
 """The fractions of red, green and blue in grey (ITU-R BT.601), as in Pillow and OpenCV."""
+SCALINGS_MAX: Final = 8
+"""Maximum cached scalings, of a few KB each. A device runs few versions at once."""
 
 
 class Original(NamedTuple):
@@ -41,6 +44,14 @@ def _resized(picture: Array, size: tuple[int, int]) -> Array:
     return picture[np.ix_(rows, columns)]
 
 
+@lru_cache(maxsize=SCALINGS_MAX)
+def _scaling_of_row(
+    pixels: tuple[tuple[float, ...], ...], width: int, channels: int
+) -> list[Array]:
+    """Return the mean and the deviation for a whole row. With three values each, numpy would be ten times slower."""
+    return [np.full((width, channels), values, np.float32) for values in pixels]
+
+
 def picture_as_input(picture: Array, tensor: TensorInfo) -> Array:
     """Return an RGB picture as the values of an input that takes pictures."""
     layout = picture_layout(tensor)
@@ -50,6 +61,8 @@ def picture_as_input(picture: Array, tensor: TensorInfo) -> Array:
     if channels == 1:
         picture = np.rint(picture @ LUMA).astype(np.uint8)
     if tensor.pixels:
-        mean, deviation = (np.array(values, np.float32) for values in tensor.pixels)
-        picture = (picture - mean) / deviation
+        mean, deviation = _scaling_of_row(tensor.pixels, width, channels)
+        picture = picture.astype(np.float32)
+        picture -= mean
+        picture /= deviation
     return (picture.transpose(2, 0, 1) if channels_first else picture).reshape(tensor.shape)
