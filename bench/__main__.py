@@ -43,6 +43,7 @@ NAMES: Final = (
     "attacks",
     "infer",
     "cameras",
+    "pilot",
     "detectors",
     "lenses",
     "models",

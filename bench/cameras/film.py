@@ -6,7 +6,7 @@ from typing import Final
 import cv2
 import numpy as np
 
-__all__ = ["write_film"]
+__all__ = ["FRAMES", "write_film"]
 
 FRAMES: Final = 45
 

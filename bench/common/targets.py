@@ -115,6 +115,10 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "decision_p99_difference_ms": RatioTarget("what 5,000 messages/s add to that p99", 1.4),
         "bad_models_survived": RatioTarget("share of damaged models rejected", 1, at_least=True),
     },
+    "pilot": {
+        "float32_over_plain": RatioTarget("from a picture to its result, over a plain loop", 1.3),
+        "int8_over_plain": RatioTarget("the same with a quantised model", 1.3),
+    },
     "cameras": {
         "four_over_one": RatioTarget(
             "memory of a device with four cameras and one model over that with one camera", 1.5
