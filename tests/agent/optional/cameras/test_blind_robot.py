@@ -147,6 +147,38 @@ async def test_requires_honours_the_counting_camera_of_another_device(workbench,
         await until(lambda: not stop_reason(pi), "the end of the stop")
 
 
+async def test_command_falls_back_while_its_counting_camera_is_dark(workbench, lens):
+    command = '[[command]]\ntopic = "local/speed"\nfallback = 0\nrequires = ["{device}/front"]\n'
+    model = f'{MODEL}inputs.value = "count/samples"\n'
+    async with workbench.device(f"{model}{COUNTER}{command}") as pi:
+
+        def why():
+            return pi.device.report()["commands"][0]["why"]
+
+        await pi.publish(workbench.version(summing("")))
+        await until(lambda: not why(), "the model's value")
+        lens.state = "dark"
+        await until(lambda: why() == "the camera pi/front is dark", "the fallback")
+
+
+async def test_classifier_of_a_robot_requires_the_camera_of_its_objects(workbench, lens):
+    async with rover(workbench, f'{MODEL}inputs.input = {{ objects = "front" }}\n{COUNTER}') as pi:
+        await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        lens.state = "dark"
+        await until(lambda: stop_reason(pi) == "the camera of inputs.input is dark", "the stop")
+        lens.state = ""
+        await until(lambda: not stop_reason(pi), "the end of the stop")
+
+
+async def test_photo_keeps_a_pilot_driving(workbench):
+    cv2.imwrite(str(workbench.folder / "room.png"), yard())
+    table = 'inputs.input = { camera = "room.png", frozen_ms = 100 }'
+    async with rover(workbench, f"{MODEL}{table}") as pi:
+        await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        await pi.results(3)
+        assert (pi.worker["failed"], stop_reason(pi)) == (0, "")
+
+
 async def test_fixed_camera_keeps_its_results_at_night(workbench, lens):
     lens.state = "dark"
     async with workbench.device(f"{MODEL}{CAMERA}") as pi:

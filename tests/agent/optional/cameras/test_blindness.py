@@ -80,10 +80,17 @@ async def test_known_loss_is_not_awaited():
         assert camera.state == "silent"
 
 
+def dark_with_a_clock():
+    picture = noisy(HALL * 0.05)
+    picture[:8, :24] = 255
+    return picture
+
+
 @pytest.mark.parametrize(
     ("state", "frames", "keys"),
     [
         ("dark", 1, {"look": lambda: noisy(HALL * 0.05)}),
+        ("dark", 1, {"look": dark_with_a_clock}),
         ("frozen", 9, {"look": lambda: STILL}),
         ("late", 1, {"lag_ns": 2 * 10**9}),
     ],

@@ -28,7 +28,7 @@ from flockmq_agent.optional.cameras.sight.faults import (
     Fault,
 )
 from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, Repeats, frozen_after_ms
-from flockmq_agent.optional.cameras.sight.thumbnail import DIM, Thumbnail, unmasked
+from flockmq_agent.optional.cameras.sight.thumbnail import CAPTION, DIM, Thumbnail, unmasked
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -125,8 +125,10 @@ class Blindness:
 
     def _looks_dark(self, frame: Frame) -> bool:
         """Return whether a frame is dark. Only a dim one is examined, since that takes a millisecond."""
-        sample = frame.picture[::8, ::8]
-        outliers = sample.size // 50  # such as a lamp, or the camera's clock
+        height = len(frame.picture)
+        caption = round(CAPTION * height)
+        sample = frame.picture[caption : height - caption : 8, ::8]
+        outliers = sample.size // 50  # such as a lamp
         if np.count_nonzero(sample >= DIM) > outliers:
             self._is_dark, self._examined_ns = False, 0
         elif frame.captured_ns - self._examined_ns >= EXAMINE_NS:
