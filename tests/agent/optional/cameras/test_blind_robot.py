@@ -4,6 +4,8 @@ import asyncio
 import json
 import sys
 import time
+from contextlib import asynccontextmanager
+from itertools import count
 from types import SimpleNamespace
 
 import numpy as np
@@ -16,7 +18,7 @@ from flockmq_agent.optional.cameras.model_pictures import part
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL, Workbench
 from tests.agent.optional.cameras.scripted import DETECTOR, Scripted, endless, yard
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE_S, until
 
 cv2 = pytest.importorskip("cv2")
 onnx = pytest.importorskip("onnx")
@@ -26,7 +28,7 @@ pytestmark = pytest.mark.slow
 MEANS = kinds.colour_means([1, 64, 64, 3], [1, 2])
 COUNTER = f'[[sensor]]\nname = "front"\nsource = 0\nmodel = "{DETECTOR}"\nframes_per_s = 20\nfrozen_ms = 300\n'
 CAMERA = "inputs.input = { camera = 0, frames_per_s = 20, frozen_ms = 300 }\n"
-TOPIC = 'inputs.input = { pictures = "local/photo" }\n'
+TOPIC = 'inputs.input = { pictures = "local/photo" }\ninputs.value = "sensor/pi/s/x"\n'
 
 
 def summing(inputs):
@@ -80,35 +82,50 @@ def findings(pi):
     ]
 
 
-async def gives_results(pi):
-    """Return whether a reading, which runs the model, gives a result."""
-    before = pi.device._inference.count_results(), pi.worker["failed"]
-    pi.send({"x": 1})
-    await until(
-        lambda: (pi.device._inference.count_results(), pi.worker["failed"]) != before, "a run"
-    )
-    return pi.worker["failed"] == before[1]
+@asynccontextmanager
+async def driving(pi):
+    """Keep sending a pose, and a reading that runs the model."""
+
+    async def send():
+        for number in count():
+            pi.send({"x": number})
+            pi.send({"x_m": 0, "y_m": 0, "heading_rad": 0}, sensor="pose")
+            await asyncio.sleep(0.05)
+
+    sending = asyncio.create_task(send())
+    try:
+        yield
+    finally:
+        sending.cancel()
+
+
+async def next_result(pi):
+    before = pi.device._inference.count_results()
+    await until(lambda: pi.device._inference.count_results() > before, "a result")
+
+
+async def stands_without_results(pi, why):
+    await until(lambda: why in stop_reason(pi) and why in pi.worker["last_failure"], "the stop")
+    decided, failed = pi.device._inference.count_results(), pi.worker["failed"]
+    await until(lambda: pi.worker["failed"] > failed + 2, "further runs")
+    assert pi.device._inference.count_results() == decided
 
 
 async def stands_while_blind(pi, lens, camera):
-    for state in ("dark", "frozen", "silent"):
-        await until(lambda: not stop_reason(pi), "the end of the stop")
-        decided = pi.device._inference.count_results()
-        await until(
-            lambda decided=decided: pi.device._inference.count_results() > decided, "a result"
-        )
-        lens.state = state
-        await until(lambda state=state: f"{camera} is {state}" in stop_reason(pi), "the stop")
-        assert not await gives_results(pi)
-        lens.state = ""
-    await until(lambda: not stop_reason(pi), "the end of the stop")
+    async with driving(pi):
+        await next_result(pi)
+        for state in ("dark", "frozen", "silent"):
+            lens.state = state
+            await stands_without_results(pi, f"{camera} is {state}")
+            lens.state = ""
+            await next_result(pi)
+            await until(lambda: not stop_reason(pi), "the end of the stop")
 
 
 async def test_pilot_requires_its_camera_although_another_input_runs_it(workbench, lens):
     async with rover(workbench, f'{MODEL}{CAMERA}inputs.value = "sensor/pi/s/x"') as pi:
         assert not stop_reason(pi), "without a version, it may be driven by hand"
         await pi.publish(workbench.version(summing("uint8[1,64,64,3] input,")))
-        pi.send({"x": 1})
         await stands_while_blind(pi, lens, "the camera of inputs.input")
         lens.state = "dark"
         what = "the camera of inputs.input is dark, so the model gives no results"
@@ -122,16 +139,7 @@ async def test_requires_honours_a_detectors_camera(workbench, lens, place):
     tables = f'{MODEL}inputs.value = "sensor/pi/s/x"\nrequires = ["{{device}}/front"]\n'
     async with workbench.device(f'[floor]\npose = "pose"\n{tables}{COUNTER}{place}') as pi:
         await pi.publish(workbench.version(summing("")))
-
-        async def keep_running():
-            for number in range(10**6):
-                pi.send({"x": number})
-                pi.send({"x_m": 0, "y_m": 0, "heading_rad": 0}, sensor="pose")
-                await asyncio.sleep(0.05)
-
-        running = asyncio.create_task(keep_running())
         await stands_while_blind(pi, lens, "the camera pi/front")
-        running.cancel()
 
 
 async def test_requires_honours_the_counting_camera_of_another_device(workbench, lens):
@@ -188,23 +196,31 @@ async def test_fixed_camera_keeps_its_results_at_night(workbench, lens):
         assert (pi.worker["failed"], stop_reason(pi)) == (0, "")
 
 
+async def show_photos(pi):
+    """Publish pictures until the model has run on one."""
+    for level in count():
+        await pi.device.node.publish(
+            "local/photo", cv2.imencode(".png", yard() + level % 32)[1].tobytes()
+        )
+        await asyncio.sleep(0.05)
+        if pi.device._inference.count_results():
+            return
+
+
 @pytest.mark.parametrize(
-    ("top", "command", "is_robot"),
-    [
-        ('swarm = "."', "", True),
-        ("", '[[command]]\ntopic = "local/speed"\nfallback = 0', True),
-        ("", "", False),
-    ],
+    ("top", "command"),
+    [('swarm = "."', ""), ("", '[[command]]\ntopic = "local/speed"\nfallback = 0')],
 )
-async def test_only_a_robot_needs_pictures_on_a_topic_to_go_on(workbench, top, command, is_robot):
-    tables = f'{MODEL}{TOPIC}inputs.value = "sensor/pi/s/x"\n{command}'
-    async with workbench.device(tables, top=top) as pi:
+async def test_robot_stands_when_the_pictures_on_its_topic_cease(workbench, top, command):
+    async with workbench.device(f"{MODEL}{TOPIC}{command}", top=top) as pi, driving(pi):
         await pi.publish(workbench.version(summing("uint8[1,64,64,3] input,")))
-        pi.send({"x": 1})
-        await pi.device.node.publish("local/photo", cv2.imencode(".png", yard())[1].tobytes())
-        await pi.results(1)
-        if is_robot:
-            await until(lambda: "on local/photo is silent" in stop_reason(pi), "the stop")
-        else:
-            await asyncio.sleep(1)
-        assert await gives_results(pi) != is_robot
+        await asyncio.wait_for(show_photos(pi), DEADLINE_S)
+        await stands_without_results(pi, "on local/photo is silent")
+
+
+async def test_doorbell_keeps_its_results_on_a_rare_and_dark_picture(workbench):
+    async with workbench.device(f"{MODEL}{TOPIC}") as pi, driving(pi):
+        await pi.publish(workbench.version(summing("uint8[1,64,64,3] input,")))
+        await pi.device.node.publish("local/photo", cv2.imencode(".png", yard() // 64)[1].tobytes())
+        await pi.results(30)  # these take longer than a robot would wait for its next picture
+        assert not stop_reason(pi)
