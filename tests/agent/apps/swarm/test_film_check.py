@@ -14,7 +14,7 @@ from flockmq_agent.cli.commands.swarm.film_counts import FilmCounts, best_versio
 from tests.agent.inference.model_kinds import OPERATOR
 from tests.agent.optional.cameras import detection_graphs as graphs
 from tests.agent.optional.cameras.scripted import DETECTOR, RED, film, yard
-from tests.project.docs.pages import append
+from tests.project.docs.pages import append, edit
 from tests.support.program import run_cli
 from tools.tflite_builder import Builder
 
@@ -131,6 +131,17 @@ async def test_version_is_published_if_it_cannot_be_tried(folder, publish, monke
         (folder / name).unlink()
     done = await publish(1)
     assert done.code == 0 and "not tried on films: the folder has no films" in done.out
+
+
+@pytest.mark.slow
+async def test_camera_without_kinds_allows_other_names_but_no_blind_version(folder, publish):
+    edit(folder / "rover.toml", 'kinds = ["Person"]', "")
+    await publish(1)
+    (folder / "detect-3.tflite").write_bytes(yolo_with_the_shapes_of_an_ssd())
+    assert 'detect-3 never finds "person"' in (await publish(3)).err
+    swap_labels(folder, 2)
+    done = await publish(2)
+    assert done.code == 0 and 'warning: detect-2 never finds "person"' in done.out
 
 
 def counts(*films):

@@ -83,7 +83,9 @@ class FilmCheck:
             f'{stem} never finds "{kind}" in the films, although version {current[0].draft.version} finds it in '
             f"{film.found[1][kind]} of {count_of(film.frames, 'frame')} of {film.film}"
         )
-        if ignores_readers:
+        # A camera without `kinds` takes any class, and a version may rename classes.
+        may_be_renamed = not film.names_kinds and film.found[0]
+        if ignores_readers or may_be_renamed:
             print_line(f"warning: {problem}")
             return
         remedy = "check its format and labels"

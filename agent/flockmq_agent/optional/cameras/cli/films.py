@@ -95,7 +95,7 @@ class Films:
                 self.unreadable[film.name] = str(error)
                 continue
             kinds = list(options.kinds) or sorted(set().union(*found))
-            counts.append(FilmCounts(film.name, frames, kinds, found))
+            counts.append(FilmCounts(film.name, frames, kinds, found, bool(options.kinds)))
         return counts
 
     def in_each_format(
