@@ -262,3 +262,12 @@ def test_model_waits_for_the_last_retained_value(desk):
     desk.record(first, reading(5, [1, 1]), second, reading(200, [2, 2]))
     runs = [(each["at_s"], each["inputs"]["x"][0]) for each in desk.runs()]
     assert runs == [(0.09, [3, 3, 1, 1]), (0.2, [3, 3, 2, 2])]
+
+
+def test_state_of_catching_up_is_that_of_the_recorded_device(desk):
+    desk.configure('inputs.x = ["catch-up/alone", "catch-up/caught_up", "count/a", "count/b"]')
+    states = enumerate(("alone", "caught_up"))
+    desk.record(
+        *((n, "local/flockmq/catch-up", json.dumps({"state": state})) for n, state in states)
+    )
+    assert [each["inputs"]["x"][0][:2] for each in desk.runs()] == [[1, 0], [0, 1]]

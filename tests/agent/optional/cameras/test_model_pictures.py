@@ -8,11 +8,13 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.recording import PICTURE_TOPIC, RECORD_TOPIC
 from flockmq_agent.core.config.tables.rules import RuleConfig
 from flockmq_agent.inference.engine.results import InferenceResult, Provenance
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.local.result_cache import ResultCache
 from flockmq_agent.optional.cameras.capture.reader import Frame
+from flockmq_agent.optional.cameras.model_pictures import recording
 from flockmq_agent.optional.cameras.model_pictures.part import ModelPicturesPart
 from flockmq_agent.optional.cameras.tracking.tracker import Track
 from flockmq_agent.rules.rule import Rule
@@ -214,6 +216,20 @@ async def test_rule_holds_as_long_as_it_does_for_any_object_in_sight(workbench, 
             await see(second, results, *things)
             value = rule.value_in(PathEntry("pi", "m", newest(pi), 0))
             assert (rule.holds(value), rule.type_mismatch(value)) == (holds, ""), second
+
+
+@pytest.mark.slow
+async def test_objects_are_recorded_on_request_before_any_version(workbench, monkeypatch):
+    monkeypatch.setattr(recording, "REQUEST_S", 3600)
+    async with camera(workbench, '{ objects = "door", crop = 0.5 }') as pi:
+        see, published = in_place_of_the_camera(pi), []
+        pi.device.node.subscribe(published.extend, prefixes=(PICTURE_TOPIC,))
+        await pi.device.node.publish(RECORD_TOPIC, {"size": [6, 4]})
+        await until(pi.device._parts.require(ModelPicturesPart)._size, "the request")
+        await see(1, 0, ("jay", "bird", RED_BOX))
+        await until(lambda: published, "the picture")
+    picture = cv2.imdecode(np.frombuffer(published[0].payload, np.uint8), cv2.IMREAD_COLOR)
+    assert picture[..., ::-1].tolist() == np.full((4, 6, 3), RED).tolist()
 
 
 @pytest.mark.slow

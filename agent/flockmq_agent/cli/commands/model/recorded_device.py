@@ -21,7 +21,7 @@ import numpy as np
 from flockmq_agent.cli.commands.model.recorded_picture import PictureForm, RecordedPicture
 from flockmq_agent.contract.errors import ConfigError, SettingError
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
-from flockmq_agent.contract.local_topics import MODEL_CAUSE, STOP_TOPIC
+from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC, MODEL_CAUSE, STOP_TOPIC
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite, StateKind
@@ -192,6 +192,9 @@ class RecordedDevice:
         """Apply the messages in their order, and yield each run of the model."""
         self._start_ns, self._run_ns = start.first_ms * 1_000_000, start.known_ms * 1_000_000
         self._unheard_ms = self._time_to_hear_all_ms(start)
+        if (version := start.values.get(self._model_topic)) is not None:
+            for picture in self.pictures.values():  # a picture may have overtaken it
+                picture.hear_version(version.topic, version.content())
         has_waited = False
         for at_ms, batch in groupby(start.lines(), lambda line: line.at_ms):
             at_ns = max(at_ms * 1_000_000, self._now_ns)
@@ -251,7 +254,7 @@ class RecordedDevice:
         self._halls.hear(batch)
         for message in batch:
             self._take_register(message)
-            self._take_stop(message)
+            self._take_report(message)
         outcomes = world.apply_batch(batch, self._now_ns)
         if any(fields.floor for fields, _ in self._versions):
             world.floor_state.set_frames_with_agents(
@@ -295,7 +298,7 @@ class RecordedDevice:
         for fields, picture in self.pictures.items():
             for message in batch:
                 if message.topic == self._model_topic:
-                    picture.hear_version(message)
+                    picture.hear_version(message.topic, message.payload)
                 elif picture.is_picture(message):
                     has_picture |= fields is self._versions[0][0]
                     self._unusable.pop(fields, None)
@@ -324,11 +327,16 @@ class RecordedDevice:
                         setting.name, self._settings.get(setting.name) if own is None else own
                     )
 
-    def _take_stop(self, message: Delivered) -> None:
-        if message.topic == STOP_TOPIC:
-            with suppress(msgspec.DecodeError):
-                reasons = msgspec.json.decode(message.payload, type=dict[str, str])
-                self._blind = reasons.get(MODEL_CAUSE, "")
+    def _take_report(self, message: Delivered) -> None:
+        """Take the device's word for what no other message shows: that it is blind, or is catching up."""
+        if message.topic not in {STOP_TOPIC, CATCH_UP_TOPIC}:
+            return
+        with suppress(msgspec.DecodeError):
+            report = msgspec.json.decode(message.payload, type=dict[str, str])
+            if message.topic == STOP_TOPIC:
+                self._blind = report.get(MODEL_CAUSE, "")
+            else:
+                self._world.catch_up = report.get("state", self._world.catch_up)
 
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""

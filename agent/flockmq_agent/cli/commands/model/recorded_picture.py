@@ -56,10 +56,10 @@ class RecordedPicture:
         self.resized_from: tuple[int, int] | None = None
         """The height and the width of a camera's recorded pictures, if the input needs others."""
 
-    def hear_version(self, message: Delivered) -> None:
+    def hear_version(self, topic: str, payload: bytes) -> None:
         """Note the picture input of a published version."""
         with suppress(ValueError, ManifestSignatureError):  # the devices have refused it, too
-            manifest = read_manifest(read_document(None, message.topic, message.payload).data)
+            manifest = read_manifest(read_document(None, topic, payload).data)
             inputs = manifest.options.describe_inputs(declared_inputs(manifest))
             self._published = next(filter(picture_layout, inputs), None)
 

@@ -45,25 +45,25 @@ class RecordingStart:
     def __init__(self, recording: Iterable[MessageLine]) -> None:
         self._rest = iter(recording)
         self._read: list[MessageLine] = []
-        self._values: dict[str, MessageLine] = {}
+        self.values: dict[str, MessageLine] = {}
         """By topic: the retained values with which the recording begins."""
         self.first_ms = self.known_ms = 0
         """The times of the first message, and of the last of those values."""
         self._read_values()
-        self.is_whole = NEWEST_TOPIC in self._values or not any(
-            topic.startswith("flock/") for topic in self._values
+        self.is_whole = NEWEST_TOPIC in self.values or not any(
+            topic.startswith("flock/") for topic in self.values
         )
         """Whether no message from before is lacking. A recording without a fleet's retained values has no such past."""
-        self.knows_who_lives = self.is_whole or STATUS_TOPIC in self._values
+        self.knows_who_lives = self.is_whole or STATUS_TOPIC in self.values
 
     def is_before_known(self, at_ms: int) -> bool:
         """Return whether the state at the start may still be incomplete at a message of this time."""
-        return bool(self._values) and at_ms <= self.known_ms
+        return bool(self.values) and at_ms <= self.known_ms
 
     def value(self, topic: str, kind: Any) -> Any:
         """Return the JSON value with which a topic begins; None if there is none."""
         try:
-            line = self._values.get(topic)
+            line = self.values.get(topic)
             return line and msgspec.json.decode(line.content(), type=kind)
         except msgspec.DecodeError as error:
             raise RecordingError(f"the recorded message on {topic} is invalid: {error}") from None
@@ -71,7 +71,7 @@ class RecordingStart:
     def lines(self) -> Iterator[MessageLine]:
         """Return all messages in their order. Call this once."""
         earlier = self.value(NEWEST_TOPIC, list[EarlierMessage])
-        listed, read = self._values.get(NEWEST_TOPIC), self._read
+        listed, read = self.values.get(NEWEST_TOPIC), self._read
         if listed is None:
             earlier = list(self._who_lives())
         else:
@@ -100,7 +100,7 @@ class RecordingStart:
                 return
             self._read.append(line)
             if line.retained and line.topic not in heard:
-                self._values[line.topic], self.known_ms = line, max(line.at_ms, self.known_ms)
+                self.values[line.topic], self.known_ms = line, max(line.at_ms, self.known_ms)
             heard.add(line.topic)
 
     def _who_lives(self) -> Iterator[EarlierMessage]:
