@@ -174,6 +174,20 @@ def test_package_of_the_answering_version_names_the_classes(tmp_path, of_camera,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("own_keys", "kinds", "notes"), [((), ["a", "c"], 1), (("format", "labels"), ["x", "z"], 0)]
+)
+def test_camera_does_not_rename_labels_that_are_the_versions_own(tmp_path, own_keys, kinds, notes):
+    published, run = yolo_version(tmp_path, "2", "x y z")
+    (tmp_path / "own.txt").write_text("a\nb\nc")
+    sensor = camera(frames_min=1, labels=str(tmp_path / "own.txt"), format="yolox")
+
+    sensor.use(helper(msgspec.structs.replace(published, own_keys=own_keys), run))
+    assert first_sightings(sensor)[:2] == kinds
+    assert sum("camera's format" in each.what for each in sensor.find_problems()) == notes
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("is_published", [True, False])
 def test_frames_are_prepared_by_the_package_that_the_helper_runs(tmp_path, is_published):
     running, run = yolo_version(tmp_path, "1", "a b c", "--mean", "10,20,30", "--deviation", "2")

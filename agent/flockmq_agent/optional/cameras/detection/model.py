@@ -179,7 +179,7 @@ class DetectionModel:
             stated=description.stated,
             may_name_nothing=traits is not None and traits.may_name_nothing,
         )
-        if description.packed is not None and not description.may_be_renamed:
+        if description.packed is not None:
             self.overruled_keys = _overruled_keys(description, settings, size, name)
         labels = settings.labels
         if description.packed is not None and any(description.packed.labels):
@@ -291,7 +291,8 @@ def _overruled_keys(
             return name(labels)[0]
         return None
 
-    packed, labels = description.packed, settings.labels
+    packed = description.packed
+    labels = None if description.may_be_renamed else settings.labels
     assert packed is not None, "the caller checked it"
     own = Labels({at: each for at, each in enumerate(packed.labels) if each})
     # The default format counts as unset, and packing turns "rtdetr" into "rtdetr-yolo" where the file needs that.

@@ -110,10 +110,13 @@ class RemoteSource(ModelSource):
         return manifest
 
     def _describe(self, version: ModelInterface) -> ModelDescription:
-        title, outputs = (
-            f"version {version.version} of {self.name}",
-            ((JOINED, version.output.shape),),
-        )
         return ModelDescription(
-            title, version.input.shape, outputs, version.stated, version.detection, version.pixels, may_be_renamed=True
-        )  # fmt: skip
+            f"version {version.version} of {self.name}",
+            version.input.shape,
+            ((JOINED, version.output.shape),),
+            version.stated,
+            version.detection,
+            version.pixels,
+            may_be_renamed="labels" not in version.own_keys,
+            own_keys=version.own_keys,
+        )

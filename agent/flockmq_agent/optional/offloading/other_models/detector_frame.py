@@ -75,7 +75,8 @@ class DetectorFrame(JobAdapter):
 
     def _adapt(self, job: InferenceJob, running: ModelInterface | None) -> InferenceJob:
         self._asked, version = running, running or self._published
-        if replace(version, stated=self._prepared_for.stated) != self._prepared_for:
+        before = self._prepared_for
+        if replace(version, stated=before.stated, own_keys=before.own_keys) != before:
             try:
                 self.packed = self._prepare(version)
             except NoModel as error:

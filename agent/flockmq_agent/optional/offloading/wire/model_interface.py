@@ -32,20 +32,17 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     detection: Detection = Detection()
     stated: StatedClasses = NOTHING_STATED
     """What the file of a detector states about its classes. Helpers up to release 0.13.0 do not tell it."""
+    own_keys: tuple[str, ...] = ()
+    """See `Draft.own_keys`; likewise."""
 
     @classmethod
     def of(cls, manifest: Manifest, stated: StatedClasses = NOTHING_STATED) -> Self:
         """Return the interface of a single-tensor model."""
         (taken,), (output,), options = manifest.inputs, manifest.outputs, manifest.options
         return cls(
-            manifest.version,
-            taken,
-            output,
-            options.pixels,
-            options.classes,
-            manifest.detection,
-            stated,
-        )
+            manifest.version, taken, output, options.pixels, options.classes, manifest.detection, stated,
+            manifest.own_keys or (),
+        )  # fmt: skip
 
     @property
     def input_info(self) -> TensorInfo:
