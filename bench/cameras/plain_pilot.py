@@ -24,7 +24,8 @@ class PlainPilot(BenchRole):
 
     async def latencies_ms(self, frames: int) -> list[float]:
         """Return the time from each of the film's first frames to its result."""
-        interpreter, latencies = self._interpreter, []
+        interpreter = self._interpreter
+        latencies: list[float] = []
         (picture,), (command,) = interpreter.get_input_details(), interpreter.get_output_details()
         _, height, width, _ = picture["shape"]
         capture = cv2.VideoCapture(self._film, cv2.CAP_FFMPEG, [cv2.CAP_PROP_N_THREADS, 1])
