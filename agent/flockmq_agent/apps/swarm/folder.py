@@ -92,7 +92,7 @@ def own_control_warning(folder: Path) -> str:
         return ""
     return (
         "the folder has its own rover_control.py, which gets no fixes; delete it, "
-        'as "Update a swarm\'s agent" in docs/upgrading.md says'
+        "and for Compose take the docker-compose.yml of a new folder"
     )
 
 
