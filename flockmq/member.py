@@ -22,7 +22,6 @@ from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.contract.errors import ConfigError, NoDevice, OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
-from flockmq_agent.contract.operations import OperationMessage
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.contract.typed_names import READING_NAME_KEY
@@ -60,6 +59,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike
 
+    from flockmq_agent.contract.operations import OperationMessage
     from flockmq_agent.core.optional_names.fleet_models import Answered, FleetModels
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
     from flockmq_agent.world.changes import ChangeKind, ChangeStream
@@ -107,6 +107,7 @@ class FleetClient:
         """Timer of the next check; set until the device is known to have received everything that was published."""
         self._filters: set[str] = set()
         """The topic filters that the program has read; `#` once it has read the world or asked a model."""
+        self._device_wants_filters = False
         self.world = World(site, node.device)
         self._halls = Halls(self.world)
         self.calls = RpcEndpoint(inner, site)
@@ -177,15 +178,18 @@ class FleetClient:
 
     async def heartbeat(self, agent: str, timeout_s: float) -> None:
         """See `Device.heartbeat`. It names what the program reads, so that no other model is blamed for its end."""
-        topic, timeout = message_for("agent", agent, "heartbeat", timeout_s)
-        fields = {"timeout_s": orjson.loads(timeout), "subscribes": sorted(self._filters)}
-        await self.operate(OperationMessage(topic, orjson.dumps(fields)))
+        plain = message_for("agent", agent, "heartbeat", timeout_s)
+        if not self._device_wants_filters:  # release 0.9.0 refuses a heartbeat with fields
+            self._device_wants_filters = "wants_filters" in await self.operate(plain)
+        if self._device_wants_filters:
+            fields = {"timeout_s": orjson.loads(plain.payload), "subscribes": sorted(self._filters)}
+            await self.operate(plain._replace(payload=orjson.dumps(fields)))
 
-    async def operate(self, message: OperationMessage) -> None:
-        """Have the device apply an operation: it keeps the replicas, since this node's state ends with the program."""
+    async def operate(self, message: OperationMessage) -> dict[str, Any]:
+        """Have the device apply an operation, and return its answer. It keeps the replicas, since this node ends."""
         request = [message.topic, message.payload.decode()]
         try:
-            answer = await self.calls.call(
+            answer: dict[str, Any] = await self.calls.call(
                 self._device, OPERATION_SERVICE, request, timeout=2 * OPERATION_S
             )
         except CallFailed as error:
@@ -197,6 +201,7 @@ class FleetClient:
             ) from None
         if "refused" in answer:
             raise OperationRefused(*answer["refused"])
+        return answer
 
     async def stop(self) -> None:
         """Stop the node, first waiting until the device has all published messages: the node's state is temporary."""

@@ -178,6 +178,7 @@ class OperationsPart(Part, HasWriters):
         if topic.endswith("/heartbeat"):
             agent = read_operation(topic, b"").arguments[0]
             self._emit(ProgramHeartbeatEvent(request.sender, agent, _filters_in(payload)))
+            return {"wants_filters": True}
         return {}
 
     async def wait_for_effect(self, topic: str, payload: Payload) -> None:
