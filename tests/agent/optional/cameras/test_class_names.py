@@ -13,8 +13,14 @@ from flockmq_agent.cli.commands.model.pack import DetectorOptions
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.runtimes.stated_classes import StatedClasses, stated_classes
 from flockmq_agent.inference.models.label_files.label_notations import labels_of
+from flockmq_agent.inference.models.manifest import Detection
 from flockmq_agent.optional.cameras.cli.detectors import describe_detector
 from flockmq_agent.optional.cameras.detection.class_names import name_classes
+from flockmq_agent.optional.cameras.detection.model import (
+    DetectionModel,
+    ModelDescription,
+    ModelSettings,
+)
 from tests.agent.inference.engine.make_tiny_models import post_process
 from tests.agent.inference.workbench import Workbench
 from tests.agent.optional.cameras.detection_graphs import GRAPHS
@@ -173,6 +179,13 @@ def test_one_name_too_many_is_packed_with_a_warning(workbench):
     assert (
         "warning: model has 2 classes" in printed and 'remove the first label, "floor"' in printed
     )
+
+
+@pytest.mark.parametrize(("size", "overruled"), [((640, 360), []), ((640, 480), ["size"])])
+def test_size_that_packing_has_rounded_up_counts_as_used(size, overruled):
+    outputs, packed = (("joined", (1, 7, 100)),), Detection(format="yolo")
+    description = ModelDescription("it", (1, 3, 384, 640), outputs, packed=packed)
+    assert DetectionModel(description, ModelSettings("yolo", size=size)).overruled_keys == overruled
 
 
 CAMERA = """

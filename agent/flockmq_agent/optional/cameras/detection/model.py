@@ -35,6 +35,7 @@ from flockmq_agent.optional.cameras.detection.formats import (
     ImageFit,
 )
 from flockmq_agent.optional.cameras.detection.letterbox import place, unpad_boxes
+from flockmq_agent.optional.cameras.detection.model_files import whole_cells
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -304,7 +305,10 @@ def _overruled_keys(
     differs = {
         "labels": labels is not None and any(packed.labels) and names_of(labels) != names_of(own),
         "format": settings.format != Format.SSD and packed.format not in formats,
-        "size": settings.size not in {None, size[::-1]},
+        "size": any(
+            side not in {wanted, whole_cells(wanted)}
+            for wanted, side in zip(settings.size or (), size[::-1], strict=False)
+        ),
     }
     return [key for key in differs if differs[key] and key not in description.own_keys]
 

@@ -213,11 +213,11 @@ def fixed_shape(
         height, width = (fixed or side for fixed, side in zip(sides, size_sides, strict=True))
         raise ImageSizeError(f"takes pictures of {[width, height]}, not {list(size)}")
     if in_cells:
-        size_sides = _whole_cells(size_sides[0]), _whole_cells(size_sides[1])
+        size_sides = whole_cells(size_sides[0]), whole_cells(size_sides[1])
     grown = (fixed or side for fixed, side in zip(sides, size_sides, strict=True))
     return (takes[0] or 1, takes[1] or 3, *grown)
 
 
-def _whole_cells(side: int) -> int:
+def whole_cells(side: int) -> int:
     """Keep a side that suits most YOLOs; round any other up to the next length that suits all YOLOs."""
     return side if side % YOLO_CELL == 0 else -(-side // (2 * YOLO_CELL)) * 2 * YOLO_CELL
