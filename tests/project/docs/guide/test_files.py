@@ -43,7 +43,8 @@ def test_tables_are_valid(tmp_path):
             (tmp_path / "rover.toml").write_text(CAMERA.text)
             path.write_text(f'device = "gate"\nswarm = "."\n{text}')
             load(path)
-        elif "inputs" not in text:  # test_models.py and test_first_robot.py run those
+        # Other tests of this folder run the inputs, and the options of a version.
+        elif "inputs" not in text and not text.startswith("# drive-1.toml"):
             path.write_text(text if "device = " in text else f'device = "gate"\n{text}')
             load(path)
 
