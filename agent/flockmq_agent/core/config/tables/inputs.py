@@ -104,10 +104,10 @@ class CameraInput(SceneInput, frozen=True):
 
     camera: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
     """A `source` as in `[sensor]`. A camera of this machine cannot also be used there."""
-    film: str = ""
-    """A video or photo that repeats in place of `camera` while the hardware is pretended, like `film` in `[sensor]`."""
     frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
     """Maximum frames per second that the model gets."""
+    film: str = ""
+    """A video or photo that repeats in place of `camera` while the hardware is pretended, like `film` in `[sensor]`."""
 
 
 class PicturesInput(SceneInput, frozen=True):
