@@ -162,11 +162,11 @@ class Variant(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
-    """An input and its expected output, which are tried before a version is used.
+    """An input that is run before a version is used, and its output on the machine that packed the version.
 
     The input has one byte for each value of all inputs, concatenated: 0 stands for `low`, 255 for `high`. It is in
-    `data`; if that is empty, it is generated from `seed` with SHAKE-256. Outputs are compared as floats, within
-    `tolerance`, since runtimes differ by up to three steps of an 8-bit output.
+    `data`; if that is empty, it is generated from `seed` with SHAKE-256. A version's files must agree
+    within `tolerance`, since runtimes differ by up to three steps of an 8-bit output. Other processors may differ more.
 
     A model with state gets zeros first, and the sample from the state that they leave.
     """

@@ -30,7 +30,7 @@ from flockmq_agent.sensors.floor.earlier_keys import (
 from flockmq_agent.sensors.floor.headings import HeadingCheck
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.hall import NO_HALL, Hall
-from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
+from flockmq_agent.world.floor.own_pose import HISTORY_NS, POSE_LIFETIME_NS, OwnPose
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -42,6 +42,10 @@ if TYPE_CHECKING:
 
 __all__ = ["PlacementError", "PoseHistory", "PoseReader"]
 
+LATE_SCAN: Final = (
+    f"the scan is older than the {HISTORY_NS / 1e9:g} s for which poses are kept; use a faster detector, or free the "
+    "CPU"
+)
 _REQUIRED_KEYS: Final = "x_m, y_m, and heading_rad or heading_deg"
 _HEADING_KEYS: Final = ("heading_rad", "heading_deg", "compass_deg")
 _PLACE_KEYS: Final = frozenset({"x_m", "y_m", "lat", "lon", *_HEADING_KEYS})
@@ -210,7 +214,8 @@ class PoseHistory:
         if not self._config.pose_reading:
             return self._config.fixed_pose
         if self.own is None or self.problem or self.own.gap_ns(at_ns) > POSE_LIFETIME_NS:
-            raise PlacementError(self.why_unknown())
+            is_late = self.own is not None and self.own.at_ns - at_ns > HISTORY_NS
+            raise PlacementError(LATE_SCAN if is_late and not self.problem else self.why_unknown())
         return self.own.at(at_ns)
 
     def last_known(self, at_ns: int) -> Pose | None:

@@ -41,6 +41,13 @@ def test_pose_lasts_for_a_second_and_a_half():
         history().at(0)
 
 
+def test_scan_of_a_slow_detector_is_not_blamed_on_the_pose():
+    poses = history(*[pose(1, 2, 0)] * 10)
+    assert poses.at(4 * S) == (1, 2, 0)
+    with pytest.raises(PlacementError, match="older than the 5 s for which poses are kept"):
+        poses.at(0)
+
+
 @pytest.mark.parametrize(
     ("reading", "cause"),
     [
