@@ -17,13 +17,11 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from functools import partial
 from types import BuiltinMethodType, FunctionType, MethodType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
 
 __all__ = ["Control"]
 
@@ -53,7 +51,7 @@ class _Command(NamedTuple):
 class _Read(NamedTuple):
     """A call of a sensor that has not returned yet."""
 
-    sensor: Callable[[], Any]
+    sensors: list[object]
     since_s: float
 
 
@@ -87,17 +85,22 @@ class Control:
         if not self._is_steered:
             self._ask_for(_Command(command or (speed_mps,), at_s=time.monotonic()))
 
-    def steer(self, stick: Sequence[Any] | None) -> None:
+    def steer(self, stick: Any) -> None:
         """Pass on a person's command, which overrules `drive`, and also moves a rover whose model is blind.
 
         If these calls cease, the rover stands. It never goes back to `drive` by itself.
 
         Args:
-            stick: The values for the rover's `drive`. None hands over: the rover stands until the next `drive`.
+            stick: The value for the rover's `drive`, or a list, tuple or array of its arguments. None hands over: the
+                rover stands until the next `drive`.
         """
         if stick is not None:
             self._is_steered = True
-            self._ask_for(_Command(tuple(stick), is_by_hand=True, at_s=time.monotonic()))
+            is_several = isinstance(stick, Iterable) and not isinstance(
+                stick, Mapping | str | bytes
+            )
+            values = tuple(stick) if is_several else (stick,)
+            self._ask_for(_Command(values, is_by_hand=True, at_s=time.monotonic()))
         elif self._is_steered:
             self.stop()
             self._is_steered = False
@@ -233,12 +236,13 @@ class Control:
         self, sensor: Callable[[], Any], answer: Future[tuple[Any, Exception | None]]
     ) -> None:
         """Call a sensor once no other read of it runs, unless the caller gives up or the agent ends before."""
+        sensors = _sensors_of(sensor, self.rover)
         with self._reads_change:
-            while not answer.cancelled() and any(_is_same(sensor, r.sensor) for r in self._reads):
+            while not answer.cancelled() and self._is_reading(sensors):
                 self._reads_change.wait(CHECK_S)
             if not self._may_read or not answer.set_running_or_notify_cancel():
                 return
-            read = _Read(sensor, time.monotonic())
+            read = _Read(sensors, time.monotonic())
             self._reads += (read,)
         outcome: tuple[Any, Exception | None]
         try:
@@ -250,6 +254,9 @@ class Control:
                 self._reads = tuple(other for other in self._reads if other is not read)
                 self._reads_change.notify_all()
         answer.set_result(outcome)
+
+    def _is_reading(self, sensors: list[object]) -> bool:
+        return any(sensor in read.sensors for read in self._reads for sensor in sensors)
 
     def _oldest_read_s(self) -> float:
         return min((read.since_s for read in self._reads), default=math.inf)
@@ -273,21 +280,24 @@ def _decode_reasons(payload: bytes) -> dict[str, object]:
     return {"unknown": f"{STOP_TOPIC} has {payload[:80]!r}"}
 
 
-def _is_same(one: Callable[[], Any], other: Callable[[], Any]) -> bool:
-    """Return whether two callables read the same sensor, although each read may make a new lambda or partial."""
-    return one is other or bool(_identity(one) == _identity(other))
+def _sensors_of(call: object, rover: object) -> list[object]:
+    """Return a key for each sensor that a callable reads, although each read may make a new lambda or partial.
 
-
-def _identity(value: object, depth: int = 3) -> object:
-    """Return what a callable calls, and with which objects. `depth` ends the search in a function that names itself."""
-    if depth and isinstance(value, partial):
-        code, parts = None, [value.func, *value.args, *value.keywords.values()]
-    elif depth and isinstance(value, FunctionType):
-        code, parts = value.__code__, [*(value.__defaults__ or ())]
-        for cell in value.__closure__ or ():
-            with contextlib.suppress(ValueError):  # the variable is not assigned yet
-                parts.append(cell.cell_contents)
-    else:
-        is_made_anew = isinstance(value, MethodType | BuiltinMethodType | str | int | float)
-        return value if is_made_anew else id(value)
-    return code, [_identity(part, depth - 1) for part in parts]
+    A method is one sensor, whatever its arguments are. A function counts as those methods of the rover that it names.
+    Other functions are one sensor if they have the same text, and use the same objects.
+    """
+    if isinstance(call, partial):
+        return _sensors_of(call.func, rover)
+    if not isinstance(call, FunctionType):
+        return [call]
+    code = call.__code__
+    methods = [name for name in code.co_names if callable(getattr(type(rover), name, None))]
+    if methods:
+        return [getattr(rover, name) for name in methods]
+    used = [*(call.__defaults__ or ())]
+    for cell in call.__closure__ or ():
+        with contextlib.suppress(ValueError):  # the variable is not assigned yet
+            used.append(cell.cell_contents)
+    made_anew = MethodType | BuiltinMethodType | str | int | float
+    keys = [each if isinstance(each, made_anew) else id(each) for each in used]
+    return [(code.co_code, code.co_names, code.co_consts, keys)]

@@ -116,6 +116,12 @@ def test_stick_overrules_the_model_until_it_hands_over(control, rover):
     assert rover.next_command() == (2, 2)
 
 
+@pytest.mark.parametrize("stick", [0, 0.5, "left", {"left": 1, "right": 2}])
+def test_stick_may_give_a_single_value(control, rover, stick):
+    control.steer(stick)
+    assert rover.next_command() == (stick,)
+
+
 @pytest.mark.parametrize("payload", [b"stop", b"[]", b'{"operator": ""}', b"\xff"])
 async def test_reason_that_is_not_understood_stops_the_rover(control, rover, payload):
     await control.obey(mqtt := Client(b"{}"))
@@ -134,34 +140,54 @@ async def test_rover_drives_on_once_its_device_has_gone_back_to_0_13_0(control, 
     assert rover.next_command() == (1,)
 
 
-def closure(rover, channel):
-    return lambda: rover.slow(channel)
+def ways_to_read_one_sensor(rover):
+    driver = Rover()
+    driver.reads, driver.may_answer = rover.reads, rover.may_answer
+    return {
+        "the rover's method": [
+            rover.slow,
+            rover.slow,
+            partial(rover.slow, 1),
+            partial(rover.slow, channel=[2]),
+            lambda: rover.slow(),  # noqa: PLW0108 - as users write it
+            lambda: [rover.slow(3)],
+        ],
+        "a driver": [
+            lambda: driver.slow(1),
+            lambda: driver.slow(1),
+        ],
+    }
+
+
+@pytest.mark.parametrize("sensor", ["the rover's method", "a driver"])
+async def test_reads_of_one_sensor_wait_for_each_other_and_delay_no_other(rover, sensor):
+    control, ways = Control(rover, 3600), ways_to_read_one_sensor(rover)[sensor]
+    reads = asyncio.gather(*map(control.read, ways))
+    await until(lambda: rover.reads, "the first read")
+    for quick in rover.quick, lambda: rover.quick().lower():
+        assert await control.read(quick) == "quick"
+    assert len(rover.reads) == 1
+    rover.may_answer.set()
+    await reads
+    assert len(rover.reads) == len(ways)
 
 
 @pytest.mark.parametrize(
     "make_sensor",
     [
-        lambda rover: rover.slow,
-        lambda rover: closure(rover, 1000),
-        lambda rover: partial(rover.slow, 1),
+        lambda driver: driver.slow,
+        lambda driver: partial(driver.slow, 1),
+        lambda driver: lambda: driver.slow(1),
+        lambda driver: lambda slow=driver.slow: slow(),
     ],
 )
-async def test_reads_of_one_sensor_wait_for_each_other_and_delay_no_other(rover, make_sensor):
-    control = Control(rover, 3600)
-    reads = asyncio.gather(*(control.read(make_sensor(rover)) for _ in range(3)))
-    await until(lambda: rover.reads, "the first read")
-    assert await control.read(rover.quick) == "quick"
-    assert len(rover.reads) == 1
-    rover.may_answer.set()
-    await reads
-    assert len(rover.reads) == 3
-
-
-async def test_sensors_that_share_their_code_are_read_at_the_same_time(rover):
-    control = Control(rover, 3600)
-    reads = asyncio.gather(*(control.read(closure(rover, channel)) for channel in (1, 2)))
-    await until(lambda: len(rover.reads) == 2, "both reads")
-    rover.may_answer.set()
+async def test_sensors_that_share_their_code_are_read_at_the_same_time(make_sensor):
+    control, drivers = Control(object(), 3600), [Rover(), Rover()]
+    reads = asyncio.gather(*(control.read(make_sensor(driver)) for driver in drivers * 2))
+    await until(lambda: all(driver.reads for driver in drivers), "a read of each")
+    for driver in drivers:
+        assert len(driver.reads) == 1
+        driver.may_answer.set()
     await reads
 
 
