@@ -14,6 +14,7 @@ import msgspec
 from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
 from flockmq_agent.core.interfaces.commissioning import (
+    STOP_SETTING,
     is_hall,
     is_saved_work,
 )
@@ -106,6 +107,9 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     if unconfirmed is None or change.after != unconfirmed.counter:
         signer.check_after(topic, change.after)
     counter = await asyncio.to_thread(signer.next_counter, topic)
+    if (change.name, value) == (STOP_SETTING, b"true"):
+        # `go` adds only 1 to the last stop that it knows, so a later stop beyond a partition outlasts it.
+        counter = max(counter, wall_ms())
     payload = await asyncio.to_thread(_sign, signer, topic, change, value, counter, unconfirmed)
     others = await publish_retained(access, topic, payload, "setting")
     await asyncio.to_thread(remember_setting, access.identity, topic, payload)

@@ -92,6 +92,30 @@ async def test_stop_holds_only_rovers_outlasts_a_restart_and_is_in_the_status(fo
         assert (reasons_of(fleet.device("r1")), stopped_rovers()) == ({}, [])
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("before", "after"), [(["true", "null"], []), (["true"], ["null"]), ([], ["null", "null"])]
+)
+async def test_go_beyond_a_partition_does_not_lift_a_stop_that_it_has_not_seen(
+    folder, before, after
+):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        r2 = await fleet.add_device({"device": "r2", "swarm": str(folder)})
+        fleet.cut("r2")
+        for value in before:
+            await set_stop(r1, value)
+        await set_stop(r2, "true")
+        for value in after:
+            await set_stop(r1, value)
+        await fleet.heal()
+        await asyncio.sleep(10)
+        assert reasons_of(r1) == reasons_of(r2) == STOPPED
+        await set_stop(r1, "null")
+        await asyncio.sleep(10)
+        assert reasons_of(r1) == reasons_of(r2) == {}
+
+
 @pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_update_of_a_stopped_rover_needs_no_results(folder, monkeypatch):
