@@ -129,6 +129,7 @@ async def publish_retained(
             pass
     if accepted:
         return others
+    hint = "" if access.identity else "a fleet with certificates needs an operator's --identity; "
     raise NoDevice(
-        f"the device on {access} refused the {what}; `flockmq status` of that device shows the reason"
+        f"the device on {access} refused the {what}; {hint}`flockmq status` of that device shows the reason"
     )

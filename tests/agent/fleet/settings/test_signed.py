@@ -59,7 +59,8 @@ def test_operators_set_show_and_trace_a_setting(here, call):
         assert_one_line(call("setting", "set", "Speed", "7", *desk), "write speed")
         assert_one_line(call("setting", "set", "speed", "fast", *desk), "not JSON")
         assert_one_line(call("setting", "show", "speed", "-p", plain), "speed is not set")
-        assert_one_line(call("setting", "set", "speed", "1", "-p", plain), "refused the setting")
+        unsigned = call("setting", "set", "speed", "1", "-p", plain)
+        assert_one_line(unsigned, "refused the setting; .* needs an operator's --identity")
 
         assert call("ca", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
         poll_until(lambda: report(plain)["identity"]["revoked"], lambda revoked: revoked == 1)
