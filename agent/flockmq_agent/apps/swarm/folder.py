@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -86,14 +87,21 @@ class SwarmFolder:
         ]
 
 
-def own_control_warning(folder: Path) -> str:
-    """Return a warning if a folder hides the module that flockmq supplies to agents, or else an empty string."""
-    if not path_exists(folder / "rover_control.py"):
-        return ""
-    return (
-        "the folder has its own rover_control.py, which gets no fixes; delete it, "
-        "and for Compose take the docker-compose.yml of a new folder"
-    )
+def control_warning(folder: Path) -> str:
+    """Return a warning if a folder's agent misses fixes of the supplied `rover_control`, or else an empty string."""
+    if path_exists(folder / "rover_control.py"):
+        return (
+            "the folder has its own rover_control.py, which gets no fixes; delete it, "
+            "and for Compose take the docker-compose.yml of a new folder"
+        )
+    with suppress(OSError):  # whoever runs the agent names an unreadable file
+        code = b"".join(file.read_bytes() for file in folder.glob("*.py"))
+        if b"rover_control" in code and b".obey(" not in code:
+            return (
+                "the agent does not listen for stops, so a blind or stopped rover drives on until RESULT_S is over; "
+                "call `await control.obey(mqtt)` in agent.py after each connect"
+            )
+    return ""
 
 
 def named_files(folder: Path, settings: object) -> set[Path]:

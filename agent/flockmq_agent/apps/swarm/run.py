@@ -15,7 +15,7 @@ from flockmq_agent.apps.demo.process import SignalHandler, write_line
 from flockmq_agent.apps.swarm.agents import AWAY_S, AgentExitedError
 from flockmq_agent.apps.swarm.drills import perform, take_requests
 from flockmq_agent.apps.swarm.edits import POLL_S, EditWatcher
-from flockmq_agent.apps.swarm.folder import SwarmFolder, own_control_warning
+from flockmq_agent.apps.swarm.folder import SwarmFolder, control_warning
 from flockmq_agent.apps.swarm.launcher import Launcher
 from flockmq_agent.apps.swarm.pretending import pretending
 from flockmq_agent.apps.swarm.version_edits import VersionEdits
@@ -71,7 +71,7 @@ class _LiveSwarm:
     async def run(self) -> None:
         """Run until cancelled. Each round of the loop is one life of the devices."""
         write_line(f"Starting the swarm in {self._folder.path}. Ctrl-C stops it.")
-        if warning := own_control_warning(self._folder.path):
+        if warning := control_warning(self._folder.path):
             write_line(f"Warning: {warning}")
         for rover, ports in self._launcher.ports.items():
             self._show(rover, f"MQTT at port {ports.amqtt}, page at {self._launcher.page(rover)}")

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.apps.swarm.folder import own_control_warning
+from flockmq_agent.apps.swarm.folder import control_warning
 from flockmq_agent.cli.board.service_files import CONFIG
 from flockmq_agent.cli.board.update_trial import (
     SignsOfWork,
@@ -126,7 +126,7 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
         sys.stderr.write(
             f"flockmq: the folder has no {REAL_HARDWARE}.py, so this rover pretends its motors and sensors\n"
         )
-    if warning := own_control_warning(Path(new)):
+    if warning := control_warning(Path(new)):
         sys.stderr.write(f"flockmq: {warning}\n")
     _write_next_config(installed)
     return f"{config.device} {(config.amqtt and config.amqtt.port) or config.broker.port}"
