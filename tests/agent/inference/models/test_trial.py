@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy, Sample
 from flockmq_agent.inference.models.rollout import trial
 from flockmq_agent.inference.models.rollout.trial import (
@@ -182,3 +183,13 @@ async def test_timing_ends_with_the_first_inference_that_is_fast_enough(virtual)
     usual_ns = await run_trial(new, MANIFEST, runs, lambda _: "", has_passed_sample=True)
     assert (new.client.inferences, runs.client.inferences) == (1, 5)
     assert usual_ns == runs.client.fastest_ns
+
+
+async def test_only_a_compiled_file_must_give_the_samples_output(virtual):
+    other = manifest(sample=Sample(low=0, high=1, expected=(9.0, 9.0, 9.0), tolerance=0.1))
+    version = loaded(Random(0), 0, 1)
+    version.info.kind = Kind.TFLITE
+    await run_trial(version, other, None, lambda _: "")
+    version.info.kind = Kind.EDGETPU
+    with pytest.raises(VersionRejectedError, match="sample: the sample's output differs"):
+        await run_trial(version, other, None, lambda _: "")
