@@ -9,7 +9,8 @@ from flockmq_broker.api.mqtt import KIB, MESSAGE_BYTES_MAX
 RECORD_TOPIC: Final = "local/flockmq/record"
 """Request topic: a `PictureRequest` makes the device publish its model's pictures for `REQUEST_S`."""
 PICTURE_TOPIC: Final = "local/flockmq/picture"
-"""Each picture that the model gets from a camera of this device, cropped and resized, as PNG. Only on request."""
+"""Each picture that the model gets from a camera of this device, cropped and resized, as PNG. Only on request,
+and only for a client that subscribes to exactly this topic."""
 NEWEST_TOPIC: Final = "local/flockmq/newest"
 """A list of `EarlierMessage`. Built only for a client that subscribes to exactly this topic."""
 REQUEST_S: Final = 3.0

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import OperationPending, Refused
 from flockmq_broker.base.eviction import describe_common_prefix
+from flockmq_broker.security.acl.rights import Right
 from flockmq_broker.security.users.users_file import Anonymous, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
@@ -38,6 +39,7 @@ from flockmq_broker.server.clients.listeners import ServerListeners
 from flockmq_broker.server.clients.sessions import persistence, subscriptions
 from flockmq_broker.server.clients.sessions.rights import SessionRights
 from flockmq_broker.server.clients.sessions.router import Router
+from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.users_watcher import UsersWatcher
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
@@ -54,7 +56,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.admission.plugins import Plugins
     from flockmq_broker.server.clients.amqtt_interface import ClientHooks, PortHooks
     from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
-    from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Trie
     from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
     from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
@@ -384,6 +385,23 @@ class EmbeddedBroker:
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
         self._router.keep_past(filters, keep_s)
+
+    def send_confidential(self, topic: str, payload: bytes) -> None:
+        """Send a message at QoS 0 to the clients that subscribe to exactly its topic, and may publish on `local/`.
+
+        No viewer, wildcard, bridge or callback gets it. The ACL and the rules of amqtt's port apply as well.
+        """
+        router, port = self._router, self._router.topic_bridge
+        targets = tuple(
+            (session, qos, options)
+            for session, qos, options in self.trie.match(topic)[0]
+            if isinstance(session, Session)
+            and topic in session.subscriptions
+            and router.publisher.has_right(session, Right.LOCAL)
+            and not (port is not None and port.hides(session, topic))
+        )
+        router.route(topic, payload, 0, to=targets)
+        router.ingress.request_flush()
 
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""

@@ -124,6 +124,10 @@ async def test_export_before_the_first_version_has_the_pictures_that_this_versio
 
 @pytest.mark.slow
 async def test_cameras_pictures_are_published_only_while_they_are_requested(drive, monkeypatch):
+    async def five_runs():
+        decided = pi.worker["inferences"]
+        await until(lambda: pi.worker["inferences"] > decided + 5, "runs")
+
     async with drive.device(MODEL + CAMERA) as pi:
         await pi.publish(drive.version(MEANS, "--deviation 1"))
         await drive.record(pi, lambda: pi.results(5))
@@ -145,9 +149,25 @@ async def test_cameras_pictures_are_published_only_while_they_are_requested(driv
         monkeypatch.setattr(recording, "REQUEST_S", 0)
         await pi.device.node.publish("local/flockmq/record", b"{}")
         (drive.folder / "drive").unlink()
-        decided = pi.worker["inferences"]
-        await drive.record(pi, lambda: until(lambda: pi.worker["inferences"] > decided + 5, "runs"))
+        await drive.record(pi, five_runs, "#", PICTURE_TOPIC)
         assert not drive.count(PICTURE_TOPIC)
+
+
+@pytest.mark.slow
+async def test_pictures_of_a_recording_reach_no_other_subscriber(drive):
+    async def act():
+        await until(lambda: drive.count(PICTURE_TOPIC) > 2, "pictures")
+
+    async with drive.device(MODEL + CAMERA) as pi:
+        heard = []  # as by the page's topic tree, and by bridges
+        pi.device.node.subscribe(heard.extend, prefixes=("local/",))
+        words = "messages", "record", drive.folder / "other", "--port", pi.device.port, "-C", 2000
+        other = asyncio.create_task(asyncio.to_thread(run_cli, *words))
+        await until(lambda: len(drive.lines("other")) > 1, "the other recording")
+        await drive.record(pi, act, "--pictures", "--size", 6, 4)
+        await other
+    assert PICTURE_TOPIC not in {line.get("topic") for line in drive.lines("other")}
+    assert PICTURE_TOPIC not in {message.topic for message in heard}
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
+import aiomqtt
 import msgspec
 import numpy as np
 import pytest
@@ -22,7 +23,7 @@ from flockmq_agent.world.values.paths import PathEntry
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL, Workbench
 from tests.agent.optional.cameras.scripted import DETECTOR, GREEN, RED, film, scene
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE_S, until
 
 cv2 = pytest.importorskip("cv2")
 
@@ -222,13 +223,14 @@ async def test_rule_holds_as_long_as_it_does_for_any_object_in_sight(workbench, 
 async def test_objects_are_recorded_on_request_before_any_version(workbench, monkeypatch):
     monkeypatch.setattr(recording, "REQUEST_S", 3600)
     async with camera(workbench, '{ objects = "door", crop = 0.5 }') as pi:
-        see, published = in_place_of_the_camera(pi), []
-        pi.device.node.subscribe(published.extend, prefixes=(PICTURE_TOPIC,))
-        await pi.device.node.publish(RECORD_TOPIC, {"size": [6, 4]})
-        await until(pi.device._parts.require(ModelPicturesPart)._size, "the request")
-        await see(1, 0, ("jay", "bird", RED_BOX))
-        await until(lambda: published, "the picture")
-    picture = cv2.imdecode(np.frombuffer(published[0].payload, np.uint8), cv2.IMREAD_COLOR)
+        see = in_place_of_the_camera(pi)
+        async with aiomqtt.Client("127.0.0.1", pi.device.port) as recorder:
+            await recorder.subscribe(PICTURE_TOPIC)
+            await recorder.publish(RECORD_TOPIC, '{"size": [6, 4]}')
+            await until(pi.device._parts.require(ModelPicturesPart)._size, "the request")
+            await see(1, 0, ("jay", "bird", RED_BOX))
+            message = await asyncio.wait_for(anext(recorder.messages), DEADLINE_S)
+    picture = cv2.imdecode(np.frombuffer(message.payload, np.uint8), cv2.IMREAD_COLOR)
     assert picture[..., ::-1].tolist() == np.full((4, 6, 3), RED).tolist()
 
 

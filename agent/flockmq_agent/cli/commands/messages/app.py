@@ -40,7 +40,7 @@ def record(
         typer.Option(
             "--pictures",
             help="Also save the pictures that the device's model gets from its camera, at three bytes a pixel. "
-            "Meanwhile, all who may subscribe at the device can see them.",
+            "Only operators and programs of the device get them.",
         ),
     ] = False,
     size: Annotated[

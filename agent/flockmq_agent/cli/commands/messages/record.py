@@ -48,12 +48,12 @@ async def record(
         RecordingError: The file exists, or cannot be written. No requested picture has come.
     """
     pictures = None if request is None else RequestedPictures(request)
-    filters = [*topic_filters, PICTURE_TOPIC] if pictures and topic_filters else topic_filters
+    filters = [*(topic_filters or ["#"]), *([PICTURE_TOPIC] if pictures else [])]
     async with listen(target) as client:
-        refused = await client.subscribe_all(filters or ["#"], 2, as_published=True)
+        refused = await client.subscribe_all(filters, 2, as_published=True)
         if refused:
             raise NotAcceptedError(f"the broker on {target} refuses to subscribe to {refused}")
-        if not filters:
+        if not topic_filters:
             await client.subscribe_all([NEWEST_TOPIC], 0)  # a recording is useful without it, too
         try:
             async with pictures.requested(client) if pictures else nullcontext():

@@ -1,8 +1,8 @@
 """Publishes the pictures that a model gets from a camera, while `flockmq messages record --pictures` asks for them.
 
-A request needs the right to publish below `local/`, so a viewer cannot turn the pictures on. They are PNG files without
-compression. That loses no pixel, and is quick enough for the event loop, so that each picture keeps its place among the
-readings.
+Both the request and the pictures need the right to publish below `local/`, so a viewer neither turns them on nor sees
+them. They are PNG files without compression. That loses no pixel, and is quick enough for the event loop, so that each
+picture keeps its place among the readings.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from flockmq_agent.contract.recording import (
     REQUEST_S,
     PictureRequest,
 )
-from flockmq_broker.api.errors import Refused
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
@@ -49,8 +48,7 @@ class PictureRecording:
         """Publish an RGB picture if it is requested, and fits into a message."""
         is_requested = time.monotonic() < self._until_s
         if is_requested and picture is not None and picture.size <= 3 * PIXELS_MAX:
-            with suppress(Refused):  # the device is overloaded, and the next picture follows
-                self._node.publish_nowait(PICTURE_TOPIC, _as_png(picture))
+            self._node.send_confidential(PICTURE_TOPIC, _as_png(picture))
 
     def _on_requests(self, batch: list[Delivered]) -> None:
         for message in batch:

@@ -201,6 +201,10 @@ class ClientPublisher:
                 return False
         return session is None or self._is_writable(session, topic, remember=not problem)
 
+    def has_right(self, session: Session, right: Right) -> bool:
+        """Return whether the roles of a session's client give it a right."""
+        return all(self._has(who, right) for who in session.client.identities(self._device))
+
     def _has(self, who: Identity | None, right: Right) -> bool:
         return may(who, right, self._device, secured=self._secured)
 
