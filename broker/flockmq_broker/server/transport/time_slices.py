@@ -6,6 +6,10 @@ and check whether its connection has closed meanwhile.
 A slice limits how long others wait within a turn, but such turns may follow each other without a break. If neighbours
 share the loop, deferred work therefore continues only after a pause.
 
+A slice counts CPU time, so it does not end because the process was interrupted. On a device that is short of CPU time,
+turns are long, and each finds more work than a slice holds. The backlog would grow without end, while timers and the
+model still ran in every turn. So a slice grows with the time for which its work has waited.
+
 Checking the time, and scheduling the end of the slice, cost as much as a small packet. So the first few small reads of
 a turn are handled without a check.
 """
@@ -24,6 +28,10 @@ with small signed bundles (measured)."""
 _READ_BYTES: Final = 256
 """Fixed cost that is added to each read's length, so that at most eight reads go unchecked. The value is an estimate.
 """
+_WAIT_DIVISOR: Final = 10
+"""A slice lasts at least a tenth of the time for which its work has waited, so that it adds little to a long turn."""
+_GROWTH_MAX: Final = 10
+"""The factor by which a slice may grow. Eight neighbours need that much in turns of a second."""
 
 
 class TimeSlices:
@@ -35,7 +43,9 @@ class TimeSlices:
     def __init__(self, slice_s: float, is_shared: Callable[[], bool] = lambda: False) -> None:
         self._slice_s = slice_s
         self._is_shared = is_shared
-        self._ends_s: float | None = None  # set once the slice has started
+        self._began_s: float | None = None  # set once the slice has started
+        self._began_cpu_s = 0.0
+        self._waiting_since_s: float | None = None  # the start of the slice that deferred work
         self._unchecked_bytes = 0  # since the last check
         self._deferred: deque[Callable[[], None]] = deque()
 
@@ -43,15 +53,19 @@ class TimeSlices:
         """Return whether this turn's slice is used up."""
         self._unchecked_bytes = 0
         now_s = time.monotonic()  # uvloop's clock does not advance within a turn
-        if self._ends_s is None:
-            self._ends_s = now_s + self._slice_s
+        if self._began_s is None:
+            self._began_s, self._began_cpu_s = now_s, time.thread_time()
             asyncio.get_running_loop().call_soon(self._turn_ended)
-        return now_s >= self._ends_s
+        if now_s - self._began_s < self._slice_s:
+            return False
+        waited_s = now_s - (self._waiting_since_s or self._began_s)
+        allowed_s = min(max(self._slice_s, waited_s / _WAIT_DIVISOR), _GROWTH_MAX * self._slice_s)
+        return time.thread_time() - self._began_cpu_s >= allowed_s
 
     def is_over_for(self, read_bytes: int) -> bool:
         """Return `is_over` before a read is handled. Until the slice has started, a few small reads skip the check."""
         self._unchecked_bytes += _READ_BYTES + read_bytes
-        is_checked = self._ends_s is not None or self._unchecked_bytes > _UNCHECKED_BYTES
+        is_checked = self._began_s is not None or self._unchecked_bytes > _UNCHECKED_BYTES
         return is_checked and self.is_over()
 
     def defer(self, work: Callable[[], None]) -> None:
@@ -65,6 +79,7 @@ class TimeSlices:
             self._start_slice()
 
     def _start_slice(self) -> None:
-        self._ends_s = None
+        self._waiting_since_s = self._began_s if self._deferred else None
+        self._began_s = None
         while self._deferred and not self.is_over():
             self._deferred.popleft()()

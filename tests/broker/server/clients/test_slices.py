@@ -1,6 +1,7 @@
 """TimeSlices: when work continues after its slice was used up."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -76,6 +77,22 @@ async def test_many_small_reads_or_a_large_one_start_a_slice() -> None:
         slices = TimeSlices(1e-9)
         assert not any(slices.is_over_for(read_bytes) for read_bytes in reads)
         assert slices.is_over_for(2)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("wall_ms", "cpu_ms", "is_over"),
+    [(3, 3, True), (15, 1, False), (100, 9, False), (100, 11, True), (5_000, 21, True)],
+)
+async def test_slice_counts_cpu_time_and_grows_with_the_wait(
+    monkeypatch: pytest.MonkeyPatch, wall_ms: int, cpu_ms: int, *, is_over: bool
+) -> None:
+    clocks = SimpleNamespace(monotonic=lambda: 1.0, thread_time=lambda: 0.0)
+    monkeypatch.setattr(module, "time", clocks)
+    slices = TimeSlices(0.002)
+    assert not slices.is_over()
+    clocks.monotonic, clocks.thread_time = lambda: 1 + wall_ms / 1e3, lambda: cpu_ms / 1e3
+    assert slices.is_over() is is_over
 
 
 async def test_small_read_does_not_overtake_deferred_work() -> None:
