@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -129,9 +127,8 @@ class Neighbours:
         fleet of more than FLOODED_DEVICES_MAX devices, a link omits these announcements if two common neighbours of
         its ends can repair the loss just as fast (`leaves/detours.py`).
         """
-        is_large = devices > FLOODED_DEVICES_MAX
-        if is_large != self._attachments.is_large:
-            self._attachments.is_large, self._attachments.needs_review = is_large, True
+        if self._state.set_fleet_size(devices):
+            self._attachments.needs_review = True
 
     def watch_uplinks(self, on_overdue: Callable[[], None]) -> None:
         """Register a callback for whenever an uplink of this device fails to answer a ping in time."""

@@ -49,6 +49,8 @@ class MeshStatistics:
     """By how much the time in use is later than the system's clock, as on a board without a real-time clock."""
     lost_writes: tuple[str, ...] = ()
     """The topics on which a write of this device may have lost to an older one, because its clock lagged."""
+    lags: bool = False
+    """Whether this device is so short of CPU time that most of its timers run late."""
 
 
 def collect_statistics(
@@ -79,4 +81,5 @@ def collect_statistics(
         returned=state.returned.topics(),
         clock_ahead_ms=state.clock.ahead_of_system_ms,
         lost_writes=merger.early_writes.lost_topics(),
+        lags=state.lag.lags,
     )

@@ -160,7 +160,11 @@ class MeshTimers:
         """Run everything that is due."""
         state = self._state
         was_paused = now_ns - self._next_housekeeping_ns > _PAUSED_NS
+        lags = state.lag.lags
         for peer in state.peers.values():
+            if lags != peer.frame_builder.lags:
+                peer.set_lags(now_ns, here=lags, there=peer.lateness.neighbour_lags)
+                self._tree.on_lateness(peer)
             if was_paused:  # the neighbour may have sent frames meanwhile
                 peer.last_received_ns = now_ns
             if now_ns - peer.last_received_ns >= peer.timeout_ns:

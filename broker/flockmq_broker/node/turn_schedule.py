@@ -57,6 +57,8 @@ class TurnSchedule:
         starve it."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0
+        self.wakes_ns = 0
+        """When the timer of `wake_at` runs if the event loop is not late."""
         self._backoff_turns = TURNS_MIN
         self._unpaused_rate = 0.0
         """The message rate, per nanosecond, measured before batching pauses began."""
@@ -103,7 +105,8 @@ class TurnSchedule:
         if self._timer is not None:
             self._timer.cancel()
         if not self.closed:
-            self._timer_ns, delay_s = due_ns, max(0.0, (due_ns - now_ns) / 1e9)
+            self._timer_ns, self.wakes_ns = due_ns, max(due_ns, now_ns)
+            delay_s = (self.wakes_ns - now_ns) / 1e9
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
 
     def wake_by(self, due_ns: int, now_ns: int) -> None:

@@ -42,7 +42,7 @@ FIELDS = {
         "inflates",
     ),
     32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
-    2: ("stamp", "spent_bytes", "granted_bytes"),
+    2: ("stamp", "spent_bytes", "granted_bytes", "lags"),
     6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries", "graves"),
     7: ("ranges", "hops"),
     8: ("floor", "sums", "lists"),

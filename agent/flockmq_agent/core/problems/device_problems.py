@@ -60,7 +60,12 @@ class DeviceProblems:
         """Keys of the problems that only this device can detect."""
 
     def update(
-        self, report: dict[str, Any], of_parts: Iterable[ProblemFinding] = (), load: LoopLoad = IDLE
+        self,
+        report: dict[str, Any],
+        of_parts: Iterable[ProblemFinding] = (),
+        load: LoopLoad = IDLE,
+        *,
+        lags: bool = False,
     ) -> tuple[Problem, ...]:
         """Check for problems and return them, worst first, including those that parts report in `of_parts`."""
         fields = msgspec.convert(report, DeviceReport)
@@ -77,7 +82,7 @@ class DeviceProblems:
         # A sensor that names its own fault knows the remedy better than its state can tell.
         explained_sensors = {finding.key for finding in of_parts if finding.kind == "sensor"}
         own = (finding for finding in own if finding.key not in explained_sensors)
-        own_findings = *own, *overload_problems(fields, load), *of_parts
+        own_findings = *own, *overload_problems(fields, load, lags=lags), *of_parts
         named = [self._localise(finding) for finding in own_findings]
         named = self._lost_agents.fold(named, fields.worker, now_ns / 1e9)
         self._own = frozenset((finding.kind, finding.device, finding.about) for finding in named)

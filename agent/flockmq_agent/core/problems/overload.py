@@ -20,14 +20,23 @@ LASTS_S: Final = 8.0
 """How long an overload must last. It is listed before the slow links that it causes would be."""
 
 
-def overload_problems(report: DeviceReport, load: LoopLoad) -> Iterator[ProblemFinding]:
-    """Yield a problem if the event loop is never idle, and a link is late or a command has its fallback."""
+def overload_problems(
+    report: DeviceReport, load: LoopLoad, *, lags: bool
+) -> Iterator[ProblemFinding]:
+    """Yield a problem if the event loop is never idle or lags, and a link is late or a command has its fallback.
+
+    A loop may lag although it seems idle, since the kernel does not count the time for which a process is stopped.
+    """
     is_late = any(link.established and (link.rtt_ms or 0) > LATE_MS for link in report.links)
-    if sum(load) >= BUSY_FRACTION and (is_late or any(command.why for command in report.commands)):
+    is_busy = sum(load) >= BUSY_FRACTION
+    if (is_busy or lags) and (is_late or any(command.why for command in report.commands)):
         do = "use a faster board, scan less often, or move subscribers and programs to another device"
         if load.waiting > load.running:
             do = "stop other programs on this machine, or give flockmq a core of its own"
         why = f"flockmq computes for {load.running:.0%} of the time, and waits for a core for {load.waiting:.0%}"
+        if not is_busy:
+            why = f"most timers run late, although {why}"
+            do = "raise the CPU limit of its container or service, or stop what else holds it up"
         yield ProblemFinding("cpu", "the CPU cannot keep up", why, do, after_s=LASTS_S)
 
 

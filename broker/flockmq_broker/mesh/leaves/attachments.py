@@ -55,8 +55,6 @@ class Attachments:
         self._state, self._tree, self._muting = state, tree, muting
         self._awaited = AwaitedLanes(muting.readers)
         self.medium = UNKNOWN
-        self.is_large = False
-        """Whether the fleet is large enough to have redundant links."""
         self.uplinks: list[Peer] = []
         """This device's uplinks, one per wired backbone. The backbone with the most neighbours comes first."""
         self.needs_review = False
@@ -97,6 +95,8 @@ class Attachments:
             peer.role.burst_pings += 1
             peer.send_ping(peer.last_received_ns)
             return
+        if peer.lateness.is_late and peer.role.rtt_ms is not None:
+            return  # a late neighbour is no further away than before
         rtt_ms = (peer.window.least_rtt_ns + MS // 2) // MS
         if rtt_ms != peer.role.rtt_ms:
             peer.role.rtt_ms, self.needs_review = rtt_ms, True
@@ -197,7 +197,7 @@ class Attachments:
         self.uplinks, self._has_spares, self._state.timers_changed = plan.uplinks, spares > 0, True
         self._lifeline = plan.lifeline
         ordinary = [p for p in peers if not (p.name in plan.uses or p.role.received.use)]
-        near = near_names(self._state.device, ordinary) if self.is_large else []
+        near = near_names(self._state.device, ordinary) if self._state.is_large_fleet else []
         changed = []
         for peer in peers:
             role, use = peer.role, plan.uses.get(peer.name, ORDINARY)

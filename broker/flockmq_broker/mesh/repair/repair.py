@@ -131,7 +131,9 @@ class GapRepair:
         for stream in streams:
             mine = self._streams.get(stream)
             if peer.progress.entries[stream][0] > (mine.position if mine else START):
-                self.gaps_from_digests += stream not in self._gaps and shows_loss
+                self.gaps_from_digests += (
+                    stream not in self._gaps and shows_loss and not peer.lateness.is_late
+                )
                 self._open_gap(stream, now_ns + delay_ns, graft=shows_loss)
 
     def note_announced(

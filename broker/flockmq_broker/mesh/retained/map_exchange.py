@@ -21,6 +21,7 @@ from flockmq_broker.mesh.limits import (
     RANGES_MAX,
     READ_BACK_WAIT_MS,
     RECONCILE_DUE_MAX,
+    RECONCILE_LAGGING_MS,
     RECONCILE_LATE_MS,
     RECONCILE_PAUSE_MAX_MS,
     RECONCILE_PAUSE_MS,
@@ -164,6 +165,15 @@ class MapExchange:
         if self.recheck_ns is None:
             self.recheck_ns = now_ns + self._recheck_after_ms * MS
             self._recheck_after_ms = min(2 * self._recheck_after_ms, RECONCILE_LATE_MS)
+
+    def backs_off(self, now_ns: int) -> bool:
+        """Return whether a late link ignores its difference for now, since writes in its queues probably cause it.
+
+        A new link does not, since catching up depends on it. Nor does one whose difference has stopped changing.
+        """
+        since_ns = max(self._differs_since_ns, self._quiet_until_ns)
+        is_changing = self._stable_since_ns == now_ns
+        return self.has_converged and is_changing and now_ns - since_ns < RECONCILE_LAGGING_MS * MS
 
     def start_if_due(
         self, now_ns: int, *, logs_can_repair: bool, at_once: bool, queueing_ns: int = 0

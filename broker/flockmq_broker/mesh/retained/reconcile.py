@@ -145,6 +145,8 @@ class Reconciler:
         if exchange.difference == 0:
             if before:
                 peer.digest_due = True
+        elif peer.lateness.is_late and exchange.backs_off(now_ns):
+            exchange.recheck_ns = None
         elif state.startup.is_joining or state.device < peer.name:
             if exchange.start_if_due(
                 now_ns,

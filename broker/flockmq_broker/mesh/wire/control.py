@@ -278,6 +278,8 @@ class Ping(msgspec.Struct, array_like=True, frozen=True):
     """Bytes of bundle records that the sender of the ping has sent since the link came up."""
     granted_bytes: Count
     """Bytes that the receiver of the ping may send in total."""
+    lags: bool = False
+    """Whether the sender is short of CPU time (`lag.py`). Releases up to 0.13.0 never say so."""
 
 
 class Ack(msgspec.Struct, array_like=True, frozen=True):

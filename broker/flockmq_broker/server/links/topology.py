@@ -88,6 +88,8 @@ class Candidate(NamedTuple):
     """WIRED or WIRELESS, if its announcement or its hello has said so."""
     is_spare: bool = False
     """Whether there is a link to the device, and it is a leaf's spare."""
+    is_late: bool = False
+    """Whether there is a link to the device, and either end is short of CPU time."""
 
 
 class Topology:
@@ -279,7 +281,9 @@ class Topology:
         if not waiting:
             return
         since_ns, name = min(waiting)
-        if now_ns - since_ns >= RELEASE_MS * MS or len(waiting) > UNWANTED_MAX:
+        # Without the link, its trees would have to form anew, and lead through devices that cannot keep up.
+        is_due = now_ns - since_ns >= RELEASE_MS * MS and not by_name[name].is_late
+        if is_due or len(waiting) > UNWANTED_MAX:
             del self._dialled[name]
 
 

@@ -336,10 +336,11 @@ class Neighbourhood:
     def _next_to_measure(self) -> KnownDevice | None:
         """Return the device that was measured longest ago, among those that are due, not linked and not away.
 
-        A leaf does not measure, and a wired device measures no wireless one: their choices do not depend on it.
+        A leaf does not measure, and a wired device measures no wireless one: their choices do not depend on it. While
+        all links are late, this device would measure its own shortage of CPU time.
         """
         now_s, linked, medium = time.monotonic(), self._linked(), self._topology.medium
-        if self._was_attached:
+        if self._was_attached or (linked and all(link.is_late for link in linked.values())):
             return None
         due = [
             entry
@@ -417,14 +418,18 @@ class Neighbourhood:
         if (link := links.get(name)) is not None:
             # A leaf must not take a queue on its radio for distance.
             rtt_ms = link.least_rtt_ms if self._topology.medium == WIRELESS else link.rtt_ms
-            if rtt_ms is not None and not self._node.links.has_constant_rate(name):
+            if rtt_ms is not None and not (
+                link.is_late or self._node.links.has_constant_rate(name)
+            ):
                 entry.rtt_ms = rtt_ms
             if link.established:
                 entry.medium = link.medium
             if not link.is_overdue:
                 entry.away_until_s = 0.0
             is_away, is_spare = entry.away_until_s > now_s, link.use == USE_NAMES[SPARE]
-            return Candidate(name, entry.rtt_ms, is_away, medium=entry.medium, is_spare=is_spare)
+            return Candidate(
+                name, entry.rtt_ms, is_away, medium=entry.medium, is_spare=is_spare, is_late=link.is_late
+            )  # fmt: skip
         absent_s = self._node.links.absent_s(name)
         if absent_s >= AWAY_S:
             entry.away_until_s = now_s + AWAY_FORGET_S

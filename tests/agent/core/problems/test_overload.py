@@ -11,20 +11,21 @@ from tests.agent.world.world_inputs import SITE, S
 
 
 @pytest.mark.parametrize(
-    ("load", "rtt_ms", "advice"),
+    ("load", "lags", "rtt_ms", "advice"),
     [
-        (LoopLoad(0.95, 0.02), 500, ["use a faster"]),
-        (LoopLoad(0.2, 0.75), 500, ["stop other p"]),
-        (LoopLoad(0.3, 0.1), 500, ["check the ne"]),
-        (LoopLoad(0.95, 0.02), 5, []),
+        (LoopLoad(0.95, 0.02), False, 500, ["use a faster"]),
+        (LoopLoad(0.2, 0.75), True, 500, ["stop other p"]),
+        (LoopLoad(0.05, 0.0), True, 500, ["raise the CP"]),
+        (LoopLoad(0.3, 0.1), False, 500, ["check the ne"]),
+        (LoopLoad(0.95, 0.02), False, 5, []),
     ],
 )
-def test_late_link_is_blamed_on_the_cpu_if_that_is_never_idle(load, rtt_ms, advice):
+def test_late_link_is_blamed_on_the_cpu_if_that_is_never_idle_or_lags(load, lags, rtt_ms, advice):
     problems = DeviceProblems(World(SITE, "a"), iter(range(S, 99 * S, S)).__next__)
     links = [{"name": "b", "established": True, "rtt_ms": rtt_ms}]
     report = {"device": "a", "incarnation": 1, "uptime_s": 99.0, "links": links}
     for _ in range(15):
-        found = problems.update(report, load=load)
+        found = problems.update(report, load=load, lags=lags)
 
     assert [each.do[:12] for each in found] == advice
 

@@ -376,6 +376,16 @@ def test_unwanted_link_is_closed_after_the_new_ones_are_up():
     assert chosen(topology, "bcd", "bcd", 1 + release_s, **later) == {"b", "d"}
 
 
+def test_unwanted_link_stays_while_it_is_late():
+    topology, release_s = Topology("a", "nearest", Random(1), near=1, far=0), RELEASE_MS // 1000
+    later = near("bcd", [50, 10, 1])
+    late = later | {"c": later["c"]._replace(is_late=True)}
+    chosen(topology, "bcd", "", 0, **near("bcd", [50, 10, 90]))
+    chosen(topology, "bcd", "bcd", 1, **later)
+    assert chosen(topology, "bcd", "bcd", 2 * release_s, **late) == {"b", "c", "d"}
+    assert chosen(topology, "bcd", "bcd", 2 * release_s, **later) == {"b", "d"}
+
+
 def test_number_of_dialled_unreachable_devices_is_limited():
     names = [f"d{number:03}" for number in range(40)]
     topology = Topology("a", "nearest", Random(1), near=16, far=8)

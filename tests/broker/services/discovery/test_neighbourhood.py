@@ -282,8 +282,10 @@ async def test_announced_address_is_tried_while_the_configured_one_does_not_answ
         await scenario(port)
 
 
-@pytest.mark.parametrize(("steady", "rtt_ms"), [(False, 300), (True, 2)])
-def test_delay_of_a_steady_link_makes_no_device_seem_far(steady, rtt_ms):
+@pytest.mark.parametrize(
+    ("steady", "is_late", "rtt_ms"), [(False, False, 300), (True, False, 2), (False, True, 2)]
+)
+def test_delay_of_a_steady_or_late_link_makes_no_device_seem_far(steady, is_late, rtt_ms):
     """Otherwise devices without a link would always seem nearer, and links would move without end."""
     node = SimpleNamespace(device="a", links=SimpleNamespace(has_constant_rate=lambda _: steady))
     configured = [Neighbour("b", "127.0.0.1", 1)]
@@ -291,7 +293,7 @@ def test_delay_of_a_steady_link_makes_no_device_seem_far(steady, rtt_ms):
     finding = Neighbourhood(node, settings, "127.0.0.1")
     finding._set_round_trip("b", 2)
     (entry,) = finding._book
-    link = SimpleNamespace(rtt_ms=300, established=False, use="", is_overdue=False)
+    link = SimpleNamespace(rtt_ms=300, established=False, use="", is_overdue=False, is_late=is_late)
     assert finding._candidate(entry, {"b": link}).rtt_ms == rtt_ms
 
 
