@@ -161,7 +161,8 @@ async def test_obstacles_cross_the_release_between_two_deflated_links(release, t
                 await until(lambda n=count: received.payloads(OBSTACLE) == [ROCK] * n, "an event")
             assert lost == []
             from_a, to_old = b.statistics().mesh.peers
-            assert from_a.bytes_in < 0.7 * to_old.bytes_out
+            inflates = tuple(map(int, release["RELEASE"].split("."))) >= (0, 13)
+            assert (from_a.bytes_in < 0.7 * to_old.bytes_out) is not inflates
         finally:
             for node in nodes:
                 await node.stop()
