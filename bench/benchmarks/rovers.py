@@ -11,7 +11,11 @@ Each rover's agent plays the workload of `workload.py`, and each flockmq device 
 | `virtual-N` | the devices on virtual time, with TCP modelled, on any machine; delays up to 12 rovers |
 | `limit-N` | computed: one packet to each other rover for each step with news, with 40 bytes a message |
 
-With `-relays`, as in `flockmq-10-relays`, two rovers serve as relays.
+With `-relays`, as in `flockmq-10-relays`, two rovers serve as relays. With `-tuned`, as in `zenoh-5-tuned`, TCP on
+every machine of a real row may retransmit after 5 ms instead of 200.
+
+Rows that end in `-death`, `-split` or `-return` put a real swarm through a fault of six windows. They have their own
+workload and figures, which `bench/rovers/faults/` describes, and one more system: `bridged`, a Mosquitto on each rover.
 
 | figure | meaning |
 |---|---|
@@ -37,7 +41,7 @@ from bench.common.processes import BenchFailed, Processes
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.rovers import lab
-from bench.rovers.row import Row
+from bench.rovers.row import FAULTS, Row
 from bench.rovers.traffic import limit
 from bench.systems.mosquitto import Mosquitto
 from bench.systems.zenoh import Zenoh
@@ -52,6 +56,12 @@ ROWS: Final = (
     *("flockmq-10", "flockmq-10-relays", "virtual-10", "virtual-10-relays"),
     *("mosquitto-10", "zenoh-10", "limit-10", "virtual-11", "virtual-12", "virtual-17-relays"),
     *("virtual-20", "virtual-20-relays", "mosquitto-20", "zenoh-20", "limit-20"),
+    *("flockmq-5-tuned", "mosquitto-5-tuned", "zenoh-5-tuned"),
+    *(
+        f"{system}-5-{fault}"
+        for fault in FAULTS
+        for system in ("flockmq", "mosquitto", "bridged", "zenoh")
+    ),
 )
 QUICK_ROWS: Final = ("virtual-3", "limit-3")
 RATIOS: Final = {
@@ -82,7 +92,7 @@ async def run(
         if row.system == "limit":
             result.add(name, **limit(row.size))
         elif reason := _missing(row):
-            result.add(name, packets_s=reason)
+            result.add(name, **{"lost" if row.variant in FAULTS else "packets_s": reason})
         else:
             await _measure(result, name, *((2, 2) if quick else (WARM_S, seconds)))
     for ratio, (name, figure) in RATIOS.items():
@@ -95,7 +105,8 @@ def _missing(row: Row) -> str | None:
     """Return why a row cannot be measured here; None if it can."""
     if row.system == "virtual":
         return None
-    peers = {"mosquitto": Mosquitto().missing(), "zenoh": Zenoh().missing()}
+    mosquitto = Mosquitto().missing()
+    peers = {"mosquitto": mosquitto, "bridged": mosquitto, "zenoh": Zenoh().missing()}
     return lab.missing() or peers.get(row.system)
 
 
@@ -108,7 +119,7 @@ async def _measure(result: BenchResult, name: str, warm_s: float, seconds: float
             seconds=seconds,
             folder=str(processes.path),
         )
-    if missing := figures.pop("missing"):
+    if missing := figures.pop("missing", 0):
         result.problems.append(f"{name}: {missing} obstacles have not reached a rover")
     if figures.get("results_s") == 0:
         result.problems.append(f"{name}: an agent has got no result of its model")

@@ -237,6 +237,13 @@ class Processes:
         pids = {process.pid for process in self._processes}
         return cpu_s(set().union(*family(pids).values())) or 0.0
 
+    async def kill(self, pid: int) -> None:
+        """End one of the processes and its children at once, so that they can neither save nor send anything."""
+        (process,) = (each for each in self._processes if each.pid == pid)
+        os.killpg(pid, signal.SIGKILL)
+        await process.wait()
+        self._processes.remove(process)
+
     async def clear(self) -> None:
         """End all processes, the last one first, even if the caller is cancelled."""
         # This needs its own task: in a cancelled one, Python 3.11.2 turns a time-out into CancelledError.

@@ -27,7 +27,14 @@ from bench.swarm.roles import SITE
 if TYPE_CHECKING:
     import ssl
 
-__all__ = ["AMQTT_PORT", "TLS_PORT", "FlockmqAgent", "MosquittoAgent", "ZenohAgent"]
+__all__ = [
+    "AMQTT_PORT",
+    "TLS_PORT",
+    "FlockmqAgent",
+    "MosquittoAgent",
+    "ZenohAgent",
+    "zenoh_settings",
+]
 
 AMQTT_PORT: Final = 1883
 TLS_PORT: Final = 8883
@@ -176,28 +183,29 @@ class MosquittoAgent(_MqttAgent):
             self._send(topic, message)
 
 
+def zenoh_settings(rover: int, identity: str) -> dict[str, Any]:
+    """Return the configuration of a peer that listens, and connects to the rovers before it."""
+    authority, certificate, key = tls_files(identity)
+    tls = {"root_ca_certificate": authority, "enable_mtls": True, "verify_name_on_connect": False}
+    for side in ("listen", "connect"):
+        tls |= {f"{side}_certificate": certificate, f"{side}_private_key": key}
+    *earlier, own = (f"tls/{address_of(each)}:{TLS_PORT}" for each in range(rover + 1))
+    return {
+        "mode": "peer",
+        "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
+        "listen": {"endpoints": [own]},
+        "connect": {"endpoints": earlier},
+        "transport": {"link": {"tls": tls}},
+    }
+
+
 class ZenohAgent(_Agent):
     """A peer that is linked to all others."""
 
     async def open(self, *, rover: int, identity: str) -> None:
-        """Listen, and connect to the rovers before this one."""
+        """Join the other peers."""
         zenoh, self._rover = import_module("zenoh"), rover
-        authority, certificate, key = tls_files(identity)
-        tls = {
-            "root_ca_certificate": authority,
-            "enable_mtls": True,
-            "verify_name_on_connect": False,
-        }
-        for side in ("listen", "connect"):
-            tls |= {f"{side}_certificate": certificate, f"{side}_private_key": key}
-        *earlier, own = (f"tls/{address_of(each)}:{TLS_PORT}" for each in range(rover + 1))
-        settings = {
-            "mode": "peer",
-            "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
-            "listen": {"endpoints": [own]},
-            "connect": {"endpoints": earlier},
-            "transport": {"link": {"tls": tls}},
-        }
+        settings = zenoh_settings(rover, identity)
         self._session = zenoh.open(zenoh.Config.from_json5(json.dumps(settings)))
         self._stack.callback(self._session.close)
         self._publishers: dict[str, Any] = {}

@@ -20,7 +20,7 @@ from bench.rovers.traffic import Transfer, segments
 from bench.warehouse.packets import MTU_BYTES, TCP_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from contextlib import AbstractContextManager
 
 __all__ = ["Capture", "Lab", "address_of", "missing"]
@@ -35,13 +35,15 @@ _SOL_PACKET: Final = 263
 _PACKET_IGNORE_OUTGOING: Final = 23
 CAPTURE_BYTES: Final = 1 << 29
 """The kernel keeps the packets until the end of the capture. This is enough for 500,000."""
+_TUNING: Final = "rto_min 5ms"
+"""Replaces the 200 ms that Linux's TCP waits at least before it retransmits."""
 _MACHINE: Final = """\
 link set lo up
 link add eth0 type veth peer name port{machine} netns {bridge}
 link set eth0 addrgenmode none
 address add {address}/24 dev eth0 noprefixroute
 link set eth0 up
-route add {network}0/24 dev eth0 congctl cubic
+route add {network}0/24 dev eth0 congctl cubic {tuning}
 route add default dev eth0
 """
 _FILTER: Final = """\
@@ -67,15 +69,19 @@ def _run(name: str, *arguments: str, commands: str) -> None:
 
 
 class Lab:
-    """Some machines, numbered from 0."""
+    """Some machines, numbered from 0. If they are `tuned`, all their TCP connections retransmit early."""
 
-    def __init__(self, machines: int) -> None:
+    def __init__(self, machines: int, *, tuned: bool = False) -> None:
         self._bridge, self._paths = namespaces.enter_new(), []
         _run("ip", "-batch", commands="link add br0 up type bridge mcast_snooping 0\n")
         for machine in range(machines):
             self._paths.append(namespaces.enter_new())
             commands = _MACHINE.format(
-                machine=machine, bridge=self._bridge, address=address_of(machine), network=_NETWORK
+                machine=machine,
+                bridge=self._bridge,
+                address=address_of(machine),
+                network=_NETWORK,
+                tuning=_TUNING if tuned else "",
             )
             _run("ip", "-batch", commands=commands)
             namespaces.enter(self._bridge)
@@ -104,6 +110,13 @@ class Lab:
         """Drop all packets between two machines."""
         ports = f"{{ port{one}, port{other} }}"
         return _dropping(f"iifname {ports} oifname {ports}")
+
+    def separating(self, machines: Iterable[int]) -> AbstractContextManager[None]:
+        """Drop all packets between these machines and the others."""
+        ports = "{ " + ", ".join(f"port{each}" for each in machines) + " }"
+        return _dropping(
+            f"iifname {ports} oifname != {ports}", f"iifname != {ports} oifname {ports}"
+        )
 
     @contextmanager
     def outages(self, seconds: float) -> Iterator[Callable[[int], None]]:

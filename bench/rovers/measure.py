@@ -12,17 +12,25 @@ import os
 import signal
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from bench.rovers.row import Row
+from bench.rovers.row import FAULTS, Row
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 
-def main(*, name: str, warm_s: float, seconds: float, folder: str) -> dict[str, float]:
+def main(*, name: str, warm_s: float, seconds: float, folder: str) -> Mapping[str, float | None]:
     """Return the figures of a row."""
     row = Row.parse(name)
     if row.system == "virtual":
         from bench.rovers import virtual  # noqa: PLC0415 - it imports the whole agent
 
         return virtual.measure(row, warm_s, seconds, Path(folder))
+    if row.variant in FAULTS:
+        from bench.rovers.faults import scenarios  # noqa: PLC0415 - see above
+
+        return asyncio.run(scenarios.measure(row, warm_s, seconds))
     from bench.rovers import real  # noqa: PLC0415 - see above
 
     return asyncio.run(real.measure(row, warm_s, seconds))

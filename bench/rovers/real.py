@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
-import sys
 import time
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final
@@ -16,6 +14,7 @@ from bench.common.processes import BenchFailed, Processes, run_flockmq
 from bench.common.procfs import cpu_s, family
 from bench.rovers.agents import AMQTT_PORT, TLS_PORT
 from bench.rovers.delays import LOSS_PERCENT, Log, Sighting, figures_of, go_through
+from bench.rovers.device import prepare_device
 from bench.rovers.fades import FADE_S, fading
 from bench.rovers.lab import Capture, Lab, address_of
 from bench.rovers.traffic import totals
@@ -32,18 +31,6 @@ if TYPE_CHECKING:
 __all__ = ["measure"]
 
 AGENTS: Final = "bench.rovers.agents:"
-_DEVICE: Final = """\
-device = "{name}"
-site = "{site}"
-state = "state"
-[tls]
-identity = "{identity}"
-[amqtt]
-port = {port}
-[discovery]
-mdns = true
-[topology]
-"""
 
 
 class _Swarm:
@@ -51,7 +38,7 @@ class _Swarm:
 
     def __init__(self, row: Row, processes: Processes) -> None:
         self._row, self._processes = row, processes
-        self._lab = Lab(row.size + (row.system == "mosquitto"))
+        self._lab = Lab(row.size + (row.system == "mosquitto"), tuned=row.variant == "tuned")
         self._agents: list[RoleProcess] = []
         self._pids: set[int] = set()
         """The processes whose CPU time counts."""
@@ -128,23 +115,12 @@ class _Swarm:
         row, processes = self._row, self._processes
         floor_and_model = "".join((FOLDER / "rover.toml").read_text().partition("[floor]")[1:])
         for rover in range(row.size):
-            name = name_of(rover)
-            text = _DEVICE.format(
-                name=name, site=SITE, identity=self._identity(rover), port=AMQTT_PORT
-            )
-            text += "".join(
+            topology = "".join(
                 f"{key} = {str(on).lower()}\n" for key, on in row.topology(rover).items()
             )
-            (config := processes.directory(name) / "device.toml").write_text(text + floor_and_model)
-            shifted = [
-                sys.executable,
-                "-m",
-                "bench.rovers.shifted_clock",
-                str(random.Random(name).randrange(10**9)),
-            ]
-            command = [*shifted, sys.executable, "-m", "flockmq", "run", "--config", str(config)]
+            command = prepare_device(processes, rover, f"[topology]\n{topology}{floor_and_model}")
             with self._lab.inside(rover):
-                self._pids.add(await processes.start_program(name, command, AMQTT_PORT))
+                self._pids.add(await processes.start_program(name_of(rover), command, AMQTT_PORT))
             await self._start_agent("FlockmqAgent", rover)
         package, desk = (
             str(processes.directory("model") / "package"),

@@ -7,10 +7,20 @@ from typing import Final, NamedTuple
 
 from bench.common.processes import BenchFailed
 
-__all__ = ["RELAYS", "Row"]
+__all__ = ["FAULTS", "RELAYS", "Row"]
 
 SIZES: Final = range(3, 101)
 RELAYS: Final = 2
+FAULTS: Final = ("death", "split", "return")
+_VARIANTS: Final = {
+    "flockmq": ("", "relays", "tuned", *FAULTS),
+    "virtual": ("", "relays"),
+    "mosquitto": ("", "tuned", *FAULTS),
+    "bridged": FAULTS,
+    "zenoh": ("", "tuned", *FAULTS),
+    "limit": ("",),
+}
+"""By system: what may follow the number of rovers in a row's name."""
 
 
 class Row(NamedTuple):
@@ -18,23 +28,24 @@ class Row(NamedTuple):
 
     system: str
     size: int
-    has_relays: bool
+    variant: str
 
     @classmethod
     def parse(cls, name: str) -> Row:
         """Return the row of a name. Raises BenchFailed."""
-        found = re.fullmatch(r"(flockmq|virtual|mosquitto|zenoh|limit)-(\d+)(-relays)?", name)
-        if (
-            not found
-            or int(found[2]) not in SIZES
-            or (found[3] and found[1] not in {"flockmq", "virtual"})
-        ):
-            raise BenchFailed(
-                f"there is no row {name}; name flockmq, virtual, mosquitto, zenoh or limit with {SIZES[0]} to "
-                f"{SIZES[-1]} rovers, such as zenoh-10. The first two may have relays, as in virtual-20-relays"
+        found = re.fullmatch(r"([a-z]+)-(\d+)(?:-([a-z]+))?", name)
+        row = cls(found[1], int(found[2]), found[3] or "") if found else None
+        if not row or row.size not in SIZES or row.variant not in _VARIANTS.get(row.system, ()):
+            names = (
+                f"{system}-N-{variant}".rstrip("-")
+                for system, variants in _VARIANTS.items()
+                for variant in variants
             )
-        return cls(found[1], int(found[2]), bool(found[3]))
+            raise BenchFailed(
+                f"there is no row {name}; with N from {SIZES[0]} to {SIZES[-1]} rovers, there are {', '.join(names)}"
+            )
+        return row
 
     def topology(self, rover: int) -> dict[str, bool]:
         """Return the `[topology]` of a rover. All rovers have a radio, but relays say that they have none."""
-        return {"wireless": rover >= RELAYS} if self.has_relays else {}
+        return {"wireless": rover >= RELAYS} if self.variant == "relays" else {}

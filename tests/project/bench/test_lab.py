@@ -50,6 +50,15 @@ def test_path_between_two_rovers_loses_a_tenth(in_lab, path):
     assert in_lab(trial) == pytest.approx(9_000, abs=200)  # over six standard deviations
 
 
+def test_separated_machines_reach_only_each_other(in_lab):
+    def trial(lab, arrives):
+        with lab.separating([0, 1]):
+            paths = (0, 1), (0, BROKER), (BROKER, 1)
+            return [any(arrives(*path) for _ in range(1_000)) for path in paths]
+
+    assert in_lab(trial) == [True, False, False]
+
+
 def test_silent_link_leaves_the_other_paths(in_lab):
     def trial(lab, arrives):
         with lab.silencing(0, 1):

@@ -97,7 +97,9 @@ def test_each_target_has_a_row():
     assert {row for row, _ in rovers.RATIOS.values()} <= set(rovers.ROWS)
 
 
-@pytest.mark.parametrize("row", ["flockmq-2", "zenoh-5-relays", "nats-5", "virtual"])
+@pytest.mark.parametrize(
+    "row", ["flockmq-2", "zenoh-5-relays", "nats-5", "virtual", "bridged-5", "virtual-5-split"]
+)
 async def test_unknown_row_is_refused(row):
     with pytest.raises(BenchFailed, match="there is no row"):
         await rovers.run(only=[row])
