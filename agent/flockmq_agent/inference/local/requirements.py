@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.local_topics import MODEL_CAUSE
 from flockmq_agent.core.config.tables.requires import required_names
 from flockmq_agent.core.parts.events import StopEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.required_sources import Requires
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from flockmq_agent.core.config.tables.models import ModelConfig
     from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter
@@ -26,6 +28,11 @@ if TYPE_CHECKING:
 
 CHECK_S: Final = 0.25
 """Interval at which `requires` is checked between two runs, since no message announces that a source has expired."""
+FREQUENT: Final = 5
+MINUTE_S: Final = 60.0
+"""This many stops within a minute are a problem, even if each is too short to be one, as for a command."""
+CALM_S: Final = 15.0
+"""The problem ends this long after the last stop began, which is more than the mean time between frequent ones."""
 
 
 class ModelRequirements:
@@ -59,6 +66,8 @@ class ModelRequirements:
         self._stops: dict[str, str] = {}
         """The reason for each other cause of a stop; empty once it has ended."""
         self._signalled = ""
+        self._stops_began: deque[tuple[float, str]] = deque(maxlen=FREQUENT)
+        """The time and the reason of the model's last stops."""
 
     async def run(self) -> None:
         """Keep the stop signal up to date, until cancelled."""
@@ -77,6 +86,16 @@ class ModelRequirements:
         lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled
 
+    def problems(self, model: str) -> Iterator[ProblemFinding]:
+        """Yield a problem if the model with this name stops again and again. A command reports that itself."""
+        if len(self._stops_began) < FREQUENT or self._inputs.drives_commands:
+            return
+        (first_s, _), *_, (last_s, why) = self._stops_began
+        if last_s - first_s <= MINUTE_S and time.monotonic() - last_s <= CALM_S:
+            do = "check that sensor, its link and the device's load"
+            what = f"model {model} keeps losing its results"
+            yield ProblemFinding("model", what, why, do, about="stops")
+
     def note_stop(self, stop: StopEvent) -> None:
         """Record a stop that another part has asked for, or its end."""
         self._stops[stop.cause] = stop.why
@@ -92,6 +111,8 @@ class ModelRequirements:
 
     def _verdict(self, missing: str) -> str:
         why = (self._lacking_picture or missing) if self._is_running() else ""
+        if why and not self._signalled:
+            self._stops_began.append((time.monotonic(), why))
         if why != self._signalled:
             self._signalled = why
             self._emit(StopEvent(MODEL_CAUSE, why))
