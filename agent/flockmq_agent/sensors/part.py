@@ -191,7 +191,7 @@ class SensorsPart(Part, ReadsClientTopics):
     def _note_blindness(self, name: str, camera: MayBeBlind, state: str) -> None:
         """Tell this device's model and commands, and then other devices, that a camera is blind or sees again."""
         blind = self._context.world.blind_cameras
-        for key in name, camera.counting_reading():
+        for key in name or UNNAMED, camera.counting_reading():
             if state:
                 blind[key] = state
             else:
@@ -358,13 +358,11 @@ class SensorsPart(Part, ReadsClientTopics):
             sensor.describe_detector() for sensor in sensors if isinstance(sensor, HasDetector)
         ]
         models = {model.name: model for model in (*detectors, *resources.other_models)}
-        own = self._context.world.blind_cameras
-        blind = {camera: own[camera] for camera in cameras if camera in own}
         return msgspec.structs.replace(
             resources,
             sensors=states,
             cameras=cameras,
-            blind=blind,
+            blind=dict(self._context.world.blind_cameras),
             other_models=tuple(models.values()),
         )
 

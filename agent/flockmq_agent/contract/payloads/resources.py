@@ -154,8 +154,9 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The detectors of the device's cameras, and the models that it serves."""
     blind: Annotated[
         dict[Id, Annotated[str, Meta(max_length=SENSOR_STATE_CHARACTERS_MAX)]],
-        Meta(max_length=SENSORS_MAX),
+        Meta(max_length=SENSORS_MAX + 1),
     ] = msgspec.field(default_factory=dict)
-    """What each of `cameras` is while it is blind, such as `dark`. Its readings then do not satisfy `requires`."""
+    """What each blind camera is, such as `dark`, by its name and by that of its reading. These differ only for the
+    unnamed one. Its scans and readings then do not satisfy `requires`."""
     stop: Annotated[str, Meta(max_length=16)] = ""
     """The state of the operator's stop, such as `STOP_ON`; empty unless the device runs a swarm's folder."""

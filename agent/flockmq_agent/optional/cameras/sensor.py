@@ -169,7 +169,7 @@ class CameraSensor:
             self._detector,
             self._fill,
             self._decided,
-            on_failure=lambda _: self._gate.reset(),
+            on_failure=self._failed,
             limits=LoopLimits(deadline_ms=self._options.deadline_ms),
         )
 
@@ -274,8 +274,13 @@ class CameraSensor:
         self._report_blindness(self._blindness.fault.state if self._blindness.fault else "")
 
     def _configure_blindness(self, options: Options) -> None:
+        # A raised `frozen_ms` says that the camera may send nothing for a still room.
+        frozen_ms = options.frozen_ms
         self._blindness.configure(
-            deadline_ms=options.deadline_ms, frozen_ms=options.frozen_ms, masks=options.masks
+            deadline_ms=options.deadline_ms,
+            frozen_ms=frozen_ms,
+            masks=options.masks,
+            patience_ms=frozen_ms if frozen_ms and frozen_ms > PAUSE_MS else 0,
         )
 
     def keep_field(self, reading: str, field: str) -> None:
@@ -294,9 +299,7 @@ class CameraSensor:
         if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
             yield slow
         is_delivering = self._capture and self._capture.statistics().state == "delivering"
-        if is_delivering and (
-            blind := self._sight.problem(self._scene.name or UNNAMED, self._blindness.fault)
-        ):
+        if is_delivering and (blind := self._sight.problem(self._scene.name or UNNAMED)):
             yield blind
 
     def _missing_results(self) -> Iterator[ProblemFinding]:
@@ -396,8 +399,7 @@ class CameraSensor:
 
     def _take(self, frame: Frame) -> None:
         """Pass a new frame to the model, or repeat the last detections if it shows nothing new."""
-        frame = frame._replace(picture=self._masks.apply(frame.picture))
-        self._blindness.see(frame)
+        frame = self._blindness.see(frame._replace(picture=self._masks.apply(frame.picture)))
         self._expect_next(frame)
         self._rate.note_frame(frame.captured_ns)
         if self._gate.passes(frame, is_needed=not self._scene.is_settled):
@@ -426,6 +428,12 @@ class CameraSensor:
     def _fill(self, frame: Frame, into: InputArray) -> InputAge:
         self._detector.model.fill(refitted(frame, self._detector.frame_size).picture, into)
         return InputAge(frame.captured_ns, state_age_ns=0)
+
+    def _failed(self, _reason: str) -> None:
+        self._gate.reset()
+        # A slow detector that works skips the frames which have waited for too long.
+        if time.monotonic_ns() - self._taken_ns <= self._options.deadline_ms * 1_000_000:
+            self._blindness.expect_result()
 
     def _decided(self, decision: Decision[Frame]) -> None:
         frame = decision.reading

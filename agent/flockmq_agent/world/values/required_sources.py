@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.values.deadline import Deadline, NamedSources
 from flockmq_agent.world.view import complete_ns
@@ -71,11 +72,7 @@ class Requires:
         usable = [observer for observer, flaw in zip(observers, flaws, strict=True) if not flaw]
         if observers and not usable:
             return Deadline.missing(flaws[0])
-        if (
-            sensor
-            and not observers
-            and (flaw := self._blindness(device, sensor, name, is_reading=True))
-        ):
+        if sensor and not observers and (flaw := self._blindness(device, sensor, name)):
             return Deadline.missing(flaw)
         ends = (min(observer.scanned_ns + self._age_ns, observer.expires_ns) for observer in usable)
         at_ns: float = max(ends, default=-math.inf)
@@ -103,13 +100,13 @@ class Requires:
             at_ns, f"no recent scan{where} has come from {name} since the start", *evidence
         )
 
-    def _blindness(self, device: str, camera: str, name: str, *, is_reading: bool = False) -> str:
-        """Say that a camera is blind; empty if it sees, or is none. Another device's scans say so themselves."""
+    def _blindness(self, device: str, camera: str, name: str) -> str:
+        """Say that a camera is blind; empty if it sees, or is none."""
         world, state = self._world, None
         if device == world.device:
-            state = world.blind_cameras.get(camera)
-        elif is_reading and (resources := world.resources(device)):
-            state = resources.blind.get(camera)
+            state = world.blind_cameras.get(camera or UNNAMED)
+        elif resources := world.resources(device):
+            state = resources.blind.get(camera or UNNAMED)
         return f"the camera {name} is {state}" if state else ""
 
     def _flaw_of_reading(self, name: str, now_ns: int) -> str:

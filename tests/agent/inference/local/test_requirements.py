@@ -80,6 +80,27 @@ async def test_only_a_camera_whose_readings_go_on_is_called_uncalibrated():
         assert "has come from pi/front" in rig.status.problem
 
 
+@pytest.mark.parametrize("sensor", ["front", "sensor"])
+async def test_scans_of_another_devices_camera_do_not_count_while_it_is_blind(sensor):
+    async with rover(requires=("gate",)) as rig:
+        for blind in {sensor: "silent"}, {}:
+            rig.deliver(now(scan(thing(1, 2, 0), device="gate", sensor=sensor)))
+            rig.deliver(now(resources("gate", blind=blind)))
+            await asyncio.sleep(0.3)
+            assert rig.emitted(StopEvent)[-1].why.endswith("is silent") == bool(blind)
+
+
+async def test_stops_that_are_short_but_frequent_are_a_problem():
+    async with rover() as rig:
+        for stops in range(1, 7):  # the first is the wait at the start
+            await drive(rig, SEES, period_s=0.1)
+            assert ("keeps losing its results" in str(rig.problems)) == (stops >= 5)
+            await drive(rig, BLIND, period_s=0.1)
+        assert "pi/front cannot see" in str(rig.problems)
+        await drive(rig, SEES, period_s=2)
+        assert not rig.problems
+
+
 async def test_file_without_the_key_keeps_its_results():
     async with rover(requires=()) as rig:
         assert await drive(rig, OFF) == {40}

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 MEANS = kinds.colour_means([1, 64, 64, 3], [1, 2])
 COUNTER = f'[[sensor]]\nname = "front"\nsource = 0\nmodel = "{DETECTOR}"\nframes_per_s = 20\nfrozen_ms = 300\n'
 CAMERA = "inputs.input = { camera = 0, frames_per_s = 20, frozen_ms = 300 }\n"
-TOPIC = 'inputs.input = { pictures = "local/photo" }\ninputs.value = "sensor/pi/s/x"\n'
+TOPIC = 'inputs.input = { pictures = "local/photo", frozen_ms = 600_000 }\ninputs.value = "sensor/pi/s/x"\n'
 
 
 def summing(inputs):

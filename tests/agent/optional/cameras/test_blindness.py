@@ -8,8 +8,11 @@ import numpy as np
 import pytest
 
 from flockmq_agent.optional.cameras.capture.reader import Frame
+from flockmq_agent.optional.cameras.options import Options
+from flockmq_agent.optional.cameras.sensor import CameraSensor
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from tests.agent.optional.cameras.hall import hall, noisy
+from tests.agent.optional.cameras.scripted import DETECTOR
 
 pytestmark = pytest.mark.virtual_time
 
@@ -20,10 +23,10 @@ STILL = noisy(HALL)
 class Camera:
     """Feeds a `Blindness`, and notes each state with its time after the last frame."""
 
-    def __init__(self, frozen_ms):
+    def __init__(self, keys):
         self.changes, self._last_s = [], time.monotonic()
         self.blindness = Blindness(self._note)
-        self.blindness.configure(deadline_ms=1_000, frozen_ms=frozen_ms)
+        self.blindness.configure(deadline_ms=1_000, **{"frozen_ms": None} | keys)
 
     def _note(self):
         self.changes.append((self.state, time.monotonic() - self._last_s))
@@ -44,8 +47,8 @@ class Camera:
 
 
 @asynccontextmanager
-async def working(gap_s=0.2, frozen_ms=None):
-    camera = Camera(frozen_ms)
+async def working(gap_s=0.2, **keys):
+    camera = Camera(keys)
     assert camera.state == "silent"
     watching = asyncio.create_task(camera.blindness.run())
     assert await camera.shows(gap_s=gap_s) is None
@@ -57,11 +60,17 @@ async def working(gap_s=0.2, frozen_ms=None):
 
 
 @pytest.mark.parametrize(
-    ("gap_s", "frozen_ms", "within_s"),
-    [(0.04, None, 0.9), (0.55, None, 0.9), (0.2, 1_400, 0.9), (2, None, 3.1), (0.2, 5_000, 5.1)],
+    ("gap_s", "keys", "within_s"),
+    [
+        (0.04, {}, 0.9),
+        (0.55, {}, 0.9),
+        (2, {}, 3.1),
+        (0.2, {"frozen_ms": 5_000}, 0.9),
+        (0.2, {"patience_ms": 5_000}, 5.1),
+    ],
 )
-async def test_camera_is_silent_soon_after_its_last_picture(gap_s, frozen_ms, within_s):
-    async with working(gap_s, frozen_ms) as camera:
+async def test_camera_is_silent_soon_after_its_last_picture(gap_s, keys, within_s):
+    async with working(gap_s, **keys) as camera:
         for _ in range(3):  # outages do not make it a slow camera
             await camera.shows(gap_s=gap_s)
             camera.changes.clear()
@@ -135,3 +144,21 @@ async def test_detector_may_be_slow_but_not_hang(takes_s, within_s):
             await camera.shows(frames=1, gap_s=within_s / 10, examined=False)
         assert camera.state == "without its detector"
         assert await camera.shows(frames=1) is None
+
+
+@pytest.mark.parametrize(("waited_s", "state"), [(0.1, "without its detector"), (1.5, "")])
+async def test_slow_detector_is_not_awaited_after_a_failure_but_may_skip_an_old_frame(
+    waited_s, state
+):
+    sensor, states = CameraSensor(Options(source=0, model=str(DETECTOR)), None), []
+    sensor.report_blindness_to(states.append)
+    sensor._rate.note_result(time.monotonic_ns(), time.monotonic_ns() + 4 * 10**9)
+    sensor._blindness.arrivals.note(time.monotonic_ns(), is_live=False)
+    sensor._blindness.confirm()
+    watching = asyncio.create_task(sensor._blindness.run())
+    sensor._take(Frame(STILL, time.monotonic_ns()))
+    await asyncio.sleep(waited_s)
+    sensor._failed("no result")
+    await asyncio.sleep(0.9)
+    assert states[-1] == state
+    watching.cancel()

@@ -11,6 +11,7 @@ from flockmq_agent.optional.cameras.detection.detections import Detection
 from flockmq_agent.optional.cameras.detection.letterbox import Masks
 from flockmq_agent.optional.cameras.floor_view import FloorView
 from flockmq_agent.optional.cameras.options import Options
+from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.check import SightCheck
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.world.floor.geometry import contains
@@ -27,13 +28,14 @@ ON_THE_LEFT, ON_THE_RIGHT = (2.2, 1.0), (2.2, -1.0)
 class Camera:
     def __init__(self, views, options=OPTIONS):
         self.check, self.now_ns = SightCheck(options, views), 10**10
-        self.masks = Masks(options.masks)
+        self.masks, self.blindness = Masks(options.masks), Blindness(lambda: None)
 
     def sees(self, picture, frames=8, *, boxes=(), gap_s=0.2, noise=noisy, **more):
         """Return the fault after some frames."""
         for _ in range(frames):
             self.now_ns += int(gap_s * 1e9)
-            self.check.see(Frame(self.masks.apply(noise(picture)), self.now_ns, **more), boxes)
+            frame = Frame(self.masks.apply(noise(picture)), self.now_ns, **more)
+            self.check.see(self.blindness.see(frame), boxes)
         self.claims()
         return self.check.state or None
 

@@ -115,6 +115,8 @@ class Frame(NamedTuple):
     """Whether it has a timestamp, as the frames of a video stream do."""
     size: FrameSize | None = None
     """What `Capture.size` was when it was taken."""
+    pause_ms: float = 0.0
+    """For how long its camera had shown nothing new by then (`sight/blindness.py`)."""
 
 
 @dataclass(frozen=True, slots=True)

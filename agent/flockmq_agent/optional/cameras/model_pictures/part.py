@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.inputs import (
     CameraInput,
     ObjectsInput,
@@ -153,7 +154,7 @@ class ModelPicturesPart(Part):
     def _describe_blind(self) -> str:
         """Say why the model's pictures are of no use; empty if they are good."""
         if self._objects is not None:
-            state = self._blind_cameras.get(self._objects.camera_name, "")
+            state = self._blind_cameras.get(self._objects.camera_name or UNNAMED, "")
         else:
             state = self._blindness.fault.state if self._blindness.fault else ""
         topic = f" on {self._config.pictures}" if isinstance(self._config, PicturesInput) else ""

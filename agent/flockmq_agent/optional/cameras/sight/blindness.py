@@ -20,14 +20,12 @@ from flockmq_agent.optional.cameras.capture.arrivals import Arrivals
 from flockmq_agent.optional.cameras.sight.faults import (
     DARK,
     EXAMINE_NS,
-    FROZEN,
-    LATE,
     NO_DETECTOR,
     RECOVERY_NS,
     SILENT,
     Fault,
 )
-from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, Repeats, frozen_after_ms
+from flockmq_agent.optional.cameras.sight.repeats import Repeats, stream_fault
 from flockmq_agent.optional.cameras.sight.thumbnail import CAPTION, DIM, Thumbnail, unmasked
 
 if TYPE_CHECKING:
@@ -70,29 +68,37 @@ class Blindness:
         self.configure(deadline_ms=0, frozen_ms=None)
 
     def configure(
-        self, *, deadline_ms: int, frozen_ms: int | None, masks: Sequence[Points] = ()
+        self,
+        *,
+        deadline_ms: int,
+        frozen_ms: int | None,
+        masks: Sequence[Points] = (),
+        patience_ms: int = 0,
     ) -> None:
-        """Take the camera's keys of these names."""
-        self._deadline_ns, self._frozen_ms = deadline_ms * 1_000_000, frozen_ms
+        """Take the camera's keys of these names. For `patience_ms`, the camera may send nothing."""
+        self._deadline_ms, self._frozen_ms = deadline_ms, frozen_ms
         self._shown = unmasked(masks)
-        # A raised `frozen_ms` says that the camera may send nothing for a still room.
-        self._patience_ns = frozen_ms * 1_000_000 if frozen_ms and frozen_ms > PAUSE_MS else 0
+        self._patience_ns = patience_ms * 1_000_000
 
-    def see(self, frame: Frame) -> None:
-        """Judge a masked frame that has just arrived."""
-        is_frozen = self._repeats.pause_ms(frame) >= frozen_after_ms(frame, self._frozen_ms)
-        is_late = frame.lag_ns > self._deadline_ns
-        fault = DARK if self._looks_dark(frame) else FROZEN if is_frozen else None
-        if fault or is_late:
-            self._of_picture, self._fault_ns = fault or LATE, frame.captured_ns
+    def see(self, frame: Frame) -> Frame:
+        """Judge a masked frame that has just arrived, and return it with its `pause_ms`."""
+        frame = frame._replace(pause_ms=self._repeats.pause_ms(frame))
+        of_stream = stream_fault(frame, self._frozen_ms, self._deadline_ms)
+        if fault := DARK if self._looks_dark(frame) else of_stream:
+            self._of_picture, self._fault_ns = fault, frame.captured_ns
         elif frame.captured_ns - self._fault_ns >= RECOVERY_NS:
             self._of_picture = None
         self._update()
+        return frame
 
-    def expect_result(self, recent_ns: int) -> None:
-        """Note that the detector has work. `recent_ns` is the longest that it has recently taken for a frame."""
-        if self._result_due_ns == math.inf:
-            self._result_due_ns = time.monotonic_ns() + max(RESULT_NS, SLOWER * recent_ns)
+    def expect_result(self, recent_ns: int = 0) -> None:
+        """Note that the detector has work, or has failed at it.
+
+        Args:
+            recent_ns: The longest that it has recently taken for a frame. A failure is not excused by slowness.
+        """
+        due_ns = time.monotonic_ns() + max(RESULT_NS, SLOWER * recent_ns)
+        self._result_due_ns = min(self._result_due_ns, due_ns)
 
     def confirm(self, fault: Fault | None = None) -> None:
         """Note that a picture is ready for the model, or that the detector has examined one and found this fault."""

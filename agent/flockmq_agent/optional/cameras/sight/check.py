@@ -19,7 +19,6 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.optional.cameras.sight.faults import (
     EXAMINE_NS,
     FROZEN,
-    LATE,
     PARTLY_HIDDEN,
     RECOVERY_NS,
     STALLED,
@@ -33,7 +32,7 @@ from flockmq_agent.optional.cameras.sight.known_view import (
     is_crowded,
     view_of,
 )
-from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, Repeats, frozen_after_ms
+from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, stream_fault
 from flockmq_agent.optional.cameras.sight.shift import shift_of
 from flockmq_agent.optional.cameras.sight.thumbnail import (
     TILES,
@@ -80,7 +79,6 @@ class SightCheck:
         self.is_old = False
         """Whether the last frame only repeats a snapshot that is renewed slowly."""
         self._views = views
-        self._repeats = Repeats()
         self._checked_ns = self._fault_ns = 0
         self._picture_fault: Fault | None = None
         self.configure(options)
@@ -106,7 +104,7 @@ class SightCheck:
         return fault.state if fault else ""
 
     def see(self, frame: Frame, boxes: Iterable[Box]) -> None:
-        """Judge a masked frame, given the boxes of its detections."""
+        """Judge a frame that `Blindness` has seen, given the boxes of its detections."""
         now_ns = frame.captured_ns
         sample = frame.picture[4::8, 4::8, 1].astype(np.int16)
         if self._views is None:  # driving moves the pixels, but hardly changes their histogram
@@ -115,15 +113,11 @@ class SightCheck:
             thumbnail = Thumbnail(frame.picture, self._shown)
             self._picture_fault = thumbnail.fault() or self._compare(thumbnail, boxes, now_ns)
             self._sample, self._checked_ns = sample, now_ns
-        fault = self._picture_fault
-        pause_ms = self._repeats.pause_ms(frame) if self._options.is_placed else 0.0
-        is_frozen = pause_ms >= frozen_after_ms(frame, self._options.frozen_ms)
-        self.is_old = pause_ms >= PAUSE_MS and not frame.is_stamped and not is_frozen
-        if fault is None and is_frozen:
-            fault = FROZEN
-        if fault is None and frame.lag_ns > self._options.deadline_ms * 1_000_000:
-            fault = LATE
-        if fault is not None:
+        options = self._options
+        of_stream = stream_fault(frame, options.frozen_ms, options.deadline_ms)
+        is_repeated = frame.pause_ms >= PAUSE_MS and not frame.is_stamped
+        self.is_old = options.is_placed and is_repeated and of_stream is not FROZEN
+        if fault := self._picture_fault or of_stream:
             self.fault, self._fault_ns = fault, now_ns
         elif now_ns - self._fault_ns >= RECOVERY_NS:
             self.fault = None
@@ -155,9 +149,9 @@ class SightCheck:
             scan = scan._replace(unplaced=(*scan.unplaced, *kinds))
         return [first._replace(reading=None, sightings=first.sightings or None, floor=scan)]
 
-    def problem(self, name: str, blind: Fault | None = None) -> ProblemFinding | None:
-        """Return the problem of the camera with this name, if it has one. `blind` is the fault of its `Blindness`."""
-        fault = self.fault or (blind if blind in {FROZEN, LATE} else None)
+    def problem(self, name: str) -> ProblemFinding | None:
+        """Return the problem of the camera with this name, if it has one."""
+        fault = self.fault
         if fault is None and self._is_partly_hidden:
             state, why, do = PARTLY_HIDDEN
             what = f"{name} is {state}, so it watches only a part of its area"

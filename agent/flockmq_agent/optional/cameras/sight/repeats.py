@@ -6,6 +6,8 @@ import zlib
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.optional.cameras.sight.faults import FROZEN, LATE, Fault
+
 if TYPE_CHECKING:
     from flockmq_agent.optional.cameras.capture.reader import Frame, FrameSize
 
@@ -18,9 +20,11 @@ VIDEO_PAUSE_MS: Final = 20_000
 sends one every 10 to 15 s."""
 
 
-def frozen_after_ms(frame: Frame, frozen_ms: int | None) -> int:
-    """Return how long the camera of a frame may repeat a picture, given its key `frozen_ms`."""
-    return frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)
+def stream_fault(frame: Frame, frozen_ms: int | None, deadline_ms: int) -> Fault | None:
+    """Return whether a frame is frozen or late, given its camera's keys of these names."""
+    if frame.pause_ms >= (frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)):
+        return FROZEN
+    return LATE if frame.lag_ns > deadline_ms * 1_000_000 else None
 
 
 class Repeats:
