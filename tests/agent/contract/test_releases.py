@@ -6,7 +6,8 @@ from flockmq.version import version
 from flockmq_agent.contract.releases import Feature, supports
 
 HEARTBEATS = {Feature.SLOW_HEARTBEATS}
-OF_0_11 = set(Feature) - {Feature.FAILED_MEASUREMENTS}
+OF_0_13 = set(Feature) - {Feature.OPERATOR_STOP}
+OF_0_11 = OF_0_13 - {Feature.FAILED_MEASUREMENTS}
 
 
 @pytest.mark.parametrize(
@@ -22,6 +23,7 @@ OF_0_11 = set(Feature) - {Feature.FAILED_MEASUREMENTS}
         ("0.9.0", OF_0_11 - {Feature.SHARED_STATE, Feature.NEGATIVE_RESETS}),
         ("0.10.0", OF_0_11 - {Feature.NEGATIVE_RESETS}),
         ("0.11.0", OF_0_11),
+        ("0.13.0", OF_0_13),
         ("1.0.0", set(Feature)),
         pytest.param(version(), set(Feature), id="this release"),
     ],

@@ -28,7 +28,7 @@ def test_spelling_that_alone_is_allowed_keeps_working():
 
 
 def test_clients_write_only_the_requests_among_the_local_topics():
-    topics = [getattr(local_topics, name) for name in local_topics.__all__]
+    topics = [getattr(local_topics, name) for name in local_topics.__all__ if "_CAUSE" not in name]
     topics = [f"{each}x" if each.endswith("/") else each for each in topics]
     writable = {each.split("/")[2] for each in topics if right_for(each, "a")}
     assert writable == {"scan", "release", "remove", "teach", "explain"}
