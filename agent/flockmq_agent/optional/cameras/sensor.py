@@ -48,7 +48,7 @@ from flockmq_agent.optional.cameras.scene import OBJECTS_NAME, FrameBoxes, Scene
 from flockmq_agent.optional.cameras.setting import overridden
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.check import SightCheck
-from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR
+from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR, REPLACE_FILE
 from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.optional.cameras.tracking.lens import Lens
@@ -303,18 +303,20 @@ class CameraSensor:
             yield blind
 
     def _missing_results(self) -> Iterator[ProblemFinding]:
-        """Yield a problem if the camera reports nothing, and its detector is the cause rather than its source."""
+        """Yield a problem if the camera reports nothing, and its detector or its file is the cause."""
         name = self._scene.name or UNNAMED
         if why := self._detector.problem:
             what, do = f"{name} has no detector", self._detector.source.remedy
             yield ProblemFinding("sensor", what, why, do, about=name, after_s=NO_DETECTOR_S)
-        elif self._capture and self._capture.statistics().state == "delivering":
-            report = self.report()
-            if report.state == "away":
+        elif self._capture and (report := self.report()).state == "away":
+            capture_state = self._capture.statistics().state
+            if capture_state == "delivering":
                 do = "its frames arrive, so check its detector, and the devices that run it"
-                yield ProblemFinding(
-                    "sensor", f"{name} is silent", report.last_problem, do, about=name
-                )
+            elif capture_state == "away" and self._source.kind is SourceKind.FILE:
+                do = REPLACE_FILE.format(self._source.shown)
+            else:
+                return
+            yield ProblemFinding("sensor", f"{name} is silent", report.last_problem, do, about=name)
 
     def count_results(self) -> int:
         """See `CountsResults.count_results`."""

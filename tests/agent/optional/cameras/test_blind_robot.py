@@ -224,3 +224,23 @@ async def test_doorbell_keeps_its_results_on_a_rare_and_dark_picture(workbench):
         await pi.device.node.publish("local/photo", cv2.imencode(".png", yard() // 64)[1].tobytes())
         await pi.results(30)  # these take longer than a robot would wait for its next picture
         assert not stop_reason(pi)
+
+
+@pytest.mark.parametrize("file", ["drive.mp4", "room.jpg"])
+@pytest.mark.parametrize("has_detector", [False, True])
+async def test_advice_for_an_unreadable_file_is_about_the_file(workbench, file, has_detector):
+    def advice():
+        problems = pi.device.report()["problems"]
+        return [each["do"] for each in problems if each["what"].endswith("is silent")]
+
+    (workbench.folder / file).write_bytes(b"\xff\xd8\xff cut off")
+    tables = f'{MODEL}inputs.input = {{ camera = "{file}" }}'
+    if has_detector:
+        tables = COUNTER.replace("source = 0", f'source = "{file}"')
+    async with workbench.device(tables) as pi:
+        if not has_detector:
+            await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        await until(advice, "the problem")
+        assert advice() == [
+            f"save a complete video, or a JPEG or PNG photo, as {workbench.folder / file}"
+        ]

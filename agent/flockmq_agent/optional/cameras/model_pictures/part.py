@@ -42,7 +42,7 @@ from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
 from flockmq_agent.optional.cameras.model_pictures.recording import PictureRecording
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
-from flockmq_agent.optional.cameras.sight.faults import SILENT
+from flockmq_agent.optional.cameras.sight.faults import REPLACE_FILE, SILENT
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
 
@@ -135,7 +135,9 @@ class ModelPicturesPart(Part):
         fault, camera = self._blindness.fault, f"the camera of {self._setting}"
         if self._capture is not None and (capture := self._capture.statistics()).state == "away":
             what, why = f"{camera} is {SILENT.state}", capture.last_problem
-            yield ProblemFinding("sensor", what, why, SILENT.do, about=self._setting)
+            is_file = self._source.kind is SourceKind.FILE
+            do = REPLACE_FILE.format(self._source.shown) if is_file else SILENT.do
+            yield ProblemFinding("sensor", what, why, do, about=self._setting)
         elif self._is_required and self._size_for_version() and (what := self._describe_blind()):
             why, do = (fault.why, fault.do) if fault and not self._objects else ("", SEE_CAMERA)
             yield ProblemFinding(

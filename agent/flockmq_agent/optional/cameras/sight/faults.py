@@ -19,6 +19,8 @@ class Fault(NamedTuple):
 
 
 SILENT: Final = Fault("silent", "no picture arrives", "check its power, cable and address")
+REPLACE_FILE: Final = "save a complete video, or a JPEG or PNG photo, as {}"
+"""The advice in place of that of SILENT, if the source is a file."""
 NO_DETECTOR: Final = Fault(
     "without its detector", "its frames get no results", "check its detector"
 )
