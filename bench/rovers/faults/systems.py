@@ -49,13 +49,16 @@ topic {SITE}/{{own}}/# out 1
 cleansession false
 notifications false
 keepalive_interval {KEEPALIVE_S}
-restart_timeout {RETRY_S}
+restart_timeout {RETRY_S} {RETRY_S + 1}
 bridge_cafile {{0}}
 bridge_certfile {{1}}
 bridge_keyfile {{2}}
 bridge_insecure true
 """
-"""`bridge_insecure` skips only the check of the host's name, as the other peers do: no certificate has an address."""
+"""With only one number in `restart_timeout`, Mosquitto 2.0.11 keeps its default back-off of up to 30 s.
+
+`bridge_insecure` skips only the check of the host's name, as the other peers do: no certificate has an address.
+"""
 
 
 class Machine(NamedTuple):
