@@ -1,11 +1,13 @@
 """A policy that draws its action at random runs, and its other outputs are still checked."""
 
 import msgspec
+import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy, Sample
+from flockmq_agent.inference.models.packing import builder
 from flockmq_agent.inference.models.packing.builder import (
     VersionDescription,
     check_sample,
@@ -13,6 +15,7 @@ from flockmq_agent.inference.models.packing.builder import (
     pack,
 )
 from flockmq_agent.inference.models.rollout.trial import sample_features
+from tests.support.paths import DATA
 
 parser = pytest.importorskip("onnx.parser")
 pytest.importorskip("onnxruntime")
@@ -84,3 +87,22 @@ def test_pack_names_the_random_output(outputs, tmp_path, monkeypatch, call):
     )
     assert (status, output.count("is random")) == (0, 1)
     assert "output action is random" in output
+
+
+def test_random_operator_of_tflite_is_found():
+    files = pytest.importorskip("tools.tflite_builder")
+    graph, operators = files.Builder(), files.schema.BuiltinOperator
+    shape = graph.tensor("shape", (2,), np.int32, data=np.array([1, 4]))
+    obs, noise, action = (graph.tensor(name, (1, 4), np.float32) for name in "abc")
+    options = files.schema.BuiltinOptions.RandomOptions, files.schema.RandomOptionsT()
+    graph.operator(operators.RANDOM_UNIFORM, [shape], [noise], options=options)
+    graph.operator(operators.ADD, [obs, noise], [action])
+    draft, _ = pack(DESCRIBED, [("drive.tflite", graph.finish([obs], [action]))])
+    assert draft.sample.random_spans == ((0, 4),)
+
+
+def test_file_without_a_random_operator_is_not_searched(monkeypatch):
+    pytest.importorskip("ai_edge_litert")
+    monkeypatch.delattr(builder, "find_random_spans")
+    for data in (policy("", outputs=("mean",)), (DATA / "models/dense.tflite").read_bytes()):
+        assert not pack(DESCRIBED, [("drive", data)])[0].sample.random_spans

@@ -77,9 +77,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
         IdentityUnusable: The identity is not an operator's.
         NoDevice: No device answers, or none accepts the version.
     """
-    loaded = find_package(package)
-    for sha256 in loaded.files:
-        loaded.read_content(sha256)
+    loaded = find_package(package).read_whole()
     if settings.sites:
         return _publish_to_sites(loaded, target, settings)
     fleet = asyncio.run(fetch_retained(target, topics_of(loaded.draft.name)))

@@ -68,6 +68,17 @@ class Package(msgspec.Struct, frozen=True):
     files: dict[str, Path]
     """Path of each variant, delta, file of a stage and file of labels, by digest."""
     folder: Path
+    contents: dict[str, bytes] = {}
+    """The bytes of each file by its digest, in a package from `read_whole`."""
+
+    def read_whole(self) -> Package:
+        """Return the package with all its files in memory, so that none is read and checked twice.
+
+        Raises:
+            ModelMissing: A file is missing or has changed.
+        """
+        contents = {sha256: self.read_content(sha256) for sha256 in self.files}
+        return msgspec.structs.replace(self, contents=contents)
 
     def read(self, kind: Kind) -> bytes:
         """Return the bytes of a variant, checked against their digest.
@@ -85,6 +96,8 @@ class Package(msgspec.Struct, frozen=True):
         Raises:
             ModelMissing: The file is missing or has changed.
         """
+        if sha256 in self.contents:
+            return self.contents[sha256]
         path = self.files[sha256]
         data = read_model(path)
         if sha256_of(data) != sha256:

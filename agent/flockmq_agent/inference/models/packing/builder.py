@@ -48,7 +48,10 @@ from flockmq_agent.inference.models.manifest import (
 from flockmq_agent.inference.models.packing.case_file import check_case_names, run_cases
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from flockmq_agent.inference.models.packing.open_lengths import has_open_length
-from flockmq_agent.inference.models.packing.random_outputs import find_random_spans
+from flockmq_agent.inference.models.packing.random_outputs import (
+    find_random_spans,
+    may_draw_at_random,
+)
 from flockmq_agent.inference.models.rollout.trial import sample_features, shape_mismatch
 
 if TYPE_CHECKING:
@@ -226,7 +229,9 @@ def pack(
             variants=tuple(
                 Variant(kind=kind, content=digests_of(data)) for kind, (_, data) in files.items()
             ),
-            sample=make_sample(described, backend),
+            sample=make_sample(
+                described, backend, may_be_random=may_draw_at_random(data, reference)
+            ),
             rollout=described.rollout,
             tensor_names=_tensor_names(backend) if backend.plain else (),
             tensors=None if backend.plain else tensors_of(backend),
@@ -345,6 +350,8 @@ def make_sample(
     backend: Backend,
     expected_max: int = EXPECTED_MAX,
     data: bytes = b"",
+    *,
+    may_be_random: bool = True,
 ) -> Sample:
     """Run a loaded model on a seeded input, and return that test case with the outputs to expect.
 
@@ -353,6 +360,7 @@ def make_sample(
         backend: The model.
         expected_max: Maximum number of output values.
         data: The input's bytes; empty: drawn from the seed.
+        may_be_random: Whether to search for random outputs, which takes up to half a second.
 
     Raises:
         ModelUnusable: The model does not run, or its output is not finite.
@@ -376,7 +384,11 @@ def make_sample(
         )
     # The shortest text that gives the same float32.
     short = tuple(float(str(value)) for value in expected)
-    random_spans = find_random_spans(lambda: _run(backend, sample), output, backend.outputs)
+    random_spans = (
+        find_random_spans(lambda: _run(backend, sample), output, backend.outputs)
+        if may_be_random
+        else ()
+    )
     sample = msgspec.structs.replace(
         sample, expected=short, random_spans=random_spans or msgspec.UNSET
     )

@@ -1,7 +1,8 @@
 """Finds the outputs that a model draws at random, such as the sampled action of a control policy.
 
 A device cannot reproduce such an output, so the version's sample must leave it out. Two fresh loads of a file may draw
-the same numbers, so one loaded model is run repeatedly on the same input instead.
+the same numbers, so one loaded model is run repeatedly on the same input instead. A file without a random operator is
+spared that.
 """
 
 from __future__ import annotations
@@ -11,6 +12,10 @@ import time
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
+
+from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -24,6 +29,30 @@ has a probability of 2 %, these repetitions miss it once in 170 packages (comput
 REPEATING_S: Final = 0.5
 """The CPU time after which no further repetition begins. A policy needs far less, but a large detector would otherwise
 delay `pack` by a minute. An estimate."""
+
+_NAMED_OPERATORS: Final = (b"Random", b"Multinomial", b"Bernoulli", b"Dropout")
+"""Parts of the names of random operators. A file holds those of ONNX, and TFLite's custom ones, as plain text."""
+_TFLITE_OPERATORS: Final = ("RANDOM", "MULTINOMIAL", "RNG")
+"""Parts of the names of TFLite's built-in ones, which a file holds as numbers."""
+
+
+def may_draw_at_random(data: bytes, kind: Kind) -> bool:
+    """Return whether a model's file may have a random operator, in any of its subgraphs."""
+    if any(name in data for name in _NAMED_OPERATORS):
+        return True
+    if kind is Kind.ONNX:
+        return False
+    try:
+        schema = load_schema()
+    except RuntimeUnavailable:
+        return True
+    model = schema.Model.GetRootAs(data, 0)
+    codes = {model.OperatorCodes(at).BuiltinCode() for at in range(model.OperatorCodesLength())}
+    return any(
+        part in name and code in codes
+        for name, code in vars(schema.BuiltinOperator).items()
+        for part in _TFLITE_OPERATORS
+    )
 
 
 def find_random_spans(
