@@ -2,10 +2,14 @@
 
 import asyncio
 import json
+from base64 import b64encode
 
+import msgspec
 import numpy as np
 import pytest
 
+from flockmq_agent.cli.commands.messages.message_line import MessageLine
+from flockmq_agent.cli.commands.messages.recording import HEADER
 from flockmq_agent.contract.local_topics import STOP_TOPIC
 from flockmq_agent.contract.recording import NEWEST_TOPIC, PICTURE_TOPIC
 from flockmq_agent.optional.cameras.model_pictures import recording
@@ -212,6 +216,23 @@ async def test_blind_cars_pictures_are_not_exported(drive):
         await drive.record(pi, act)
     assert "left out 1 run: the camera is frozen" in drive.run("drive", "--size", 6, 4).out
     assert len(drive.lines("out")) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("top", "exported"), [('swarm = "."', [0.1, 0.5]), ("", [0.1, 0.5, 2, 5])])
+def test_other_inputs_of_a_robot_do_not_repeat_its_last_picture(drive, top, exported):
+    """Before the first version, the device does not say that its camera is blind."""
+    png = b64encode(cv2.imencode(".png", NOISE[0])[1]).decode()
+    cars = "flock/v1/home/sensor/pi/cars"
+    lines = [
+        MessageLine(1000, PICTURE_TOPIC, png, 0, retained=False, encoding="base64"),
+        *(MessageLine(ms, cars, '{"n": 1}', 0, retained=False) for ms in (1100, 1500, 3000, 6000)),
+    ]
+    (drive.folder / "drive").write_bytes(b"\n".join([HEADER, *map(msgspec.json.encode, lines)]))
+    inputs = f'{MODEL}{CAMERA}\ninputs.cars = "sensor/pi/cars/n"'
+    (drive.folder / "rover.toml").write_text(inputs)
+    (drive.folder / "pi.toml").write_text(f'device = "pi"\n{top or inputs}')
+    assert [line["at_s"] for line in drive.tried("drive")] == exported
 
 
 async def record_a_running_fleet(drive, inputs, *options):

@@ -146,6 +146,8 @@ class RecordedDevice:
         """For each version: why it has not got the newest picture, until a run has said so."""
         self._blind = ""
         """Why the recorded device let its model give no results, such as a frozen camera; empty while it did."""
+        self._needs_pictures = config.model_moves_robot
+        """Whether no run may use a picture whose successor is overdue. Only a device with a version reports that."""
         self._labels = labels
         for path in labels.values():
             path.watch(self._world)
@@ -381,6 +383,8 @@ class RecordedDevice:
         if fields.state_age_ns() > age_max_ms * 1_000_000:
             raise InputRefused(f"{fields.oldest} is older than state_age_max_ms, {age_max_ms} ms")
         picture = _picture_in(fields, inputs)
+        if picture and self._needs_pictures and self.pictures[fields].has_ceased(now_ns):
+            raise InputRefused("the pictures have ceased, or the recorder has missed some")
         if backend is None:
             exported = {name: np.ravel(array) for name, array in inputs.items()}
             if picture:

@@ -48,7 +48,7 @@ class RecordedPicture:
         self, source: PictureSource, layout: PictureLayout | None, form: PictureForm
     ) -> None:
         self._pictures = load_hook("recorded pictures", source.setting)(source)
-        self.is_picture = self._pictures.is_picture
+        self.is_picture, self.has_ceased = self._pictures.is_picture, self._pictures.has_ceased
         self._source, self._layout, self._form = source, layout, form
         self._has_pictures = False
         self._published: TensorInfo | None = None

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.recording import PICTURE_TOPIC
-from flockmq_agent.core.config.tables.inputs import PicturesInput
+from flockmq_agent.core.config.tables.inputs import PicturesInput, SceneInput
 from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.optional.cameras.capture.arrivals import Arrivals
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.source import SourceKind
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
@@ -38,10 +39,16 @@ class RecordedPictures:
             raise ConfigError(f"[model]: {source.setting}: {error}") from None
         self._matches = topic_names.topic_matcher(topic)
         self._gate = MotionGate(0 if self._is_prepared else source.rest_ms * 1_000_000)
+        self._arrivals = Arrivals()
+        self._patience_ms = (config.frozen_ms or 0) if isinstance(config, SceneInput) else 0
 
     def is_picture(self, message: Delivered) -> bool:
         """Return whether a message has a picture for the input."""
         return bool(message.payload and self._matches(message.topic))
+
+    def has_ceased(self, now_ns: int) -> bool:
+        """Return whether the next picture is so late that a device would call the camera silent."""
+        return now_ns >= self._arrivals.due_ns(self._patience_ms * 1_000_000)
 
     def recorded_size(self, message: Delivered) -> tuple[int, int] | None:
         """Return the height and the width that the device has given a picture; None for a file on a topic."""
@@ -63,5 +70,6 @@ class RecordedPictures:
                 f"{source.setting}: the message on {message.topic} {error}"
             ) from None
         source.captured_ns = now_ns
+        self._arrivals.note(now_ns)
         if self._gate.is_new(picture, now_ns):
             source.picture = picture
