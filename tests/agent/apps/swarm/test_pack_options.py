@@ -101,6 +101,14 @@ def test_picture_of_floats_is_refused_until_the_file_says_how_to_scale_it(folder
     assert (draft.options.pixels, draft.rollout.latency_factor_max) == (((0,), (255,)), 0)
 
 
+def test_scaling_that_erases_a_quantised_picture_is_refused(folder):
+    save_pilot(folder, colour_means(LAST, np.int8, (1, -128)), SCALING)
+    with pytest.raises(AgentError, match=r"almost the same number.* from 0 to 255"):
+        packed(folder)
+    (folder / "drive-1.toml").write_text("deviation = 1")
+    assert packed(folder).options.pixels == ((0,), (1,))
+
+
 def test_pilot_that_scales_its_bytes_itself_keeps_getting_them(folder, capsys):
     save_pilot(folder, colour_means(LAST, np.uint8, (1, 0)), SCALING + "size = [9, 9]")
     assert packed(folder).options.pixels is None

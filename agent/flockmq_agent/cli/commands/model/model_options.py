@@ -29,6 +29,9 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Draft
 
 KEEP: Final = "keep"
+PIXEL_STEPS_MIN: Final = 4
+"""The fewest steps of a quantised input from black to white. A fitting scaling gives over 100, and one that is meant
+for values from -1 to 1 gives 2 if the model takes pixels as they are."""
 
 
 def parse_model_options(
@@ -87,10 +90,22 @@ def check_pixels(options: ModelOptions, inputs: Sequence[TensorInfo]) -> None:
     if options.pixels is None:
         return
     colours = max(map(len, options.pixels))
-    if not any(layout and colours <= layout.channels for layout in map(picture_layout, inputs)):
+    pictures = [
+        tensor
+        for tensor in inputs
+        if (layout := picture_layout(tensor)) and colours <= layout.channels
+    ]
+    if not pictures:
         raise ModelUnusable(
             f"--mean and --deviation are for {'colour ' if colours > 1 else ''}pictures of a fixed size, but the model "
             f"takes {describe_tensors(inputs)}; add --size, or remove them"
+        )
+    scaled_range = 255 / min(options.pixels[1])
+    if all(scaled_range < PIXEL_STEPS_MIN * tensor.scale for tensor in pictures):
+        low, high = real_range(pictures[0])
+        raise ModelUnusable(
+            f"with this --deviation, black and white become almost the same number, since {pictures[0].name} is "
+            f"quantised for values from {low:.3g} to {high:.3g}; a model that scales its pixels itself needs 1"
         )
 
 
