@@ -87,8 +87,8 @@ def test_publishing_a_version_again_goes_back_past_every_comparison(fleet):
 
 @pytest.mark.parametrize(
     "states",
-    [["failed"], ["rolled-back", "held"], ["missing"], ["active", NO_CONSENT]],
-    ids=["failed", "rolled back", "never fetched", "only on a new robot"],
+    [["failed"], ["missing"], ["active", "rolled-back", "held"], ["active", NO_CONSENT]],
+    ids=["failed", "never fetched", "only on one canary", "only on a new robot"],
 )
 def test_version_that_the_fleet_has_not_taken_is_no_way_back(fleet, states):
     fleet.publish(driver(1, "lidar rock"))
@@ -98,11 +98,25 @@ def test_version_that_the_fleet_has_not_taken_is_no_way_back(fleet, states):
     assert not fleet.publish(driver(2)).rollout.ignores_readers
 
 
+def test_version_has_run_although_a_faulty_device_has_failed_it(fleet):
+    fleet.publish(driver(1), "active", "failed")
+    fleet.publish(driver(2, "lidar rock"))
+    assert fleet.publish(driver(1)).has_consent
+
+
+@pytest.mark.parametrize("state", ["active", "missing"])
+def test_repeating_the_way_back_goes_back_for_the_devices_that_are_still_to_switch(fleet, state):
+    fleet.publish(driver(1))
+    fleet.publish(driver(2, "lidar rock"))
+    assert fleet.publish(driver(1), state).rollout == fleet.publish(driver(1)).rollout
+
+
 def test_repeating_the_current_version_gives_no_consent(fleet):
     """Only a device without the map may have reported so far."""
     fleet.publish(driver(1, "lidar rock"))
     fleet.publish(driver(2))
-    assert not fleet.publish(driver(2)).rollout.ignores_readers
+    for _ in range(2):
+        assert not fleet.publish(driver(2)).rollout.ignores_readers
 
 
 @pytest.mark.parametrize(

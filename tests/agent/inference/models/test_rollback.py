@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_agent.contract.errors import ModelMissing, NoDevice
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.contract.messages import ModelStatus, encode
+from flockmq_agent.contract.messages import ModelStatus, decode, encode
 from flockmq_agent.core.signed_documents.history import TriedVersion
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
@@ -214,6 +214,36 @@ def test_operator_knows_the_versions_that_it_has_replaced_with_an_earlier_releas
         manifest(), desk.fleet, Signer(desk.identity, desk.fleet.retained), days=1
     )
     assert signed.manifest.earlier_consent.counter == 1
+
+
+@pytest.mark.slow
+def test_way_back_that_an_earlier_release_has_tried_in_vain_works_now(tmp_path, monkeypatch):
+    desk = Desk(tmp_path, monkeypatch)
+    for counter, (version, state) in enumerate([("1", "active"), ("2", "active"), ("1", "failed")]):
+        old = manifest(version=version, counter=counter + 1)
+        signer, data = Signer(desk.identity, {}), encode_manifest(old)
+        payload = signer.sign("flock/v1/town/model/forecast", data, wall_ms())
+        desk.add(SignedVersion(old, data, payload, signer), state)
+    lineage = Lineage("forecast", desk.fleet, Signer(desk.identity, desk.fleet.retained))
+    assert lineage.is_going_back(manifest(version="1"))
+    prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, version="1"))
+    assert prepared.earlier.signed.manifest.rollout == rollback.AT_ONCE
+
+
+@pytest.mark.slow
+def test_rollback_gives_no_consent_to_a_version_that_only_a_new_robot_has_run(
+    tmp_path, monkeypatch
+):
+    desk = Desk(tmp_path, monkeypatch)
+    desk.publish("1", "active")
+    desk.publish("2", "active")
+    running = decode("model-status", desk.fleet.retained["flock/v1/town/model-status/a/forecast"])
+    refusal = msgspec.structs.replace(running, state="failed", reason="--ignore-readers overrules")
+    desk.fleet.retained["flock/v1/town/model-status/b/forecast"] = encode(refusal)
+    desk.publish("3", "active")
+    prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, version="2"))
+    assert not prepared.earlier.signed.manifest.has_consent
+    assert desk.roll_back() == "1"
 
 
 @pytest.mark.slow

@@ -129,25 +129,22 @@ class Lineage:
         stages = self.current.stages if self.current else ()
         names = {name, *(status_name(name, stage.name) for stage in stages)}
         statuses, digest = list(_statuses(fleet, names)), signer.replaces(topic)
-        self.states: list[ModelState] = [
-            status.state if status.manifest == digest else "missing" for status in statuses
-        ]
-        """Each device's state for the current manifest; `missing` if its status is about another manifest."""
+        own = [status for status in statuses if status.manifest == digest]
+        running = sum(status.state in RUNNING for status in own)
+        against = [status for status in own if status.state in BAD or status.state == "held"]
         # A new robot runs a version that drops an input, since it has nothing to compare it with. That is no consent.
-        lacks_consent = any(
-            status.manifest == digest
-            and status.state in BAD
-            and "--ignore-readers" in status.reason
-            for status in statuses
-        )
+        lacks_consent = any("--ignore-readers" in status.reason for status in against)
+        self.states: list[ModelState] = [
+            status.state if status.manifest == digest else "missing"
+            for status in (against if lacks_consent else statuses)
+        ]
+        """The states that count for the current manifest; `missing` if a device's status is about another one."""
         self.is_current_running = self.current is not None and (
-            (not RUNNING.isdisjoint(self.states) and not lacks_consent)
+            (running >= max(len(against), 1) and not lacks_consent)
             or summary_of(fleet.site, fleet.retained).mostly_runs(self.current)
         )
-        """Whether the fleet has taken the current version."""
-        self.is_current_rejected = not (
-            RUNNING.intersection(self.states) or BAD.isdisjoint(self.states)
-        )
+        """Whether the fleet has taken the current version: no fewer devices run it than reject it."""
+        self.is_current_rejected = bool(against) and not running
         """Whether the current version has failed, and runs nowhere."""
         self.is_outdated = signer.missed(topic) is not None
         """Whether the device has missed a later publication of this operator."""
@@ -175,11 +172,14 @@ class Lineage:
         return self._find(draft) is not None
 
     def is_going_back(self, draft: Draft) -> bool:
-        """Return whether a version has run, and another has been published since."""
-        is_current = self.current is not None and _is_same(
-            record_of(self.current), record_of(draft)
-        )
-        return self.has_run(draft) and not is_current
+        """Return whether a version has run, and devices may have got another one since.
+
+        That also holds if an operator repeats the way back, which need not have reached every device.
+        """
+        record, current = self._find(draft), self.current
+        if record is None or current is None or not _is_same(record, record_of(current)):
+            return record is not None
+        return current.rollout.is_urgent or record is not self.records[-1]
 
     def cases_passed_by(self, draft: Draft) -> list[Case]:
         """Return the cases of the current manifest that a version has passed when it ran."""

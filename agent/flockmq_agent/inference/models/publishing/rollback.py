@@ -196,7 +196,7 @@ def _sign_earlier(
         )
     package = _package_of(old, folder)
     draft = old if package is not None else msgspec.structs.replace(old, deltas=())
-    if old.counter != current.counter and (not unused or lineage.is_going_back(old)):
+    if (old.counter != current.counter and not unused) or lineage.is_going_back(old):
         rollout = AT_ONCE
     else:
         rollout = msgspec.structs.replace(
