@@ -119,7 +119,7 @@ class Fleet:
     @property
     def readings(self) -> NewestReadings:
         """The newest reading of each sensor with all its fields, by (device, name)."""
-        return NewestReadings(self.snapshot())
+        return NewestReadings(self._thread.run(self._member.snapshot("reading")))
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of the fleet's current state."""

@@ -82,6 +82,13 @@ LEAVE_S: Final = 5.0
 """How long an exiting program waits for its device, which may be restarting. An estimate."""
 FILTERS_BYTES_MAX: Final = 2_048
 """How much of a heartbeat the program's topic filters may take: half of an operation. More are sent as `#`."""
+_TOPIC_CLASSES: Final = {
+    "reading": "sensor",
+    "result": "inference",
+    "object": "tracks",
+    "zone": "tracks",
+}
+"""The class of topics for each kind of change that has another name."""
 RETRY_S: Final = 0.2
 """Delay before retrying a device that has not answered and may still be starting."""
 
@@ -106,7 +113,7 @@ class FleetClient:
         self._confirming: asyncio.TimerHandle | None = None
         """Timer of the next check; set until the device is known to have received everything that was published."""
         self._filters: set[str] = set()
-        """The topic filters that the program has read; `#` once it has read the world or asked a model."""
+        """The topic filters that the program has read; `#` once it has read the whole world or asked a model."""
         self._device_wants_filters = False
         self.world = World(site, node.device)
         self._halls = Halls(self.world)
@@ -136,9 +143,14 @@ class FleetClient:
             self.world.apply(message, published_ns)
         self._changes.notify()
 
-    async def snapshot(self) -> Snapshot:
-        """Return a snapshot of the current world."""
-        self._filters = {"#"}
+    def _note_reading_of(self, kinds: tuple[ChangeKind, ...]) -> None:
+        """Note the topics that carry these kinds of the world's values; without kinds, all."""
+        topics = (f"flock/v1/+/{_TOPIC_CLASSES.get(kind, kind)}/#" for kind in kinds)
+        self._filters.update(topics if kinds else ["#"])
+
+    async def snapshot(self, *kinds: ChangeKind) -> Snapshot:
+        """Return a snapshot of the current world, of which the program reads these kinds of values; by default all."""
+        self._note_reading_of(kinds)
         self.world.expire_until(time.monotonic_ns())
         return self.world.snapshot()
 
@@ -156,7 +168,7 @@ class FleetClient:
 
     async def changes(self, kinds: tuple[ChangeKind, ...]) -> ChangeStream:
         """See `Device.changes`."""
-        self._filters = {"#"}
+        self._note_reading_of(kinds)
         return self._changes.stream(kinds)
 
     async def infer(self, model: str, values: ArrayLike, deadline_ms: int) -> Answered:

@@ -13,7 +13,7 @@ An agent that is restarted within its timeout is never lost. The device therefor
 connection ends without a goodbye (`agent_ends.py`). One that keeps crashing is a problem, but its state stays `up`.
 
 A rollout asks whether its version has ended an agent. Only agents that subscribe to something which the model produces
-or drives count for that (`driven_topics.py`), and those whose subscriptions are unknown, as with `Device.heartbeat`.
+or drives count for that (`driven_topics.py`, `agent_subscriptions.py`).
 
 The states are also stored, so an agent that does not return after a restart of its device is lost, too.
 """
@@ -45,7 +45,8 @@ from flockmq_agent.core.parts.protocols import WatchesAgents
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import LastHeartbeat
 from flockmq_agent.operations.agent_ends import CALM_S, CRASHES_MIN, AgentEnds
-from flockmq_agent.operations.driven_topics import driven_topics, reads_any
+from flockmq_agent.operations.agent_subscriptions import AgentSubscriptions
+from flockmq_agent.operations.driven_topics import driven_topics
 from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.operations.refusals import HarmlessRefusal
 from flockmq_agent.operations.writer import CHECK_S, StateWriter
@@ -72,8 +73,6 @@ CONSEQUENCES_S: Final = 60.0
 RETURN_S: Final = 20.0
 """How long a rollout waits for a lost agent to return, before it blames the version. `flockmq swarm run` restarts an
 agent after 8 s, and a small board may take as long again to start it."""
-FILTERS_MAX: Final = 256
-"""How many of its latest topic filters are remembered of an agent. An estimate."""
 
 
 class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -113,9 +112,7 @@ class LocalAgents(StateWriter, WatchesAgents):
         """The agents that have sent a heartbeat since the device's start, and since their last `restarting`."""
         self._programs: dict[str, str] = {}
         """For each agent that uses `flockmq.connect`, the name of its link."""
-        self._filters: dict[str, dict[str, None]] = {}
-        """The topic filters of each agent, as far as they are known, the latest last. Those of its earlier connections
-        stay, since an agent may end before it has subscribed again."""
+        self._subscriptions = AgentSubscriptions()
         self._config = context.config
         context.node.watch_agent_ends(self._on_client_end)
         context.node.watch_agent_subscriptions(self._on_client_subscriptions)
@@ -179,7 +176,7 @@ class LocalAgents(StateWriter, WatchesAgents):
         self._ends.pop(agent_id, None)
         self._returned.discard(agent_id)
         self._programs.pop(agent_id, None)
-        self._filters.pop(agent_id, None)
+        self._subscriptions.forget(agent_id)
 
     def watch_living(self, model: str) -> AgentWatch:
         now_s = time.monotonic()
@@ -202,13 +199,15 @@ class LocalAgents(StateWriter, WatchesAgents):
         """
         now_s, is_open = time.monotonic(), False
         for agent_id in filter(self._returned.__contains__, agent_ids):
-            if agent_id in self._filters and not reads_any(self._filters[agent_id], driven):
-                continue
             agent, ends = self._agents[agent_id], self._ends[agent_id]
             name, is_lost = agent.name or agent_id, agent.state == "lost"
+            seen_s = self._last_seen_s[agent_id]
+            silence_s = (seen_s, seen_s + agent.timeout_s) if is_lost else None
+            if not self._subscriptions.may_read(agent_id, driven, silence_s):
+                continue
             if ends.has_crashed_throughout(from_s, until_s):
                 return AgentsVerdict(f"the agent {name} keeps crashing since the switch")
-            if is_lost and now_s - self._last_seen_s[agent_id] > agent.timeout_s + RETURN_S:
+            if is_lost and now_s - seen_s > agent.timeout_s + RETURN_S:
                 return AgentsVerdict(f"the agent {name} was up at the switch, and is now lost")
             is_open = is_open or is_lost or not ends.is_steady(now_s)
         return AgentsVerdict(is_open=is_open)
@@ -292,26 +291,22 @@ class LocalAgents(StateWriter, WatchesAgents):
 
     def _on_client_end(self, heartbeat_topic: str) -> None:
         with suppress(OperationRefused):
-            self._note_end(_agent_of(heartbeat_topic))
-
-    def _note_filters(self, agent_id: str, filters: Sequence[str]) -> None:
-        if agent_id in self._returned:
-            known = self._filters.setdefault(agent_id, {})
-            for topic_filter in filters if len(filters) <= FILTERS_MAX else ["#"]:
-                known.pop(topic_filter, None)
-                known[topic_filter] = None
-            while len(known) > FILTERS_MAX:
-                del known[next(iter(known))]
+            self._note_end(agent_id := _agent_of(heartbeat_topic))
+            self._subscriptions.note_end(agent_id, time.monotonic())
 
     def _on_client_subscriptions(self, heartbeat_topic: str, filters: list[str]) -> None:
+        if not heartbeat_topic:
+            self._subscriptions.note_other_end(filters, time.monotonic())
+            return
         with suppress(OperationRefused):
-            self._note_filters(_agent_of(heartbeat_topic), filters)
+            if (agent_id := _agent_of(heartbeat_topic)) in self._returned:
+                self._subscriptions.note(agent_id, filters)
 
     def _on_program(self, heartbeat: ProgramHeartbeatEvent) -> None:
         if (agent_id := id_for(heartbeat.agent)) in self._returned:
             self._programs[agent_id] = heartbeat.program
             if heartbeat.filters is not None:
-                self._note_filters(agent_id, heartbeat.filters)
+                self._subscriptions.note(agent_id, heartbeat.filters)
 
     def _on_link(self, link: LinkChangedEvent) -> None:
         """Have the next `check` repeat the states, which a new neighbour may have missed. Note a program's end."""

@@ -266,6 +266,7 @@ class NodeCore:
         """Call back with the topic of an agent's heartbeats, and the topic filters of the connection that carries them.
 
         Each heartbeat and each change of the subscriptions causes a call. The filters lack `$share/` and `$past/`.
+        The topic is empty at the end of a connection without heartbeats, which may be an agent's second one.
         """
         self._publisher.operations.on_agent_subscriptions = callback
 

@@ -116,6 +116,14 @@ async def subscriber_raises(port, topic_filter, *, subscribes_first):
             raise ZeroDivisionError
 
 
+async def two_connections_raise(port, topic_filter):
+    with suppress(ZeroDivisionError):
+        async with aiomqtt.Client(HOST, port) as reader:
+            await reader.subscribe(topic_filter)
+            await aiomqtt_raises(port, subscribes=False, heartbeats=2)
+            raise ZeroDivisionError
+
+
 def reading_program_raises(port, read):
     with suppress(ZeroDivisionError), flockmq.connect(f"{HOST}:{port}") as fleet:
         read(fleet)
@@ -138,6 +146,12 @@ READERS = {
     "work queue": (subscriber(f"$share/drivers/{RESULTS}"), True),
     "the device's name": (subscriber("local/flockmq/device"), False),
     "another work queue": (subscriber("$share/loggers/jobs/#"), False),
+    "results on a second connection": (lambda port: two_connections_raise(port, RESULTS), True),
+    "jobs on a second connection": (lambda port: two_connections_raise(port, "jobs/#"), False),
+    "program with readings": (program(lambda fleet: fleet.readings), False),
+    "program with changed counts": (program(lambda fleet: fleet.changes("count").close()), False),
+    "program with changed results": (program(lambda fleet: fleet.changes("result").close()), True),
+    "program with all changes": (program(lambda fleet: fleet.changes().close()), True),
     "program with results": (program(lambda fleet: fleet.messages(RESULTS).close()), True),
     "program with the world": (program(lambda fleet: fleet.snapshot()), True),
     "program with jobs": (program(lambda fleet: fleet.messages("jobs/#").close()), False),
@@ -154,6 +168,5 @@ async def test_only_a_reader_of_the_model_fails_its_version(tmp_path, life, is_b
         for _ in range(4):
             await life(device.node.port)
         await until(lambda: list(agents.problems()), "the crashes")
-        verdict = judge(0)
-        assert bool(verdict.failure) == is_blamed
-        assert not verdict.is_open
+        await until(lambda: bool(judge(0).failure) == is_blamed, "the verdict")
+        assert not judge(0).is_open

@@ -42,6 +42,9 @@ class Agent:
     def subscribe(self, *filters):
         self._device.subscribe_agent(HEARTBEAT, list(filters))
 
+    def end_other_reader(self):
+        self._device.subscribe_agent("", ["flock/v1/+/inference/a/drive"])
+
     def watch(self):
         return self._device.parts[LocalAgents].watch_living("drive")
 
@@ -166,6 +169,25 @@ async def test_window_blames_a_reader_that_ends_before_it_has_subscribed_again(a
     agent.subscribe("flock/v1/+/inference/a/drive")
     agent.subscribe()
     assert await failure_after(agent, 15, lambda: agent.crash(999))
+
+
+@pytest.mark.parametrize(
+    ("has_ended", "later_s", "is_blamed"),
+    [(True, 0, True), (True, 2, False), (False, 2, True), (False, 9, False)],
+)
+async def test_window_blames_a_lost_agent_if_a_reading_connection_has_ended_with_it(
+    agent, has_ended, later_s, is_blamed
+):
+    """An agent that connects anew for each heartbeat has no end."""
+
+    async def die():
+        await (agent.crash(pause_s=0) if has_ended else agent.run(1))
+        await asyncio.sleep(later_s)
+        agent.end_other_reader()
+
+    await agent.run(1)
+    agent.subscribe()
+    assert bool(await failure_after(agent, 15, die)) == is_blamed
 
 
 async def test_window_fails_if_the_agent_stays_lost(agent):
