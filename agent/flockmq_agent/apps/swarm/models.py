@@ -107,7 +107,7 @@ class FolderModels:
                 names = {stem + kind.traits.suffix for kind in (*sources, *compiled)}
                 own_files = [file for name, file in files.items() if name in names]
                 versions.append(Version(model, stem.removeprefix(f"{model}-"), own_files))
-        return sorted(versions, key=_natural_order)
+        return sorted(versions, key=lambda version: (numbers_in(version.name), version.stem))
 
     def numbered(self, model: str) -> list[Version]:
         """Return a model's versions that are numbers, or else all its versions, beginning with the lowest."""
@@ -251,6 +251,6 @@ def _stem_of(name: str) -> str:
     return name.removesuffix(next(filter(name.endswith, _SUFFIXES), ""))
 
 
-def _natural_order(version: Version) -> tuple[list[int], str]:
-    """Sort version 2 before version 10, and a name before its copies."""
-    return [int(digits) for digits in re.findall(r"\d+", version.name)], version.stem
+def numbers_in(name: str) -> list[int]:
+    """Return the numbers in a version's name, which sort 2 before 10."""
+    return [int(digits) for digits in re.findall(r"\d+", name)]

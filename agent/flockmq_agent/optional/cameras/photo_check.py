@@ -23,6 +23,7 @@ from flockmq_agent.optional.cameras.capture.opencv import prepared
 from flockmq_agent.optional.cameras.capture.photo import PHOTO_BYTES_MAX
 from flockmq_agent.optional.cameras.capture.reader import Frame
 from flockmq_agent.optional.cameras.capture.rotation import rotated
+from flockmq_agent.optional.cameras.detection.detections import match_names
 from flockmq_agent.optional.cameras.detection.detector import Detector
 from flockmq_agent.optional.cameras.detection.formats import JOINED
 from flockmq_agent.optional.cameras.detection.letterbox import Masks
@@ -121,8 +122,8 @@ async def find_objects(options: Options, photo: Picture) -> PhotoResult:
     return PhotoResult(objects, width, height, result.invoke_ns / 1e6)
 
 
-class PackedDetector:
-    """Runs a packed version in this process, as a camera with these options would.
+class KindFinder:
+    """Runs a packed version in this process, and says which of a camera's kinds it finds.
 
     Args:
         draft: The version.
@@ -136,22 +137,29 @@ class PackedDetector:
 
     def __init__(self, draft: Draft, data: bytes, options: Options) -> None:
         description = ModelDescription.of_version(draft, stated_classes(data))
+        settings = ModelSettings.of(replace(options, kinds=(), heights_m={}))
         try:
-            self.model = DetectionModel(description, ModelSettings.of(options))
+            self.model = DetectionModel(description, settings)
         except ValueError as error:
             raise SensorError(f"{description.title} {error}") from None
-        if self.model.missing_kind:
-            raise SensorError(f"kinds in [sensor]: {self.model.missing_kind}")
         backend = load(data, description.title, kind_of(data), draft.options)
         self._backend = ImageBackend(backend, self.model.pixels)
-        self._masks, self._score_min = Masks(options.masks), options.score_min
+        self._masks, self._options = Masks(options.masks), options
+        self._labels, _ = match_names(options.kinds, self.model.names)
 
-    def detect(self, photo: Picture) -> list[Detection]:
-        """Return the wanted objects in a BGR photo. Raises InferenceError."""
-        pixels = np.empty(self._backend.input.shape, np.uint8)
-        frame = _frame_of(photo, self.model, self._masks)
-        self.model.fill(frame.picture, pixels)
-        return self.model.read({JOINED: self._backend.invoke(pixels)}, frame, self._score_min)
+    def kinds_in(self, photo: Picture) -> set[str]:
+        """Return the kinds in a BGR photo, spelt as in `kinds`, or else in lower case. Raises SensorError."""
+        model, pixels = self.model, np.empty(self._backend.input.shape, np.uint8)
+        frame = _frame_of(photo, model, self._masks)
+        model.fill(frame.picture, pixels)
+        try:
+            outputs = {JOINED: self._backend.invoke(pixels)}
+        except InferenceError as error:
+            raise SensorError(f"{model.description.title} does not run: {error.reason}") from None
+        labels = {each.kind for each in model.read(outputs, frame, self._options.score_min)}
+        if not self._options.kinds:
+            return set(map(str.casefold, labels))
+        return {kind for kind, label in self._labels.items() if label in labels}
 
 
 def _frame_of(photo: Picture, model: DetectionModel, masks: Masks) -> Frame:

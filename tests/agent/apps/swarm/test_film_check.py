@@ -13,7 +13,8 @@ from flockmq_agent.apps.swarm.template import create_swarm
 from flockmq_agent.cli.commands.swarm.film_counts import FilmCounts, best_versions, first_lost_kind
 from tests.agent.inference.model_kinds import OPERATOR
 from tests.agent.optional.cameras import detection_graphs as graphs
-from tests.agent.optional.cameras.scripted import DETECTOR, RED, film, yard
+from tests.agent.optional.cameras.coco import COCO_80, ssd_of
+from tests.agent.optional.cameras.scripted import DETECTOR, GREEN, RED, film, yard
 from tests.project.docs.pages import append, edit
 from tests.support.program import run_cli
 from tools.tflite_builder import Builder
@@ -116,6 +117,15 @@ async def test_advice_names_the_format_that_works_on_the_films(folder, publish):
 
 
 @pytest.mark.slow
+async def test_format_that_a_version_has_is_not_advised(folder, publish):
+    edit(folder / "rover.toml", '["Person"]', '["person", "car"]')
+    film(folder / "r2.mp4", [yard((2, 1, RED), (1, 3, GREEN))] * 5, codec="mp4v")
+    await publish(1)
+    (folder / "labels.txt").write_text("person\nperson\n")
+    assert "check its format and labels in detect-2.toml" in (await publish(2)).err
+
+
+@pytest.mark.slow
 async def test_version_is_published_if_it_cannot_be_tried(folder, publish, monkeypatch):
     with monkeypatch.context() as without:
         without.setitem(sys.modules, "cv2", None)
@@ -140,8 +150,31 @@ async def test_camera_without_kinds_allows_other_names_but_no_blind_version(fold
     (folder / "detect-3.tflite").write_bytes(yolo_with_the_shapes_of_an_ssd())
     assert 'detect-3 never finds "person"' in (await publish(3)).err
     swap_labels(folder, 2)
+    assert 'detect-2 never finds "person"' in (await publish(2)).err
+    (folder / "swapped.txt").write_text("human\ncar\n")
     done = await publish(2)
     assert done.code == 0 and 'warning: detect-2 never finds "person"' in done.out
+
+
+@pytest.mark.slow
+async def test_first_version_that_finds_nobody_is_tried_in_other_formats(folder, publish):
+    (folder / "detect-1.tflite").write_bytes(yolo_with_the_shapes_of_an_ssd())
+    refused = await publish(1)
+    assert refused.code and 'format = "yolo-end2end" works on the films' in refused.err
+    done = await publish(1, "--ignore-readers")
+    assert done.code == 0 and 'format = "yolo-end2end" works on the films' in done.out
+
+
+@pytest.mark.slow
+async def test_first_version_with_contradicting_labels_runs_if_its_kinds_are_right(folder, publish):
+    (folder / "detect-1.tflite").write_bytes(ssd_of(90))
+    (folder / "labels.txt").write_text("\n".join(COCO_80))
+    assert "COCO's list of 80" in (await publish(1)).err
+    edit(folder / "rover.toml", '["Person"]', '["Person", "dog"]')
+    assert "COCO's list of 80" in (await publish(1, "--first")).err
+    edit(folder / "rover.toml", '["Person", "dog"]', '["Person"]')
+    done = await publish(1, "--first")
+    assert done.code == 0 and "warning: detect-1.tflite has 90 classes" in done.out
 
 
 def counts(*films):

@@ -11,7 +11,8 @@ from flockmq_agent.apps.swarm.edits import EditWatcher
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.template import create_swarm
 from flockmq_agent.apps.swarm.version_edits import VersionEdits
-from flockmq_agent.inference.models.manifest import read_manifest
+from flockmq_agent.cli.commands.swarm.compared_versions import FleetVersions
+from flockmq_agent.inference.models.manifest import VersionRecord, read_manifest
 from flockmq_broker.api.security import manifest_in, read_envelope
 from tests.agent.optional.cameras.detection_graphs import GRAPHS
 from tests.agent.optional.cameras.scripted import DETECTOR
@@ -76,12 +77,23 @@ async def test_edited_labels_are_named_and_do_not_change_an_earlier_version(fold
     assert "under a new number" in said
 
     await operator.publish("detect-2")
-    assert "detect-1 goes back as it ran" in await operator.publish("detect-1")
-    assert operator.current().detection.labels == ("person", "car")
-    assert operator.current().has_consent
+    (folder / "labels.txt").write_text("man\ncar\n")
+    assert "version 2 now has other labels" in await operator.publish("detect-2")
+    assert operator.current().detection.labels == ("man", "car")
 
-    assert "version 1 now has other labels" in await operator.publish("detect-1")
-    assert operator.current().detection.labels == ("human", "car")
+    for repeats in range(3):  # a user repeats the command if a rover was slow to follow
+        assert "detect-1 goes back as it ran" in await operator.publish("detect-1")
+        assert operator.current().detection.labels == ("person", "car")
+        assert repeats or operator.current().has_consent
+
+
+@pytest.mark.slow
+async def test_earlier_version_of_which_only_the_file_is_known_may_get_another(
+    folder, operator, monkeypatch
+):
+    known = VersionRecord(version="1", file="0" * 16, usage="")
+    monkeypatch.setattr(FleetVersions, "earlier", lambda *_: known)
+    assert "as it ran" not in await operator.publish("detect-1")
 
 
 @pytest.mark.slow

@@ -6,7 +6,6 @@ import zipfile
 from contextlib import AsyncExitStack
 
 import msgspec
-import numpy as np
 import pytest
 
 from flockmq_agent.cli.commands.model.pack import DetectorOptions
@@ -21,26 +20,13 @@ from flockmq_agent.optional.cameras.detection.model import (
     ModelDescription,
     ModelSettings,
 )
-from tests.agent.inference.engine.make_tiny_models import post_process
 from tests.agent.inference.workbench import Workbench
+from tests.agent.optional.cameras.coco import COCO_80, COCO_90, ssd_of
 from tests.agent.optional.cameras.detection_graphs import GRAPHS
 from tests.agent.optional.cameras.scripted import DETECTOR, RED, film, scene
 from tests.support.waiting import until
-from tools.tflite_builder import Builder
 
-UNUSED = (11, 25, 28, 29, 44, 65, 67, 68, 70, 82)
-KNOWN = {0: "person", 1: "bicycle", 17: "dog", 89: "toothbrush"}
-COCO_90 = ["n/a" if at in UNUSED else KNOWN.get(at, f"thing {at}") for at in range(90)]
-COCO_80 = [name for name in COCO_90 if name != "n/a"]
 OWN = {"names": "{0: 'person', 1: 'car', 2: 'dog'}"}
-
-
-def ssd_of(classes):
-    build = Builder()
-    picture = build.tensor("picture", (1, 64, 64, 3), np.float32)
-    scores = np.zeros((1, 1, classes + 1))
-    constant = build.tensor("scores", scores.shape, np.float32, data=scores)
-    return build.finish([picture], post_process(build, constant))
 
 
 def with_document(model, text):
@@ -84,7 +70,28 @@ def test_background_is_dropped_only_if_it_is_one_name_too_many(first):
     assert named(lines, count=2) == named(lines, shown=2) == named(lines, own=["a", "b"]) == right
     assert named(numbered(lines), count=2) == right
     kept = dict(enumerate(lines)), None
-    assert named(lines, count=3) == named(lines, shown=3) == named(lines) == kept
+    assert named(lines, count=3) == named(lines, shown=3) == kept
+
+
+@pytest.mark.parametrize(
+    ("format_", "names", "remedy"),
+    [
+        ("ssd", ["__background__", "person"], "remove the first label"),
+        ("yolo-end2end", ["BG", "person"], "remove the first label"),
+        ("ssd", COCO_80, "COCO's list of 90"),
+        ("ssd", ["n/a", "person"], ""),
+        ("ssd", COCO_90, ""),
+        ("yolo-end2end", COCO_80, ""),
+    ],
+)
+def test_usual_mistakes_are_named_if_the_number_of_classes_is_unknown(format_, names, remedy):
+    """That is so with some formats, and behind a helper up to release 0.13.0."""
+    packed = Detection(format=format_, labels=tuple(names))
+    description = ModelDescription("it", (1, 64, 64, 3), (("joined", (1, 9, 6)),), packed=packed)
+    model = DetectionModel(description, ModelSettings("ssd"))
+    assert list(model.names.values()) == names
+    doubt = model.contradiction
+    assert (remedy in doubt.do and not doubt.is_certain) if remedy else doubt is None
 
 
 def test_list_that_ends_with_the_background_keeps_its_first_name():
@@ -147,7 +154,7 @@ def workbench(tmp_path, call):
     return Workbench(tmp_path, call)
 
 
-def test_packing_refuses_cocos_80_names_for_90_classes_unless_they_have_run(workbench, capsys):
+def test_packing_refuses_cocos_80_names_for_90_classes_unless_they_are_tolerated(workbench, capsys):
     draft, printed = workbench.pack(ssd_of(90), "--format ssd", COCO_80)
     assert draft is None and "COCO's list of 80" in printed
 
@@ -155,7 +162,9 @@ def test_packing_refuses_cocos_80_names_for_90_classes_unless_they_have_run(work
     files, labels = [("m.tflite", ssd_of(90))], workbench.folder / "labels.txt"
     with pytest.raises(ModelUnusable):
         describe_detector(draft, DetectorOptions("ssd", labels), files)
-    options = DetectorOptions("ssd", labels, has_run=lambda it: it.detection.labels == (*COCO_80,))
+    options = DetectorOptions(
+        "ssd", labels, tolerates=lambda _, right: right == {"person", "bicycle"}
+    )
     assert describe_detector(draft, options, files).detection.labels == (*COCO_80,)
     assert "warning: m.tflite has 90 classes" in capsys.readouterr().out
 

@@ -64,8 +64,8 @@ class DetectorOptions(NamedTuple):
     labels: Path | None = None
     size: tuple[int, int] | None = None
     """Width and height of the input images, if the model file does not fix them."""
-    has_run: Callable[[Draft], bool] = lambda _: False
-    """Tells whether the fleet has run a version. Going back to it is allowed even if its labels contradict its file."""
+    tolerates: Callable[[Draft, set[str]], bool] = lambda *_: False
+    """Tells whether a version is packed although its labels contradict its file, given the names that are right."""
     own_keys: tuple[str, ...] = ()
     """See `Draft.own_keys`."""
 

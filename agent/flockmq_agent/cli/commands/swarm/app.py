@@ -107,7 +107,7 @@ def publish(
 
     A detector is first tried on some frames of each rover's film, beside the current version. It is refused if it never
     finds a kind that the current one finds in most frames of a film, unless it has run before or --ignore-readers is
-    given. For a camera without kinds, it must find nothing else in that film either. Boxes are not compared.
+    given. For a camera without kinds, finding a new name there counts as renaming. Boxes are not compared.
 
     The options are those of `flockmq model publish`. `flockmq swarm run` prints those that reach its swarm.
     """

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
+from flockmq_agent.apps.swarm.models import numbers_in
 from flockmq_agent.cli.commands.model.pack import DetectorOptions
 from flockmq_agent.cli.commands.model.publish import fetch_lineage
 from flockmq_agent.cli.output.progress import waiting
@@ -72,12 +73,13 @@ class FleetVersions:
         return self._lineage.has_run(draft)
 
     def earlier(self, version: str) -> VersionRecord | None:
-        """Return the last version of this name that has run, unless that name is the current one. Raises NoDevice."""
+        """Return the last version that has run under a name, unless it is current and the highest. Raises NoDevice."""
         if self._sites:
             current, records = self.running, [*map(record_of, self._history(self._sites))]
         else:
             current, records = self._lineage.current, self._lineage.records
-        if current is None or current.version == version:
+        is_highest = all(numbers_in(record.version) <= numbers_in(version) for record in records)
+        if current is None or (current.version == version and is_highest):
             return None
         return next((record for record in reversed(records) if record.version == version), None)
 

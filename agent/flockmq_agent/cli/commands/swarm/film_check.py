@@ -54,7 +54,8 @@ class FilmCheck:
         """Print what the new and the current version find.
 
         Raises:
-            ModelUnusable: The new one never finds a kind that the current one finds in most frames of a film.
+            ModelUnusable: The new one never finds a kind that the current one finds in most frames of a film; or it
+                finds nothing as an SSD, and is none.
             NoDevice: No device answers.
         """
         stem = self._version.stem
@@ -76,25 +77,35 @@ class FilmCheck:
         titles += (f"the current version {each.draft.version}" for each in current)
         for line in describe_counts(counts, titles):
             print_line(line)
-        if not current or (lost := first_lost_kind(counts)) is None:
+        lost = first_lost_kind(counts) if current else None
+        format_ = new.draft.detection.format
+        is_blind = not any(film.found[0] for film in counts)
+        working = self._working_formats(films, current, format_) if lost or is_blind else ""
+        if lost:
+            kind, film = lost
+            is_certain = not film.may_be_renamed
+            problem = (
+                f'{stem} never finds "{kind}" in the films, although version {current[0].draft.version} finds it in '
+                f"{film.found[1][kind]} of {count_of(film.frames, 'frame')} of {film.film}"
+            )
+        elif working:
+            # Another format may find people in an empty room. But a true SSD is never tried in another.
+            is_certain = format_ == "ssd"
+            problem = f"{stem} finds none of the camera's kinds in the films"
+        else:
             return
-        kind, film = lost
-        problem = (
-            f'{stem} never finds "{kind}" in the films, although version {current[0].draft.version} finds it in '
-            f"{film.found[1][kind]} of {count_of(film.frames, 'frame')} of {film.film}"
+        remedy = (
+            f"{working} works on the films, so write that"
+            if working
+            else "check its format and labels"
         )
-        # A camera without `kinds` takes any class, and a version may rename classes.
-        may_be_renamed = not film.names_kinds and film.found[0]
-        if ignores_readers or may_be_renamed:
+        problem += f"; {remedy} in {self._version.options_file.name}"
+        if ignores_readers or not is_certain:
             print_line(f"warning: {problem}")
-            return
-        remedy = "check its format and labels"
-        if working := self._working_formats(films, current):
-            remedy = f"{working} works on the films, so write that"
-        raise ModelUnusable(
-            f"nothing was published: {problem}; {remedy} in {self._version.options_file.name}; "
-            "--ignore-readers overrules this"
-        )
+        else:
+            raise ModelUnusable(
+                f"nothing was published: {problem}; --ignore-readers overrules this"
+            )
 
     def with_tried_advice(self, problem: str) -> str:
         """Return an error of packing that names the formats which work on the films, in place of all that fit."""
@@ -124,20 +135,21 @@ class FilmCheck:
             )
             return []
 
-    def _working_formats(self, films: FilmCounter, current: list[Runnable]) -> str:
-        """Return `format = "..."` with the formats in which the new file does best; empty if none works."""
+    def _working_formats(self, films: FilmCounter, current: list[Runnable], tried: str = "") -> str:
+        """Return `format = "..."` with the formats in which the new file does best; empty if none beats `tried`."""
         try:
             options = self._models.pack_options(self._version)
             labels = Path(options.labels) if options.labels else None
             with without_info_lines(), redirect_stdout(io.StringIO()):
                 packed = films.in_each_format(self._version.files, labels, options.size)
+            formats = [each.draft.detection.format for each in packed]
+            if set(formats) <= {tried}:
+                return ""
             counts = _count(films, [*packed, *current])
         except AgentError:
             return ""
-        best = [
-            f'"{packed[at].draft.detection.format}"' for at in best_versions(counts, len(packed))
-        ]
-        return f"format = {' or '.join(best)}" if best else ""
+        best = [f'"{formats[at]}"' for at in best_versions(counts, len(packed))]
+        return f"format = {' or '.join(best)}" if best and f'"{tried}"' not in best else ""
 
 
 def _count(films: FilmCounter, versions: Sequence[Runnable]) -> list[FilmCounts]:

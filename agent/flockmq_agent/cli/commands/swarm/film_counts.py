@@ -24,8 +24,8 @@ class FilmCounts(NamedTuple):
     """The camera's `kinds`; without that key, those that any version finds."""
     found: list[Counter[str]]
     """For each version: by kind, the number of frames in which it finds that kind."""
-    names_kinds: bool = True
-    """Whether the camera has the key `kinds`."""
+    may_be_renamed: bool = False
+    """Whether the camera has no `kinds`, and the first version finds a name that the last one does not know."""
 
 
 class FilmCounter(Protocol):
@@ -58,7 +58,7 @@ def describe_counts(counts: Sequence[FilmCounts], titles: Sequence[str]) -> Iter
 
 def first_lost_kind(counts: Sequence[FilmCounts]) -> tuple[str, FilmCounts] | None:
     """Return a kind that the first version never finds, and a film in most frames of which the second finds it."""
-    for film in sorted(counts, key=lambda film: not film.names_kinds):
+    for film in sorted(counts, key=lambda film: film.may_be_renamed):
         for kind in film.kinds:
             is_usual = 2 * film.found[1][kind] > film.frames
             if is_usual and not any(other.found[0][kind] for other in counts):

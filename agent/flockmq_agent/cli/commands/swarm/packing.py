@@ -30,16 +30,16 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.inference.models.manifest import Draft
 
-    HasRun = Callable[[Draft], bool]
+    Tolerates = Callable[[Draft, set[str]], bool]
 
 BYTES_SCALE_MIN: Final = 0.5
 """The least step of a quantised input whose numbers are the pixels themselves. Scaled pixels have steps below 0.03."""
 
 
 def pack_version(
-    models: FolderModels, version: Version, package: Path, has_run: HasRun = lambda _: False
+    models: FolderModels, version: Version, package: Path, tolerates: Tolerates = lambda *_: False
 ) -> None:
-    """Create the package of a version. `DetectorOptions` explains `has_run`.
+    """Create the package of a version. `DetectorOptions` explains `tolerates`.
 
     Releases up to 0.13.0 did not read the file of a version of `[model]`, so it may hold anything, such as notes on the
     training. If the version can be packed only without that file, the file is therefore left out, with a warning.
@@ -51,7 +51,7 @@ def pack_version(
     options = None
     try:
         options = models.pack_options(version)
-        pack_with(models, version, options, package, has_run)
+        pack_with(models, version, options, package, tolerates)
     except AgentError as error:
         if version.model != models.main or not path_exists(version.options_file):
             raise
@@ -68,7 +68,7 @@ def pack_with(
     version: Version,
     options: PackOptions,
     package: Path,
-    has_run: HasRun = lambda _: False,
+    tolerates: Tolerates = lambda *_: False,
 ) -> None:
     """Create the package of a version with these options. Raises AgentError."""
     named = (Path(path) for path in (options.labels, options.cases) if path)
@@ -80,7 +80,7 @@ def pack_with(
     if picture_keys or options.size or _scales_pixels(options):
         options = _fitted(options, version, picture_keys)
     detector = DetectorOptions(
-        options.format, _path(options.labels), options.size, has_run, own_keys
+        options.format, _path(options.labels), options.size, tolerates, own_keys
     )
     try:
         _pack(version, options, detector, package)

@@ -91,7 +91,7 @@ def _publish(
     check = FilmCheck(models, version, fleet) if version.model in models.cameras else None
     with temporary_folder() as directory:
         try:
-            package = pack_for_fleet(models, version, fleet, directory)
+            package = pack_for_fleet(models, version, fleet, directory, is_first=settings.first)
         except ModelUnusable as error:
             raise ModelUnusable(
                 check.with_tried_advice(str(error)) if check else str(error)

@@ -21,6 +21,7 @@ from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.tensors.image_input import picture_layout
+from flockmq_agent.inference.models.class_mapping import comparable
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.publishing.lineage import differences, record_of
 
@@ -29,20 +30,29 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.swarm.models import FolderModels, Version
     from flockmq_agent.cli.commands.swarm.compared_versions import FleetVersions
-    from flockmq_agent.inference.models.manifest import Manifest, VersionRecord
+    from flockmq_agent.inference.models.manifest import Draft, Manifest, VersionRecord
 
 
 def pack_for_fleet(
-    models: FolderModels, version: Version, fleet: FleetVersions, directory: Path
+    models: FolderModels, version: Version, fleet: FleetVersions, directory: Path, *, is_first: bool
 ) -> Path:
     """Pack a version below `directory`, and return its package. One that goes back gets the options that it ran with.
+
+    Labels may contradict the file of a version that has run. So may those of a first version, if they are right for
+    the `kinds` of all its cameras: such a folder works, and is packed anew at each start on a laptop.
 
     Raises:
         AgentError: See `pack_version`.
     """
+
+    def tolerates(draft: Draft, right: set[str]) -> bool:
+        wanted = (camera.get("kinds") for camera in models.cameras.get(version.model, [{}]))
+        works = all(kinds and right.issuperset(map(comparable, kinds)) for kinds in wanted)
+        return (is_first and works) or fleet.has_run(draft)
+
     package = directory / "package"
     try:
-        pack_version(models, version, package, fleet.has_run)
+        pack_version(models, version, package, tolerates)
     except AgentError as error:
         if (earlier := _pack_as_it_ran(models, version, fleet, directory)) is None:
             raise
@@ -73,7 +83,7 @@ def warn_of_edits(models: FolderModels, running: Manifest) -> None:
         if not (options.format or options.labels or options.size):
             return
         with temporary_folder() as directory, redirect_stdout(io.StringIO()):
-            pack_version(models, version, directory / "package", lambda _: True)
+            pack_version(models, version, directory / "package", lambda *_: True)
             draft = read_package(directory / "package").draft
     except AgentError as error:
         print_line(
@@ -102,8 +112,9 @@ def _pack_as_it_ran(
         if version.model in models.cameras:
             if (record := fleet.earlier(version.name)) is None:
                 return None
-            options = _with_keys_of(record, options, directory / "labels.json")
-        pack_with(models, version, replace(options, cases=""), package, fleet.has_run)
+            if record.detection:  # a device's history knows only the file
+                options = _with_keys_of(record, options, directory / "labels.json")
+        pack_with(models, version, replace(options, cases=""), package, lambda *_: True)
         if fleet.earlier(version.name) and fleet.has_run(read_package(package).draft):
             return package
     return None
@@ -111,7 +122,7 @@ def _pack_as_it_ran(
 
 def _with_keys_of(record: VersionRecord, options: PackOptions, labels: Path) -> PackOptions:
     """Return the options with the format, the labels and the size of an earlier version. Writes the file `labels`."""
-    assert record.detection is not None, "the lineage has filled it in"
+    assert record.detection is not None, "the caller checked it"
     names = {number: name for number, name in enumerate(record.detection.labels) if name}
     labels.write_text(json.dumps(names))
     layout = picture_layout(TensorInfo(record.shape, "float32"))

@@ -120,18 +120,21 @@ class Labels(NamedTuple):
 
     def _begins_with_background(self) -> bool:
         """Return whether the first name is the background's, rather than the last one as in a DETR's list."""
-        if 0 not in self.names or not is_placeholder(self.names[0]):
-            return False
-        return not _NO_OBJECT.fullmatch(_letters(self.names[max(self.names)]))
+        names = self.names
+        return 0 in names and is_placeholder(names[0]) and not is_background(names[max(names)])
 
     def _without_background(self) -> dict[int, str]:
         return {number - 1: name for number, name in self.names.items() if number}
 
 
+def is_background(name: str) -> bool:
+    """Return whether a name stands for the background."""
+    return bool(_NO_OBJECT.fullmatch(_letters(name)))
+
+
 def is_placeholder(name: str) -> bool:
     """Return whether a name stands for the background or an unused number, rather than for a class."""
-    letters = _letters(name)
-    return bool(_NO_OBJECT.fullmatch(letters) or _NO_NAME.fullmatch(letters))
+    return is_background(name) or bool(_NO_NAME.fullmatch(_letters(name)))
 
 
 def _letters(name: str) -> str:

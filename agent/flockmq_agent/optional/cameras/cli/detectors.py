@@ -16,6 +16,7 @@ from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
 from flockmq_agent.inference.models.packing.builder import IMAGE_DIMENSIONS
 from flockmq_agent.inference.models.packing.open_lengths import open_shapes, with_tflite_shapes
 from flockmq_agent.optional.cameras.capture.libraries import OPENCV
+from flockmq_agent.optional.cameras.detection.class_names import right_names
 from flockmq_agent.optional.cameras.detection.formats import JOINED, Format, ImageFit
 from flockmq_agent.optional.cameras.detection.model import (
     DetectionModel,
@@ -132,7 +133,8 @@ def describe_detector(
     )
     if contradiction := model.contradiction:
         problem = f"{name} {contradiction.why}; {contradiction.do}"
-        if contradiction.is_certain and not options.has_run(draft):
+        right = right_names(model.names, stated)
+        if contradiction.is_certain and not options.tolerates(draft, right):
             raise ModelUnusable(problem)
         print_line(f"warning: {problem}")
     return draft

@@ -9,13 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
-from msgspec.structs import replace
 
 from flockmq_agent.cli.commands.model.pack import DetectorOptions
 from flockmq_agent.cli.commands.swarm.compared_versions import Runnable
 from flockmq_agent.cli.commands.swarm.film_counts import FilmCounts
 from flockmq_agent.contract.errors import ModelUnusable, SensorError
-from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, kind_of
 from flockmq_agent.inference.engine.runtimes.stated_classes import SSD_OPERATOR
 from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -32,7 +30,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq_agent.inference.models.manifest import Draft
-    from flockmq_agent.optional.cameras.capture.reader import Picture
     from flockmq_agent.optional.cameras.options import Options
 
 LOOK_S: Final = 8.0
@@ -75,11 +72,12 @@ class Films:
             AgentError: A version does not run, or a camera cannot use it.
         """
         from flockmq_agent.optional.cameras.capture.film_frames import spread_frames  # noqa: PLC0415 - it needs OpenCV
+        from flockmq_agent.optional.cameras.photo_check import KindFinder  # noqa: PLC0415 - it needs OpenCV
 
         counts, finders, camera = [], [], None
         for film, options in self._films:
             if options is not camera:
-                finders, camera = [_KindFinder(*version, options) for version in versions], options
+                finders, camera = [KindFinder(*version, options) for version in versions], options
             found: list[Counter[str]] = [Counter() for _ in versions]
             frames, until_s = 0, time.monotonic() + LOOK_S / len(self._films)
             try:
@@ -95,7 +93,8 @@ class Films:
                 self.unreadable[film.name] = str(error)
                 continue
             kinds = list(options.kinds) or sorted(set().union(*found))
-            counts.append(FilmCounts(film.name, frames, kinds, found, bool(options.kinds)))
+            _, new_names = match_names(() if options.kinds else found[0], finders[-1].model.names)
+            counts.append(FilmCounts(film.name, frames, kinds, found, bool(new_names)))
         return counts
 
     def in_each_format(
@@ -119,28 +118,6 @@ class Films:
                 draft = describe_detector(drafts[data], options, prepared)
                 versions[draft.detection.format] = Runnable(draft, data)
         return list(versions.values())
-
-
-class _KindFinder:
-    """Says which of a camera's kinds a version finds. A kind that its labels lack is never found."""
-
-    def __init__(self, draft: Draft, data: bytes, options: Options) -> None:
-        from flockmq_agent.optional.cameras.photo_check import PackedDetector  # noqa: PLC0415 - it needs OpenCV
-
-        self._title = f"version {draft.version}"
-        self._detector = PackedDetector(draft, data, replace(options, kinds=(), heights_m={}))
-        self._labels, _ = match_names(options.kinds, self._detector.model.names)
-        self._wants_all = not options.kinds
-
-    def kinds_in(self, picture: Picture) -> set[str]:
-        """Return the kinds in a BGR frame, spelt as the camera's table does, or else in lower case."""
-        try:
-            labels = {detection.kind for detection in self._detector.detect(picture)}
-        except InferenceError as error:
-            raise ModelUnusable(f"{self._title} does not run: {error.reason}") from None
-        if self._wants_all:
-            return set(map(str.casefold, labels))
-        return {kind for kind, label in self._labels.items() if label in labels}
 
 
 def _films_of(options: Options, devices: Sequence[str]) -> list[Path]:

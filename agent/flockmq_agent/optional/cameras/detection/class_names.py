@@ -15,6 +15,8 @@ from flockmq_agent.inference.models.label_files.label_notations import (
     COCO_ENDS,
     COCO_LAST,
     COCO_UNUSED,
+    Labels,
+    is_background,
     is_placeholder,
     labels_of,
 )
@@ -23,7 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.inference.engine.runtimes.stated_classes import StatedClasses
-    from flockmq_agent.inference.models.label_files.label_notations import Labels
 
 COCO_FIRST: Final = ("person", "bicycle", "car", "motorcycle", "airplane", "bus", "train", "truck")
 """The names with which all lists of COCO begin. Users who want only people or vehicles list no more."""
@@ -50,7 +51,12 @@ def own_labels(stated: StatedClasses) -> Labels | None:
 
 
 def name_classes(
-    labels: Labels, classes: int | None, stated: StatedClasses, *, may_name_nothing: bool = False
+    labels: Labels,
+    classes: int | None,
+    stated: StatedClasses,
+    *,
+    may_name_nothing: bool = False,
+    is_ssd: bool = False,
 ) -> tuple[dict[int, str], Contradiction | None]:
     """Return class number to name, and how these names contradict the model's file, if they do.
 
@@ -59,6 +65,7 @@ def name_classes(
         classes: The number of classes that the shape of the model's output shows; None if it shows none.
         stated: What else the file states.
         may_name_nothing: See `Labels.fit`.
+        is_ssd: Whether the model's format is `ssd`.
 
     Raises:
         ValueError: The labels do not fit `classes`.
@@ -70,6 +77,8 @@ def name_classes(
         if max(own, default=-1) + 1 != count:  # an SSD's archive may begin with another document
             own = {}
         names = labels.fit_loosely(count)
+        if not count:
+            return names, _usual_mistake(names, is_ssd=is_ssd)
         is_coco = count == COCO_LAST and (not own or own[count - 1] == COCO_ENDS[1])
         of_coco = _other_numbers_than_coco(names) if is_coco else None
         return names, of_coco or _other_order(names, own) or _other_count(names, own, count)
@@ -77,6 +86,13 @@ def name_classes(
     with contextlib.suppress(ValueError):  # the file's names may be those of an earlier training
         own = of_file.fit(classes, may_name_nothing=may_name_nothing) if of_file else {}
     return names, _other_order(names, own)
+
+
+def right_names(names: Mapping[int, str], stated: StatedClasses) -> set[str]:
+    """Return the names that are known to have the file's numbers, in their `comparable` form."""
+    of_coco = Labels(dict(enumerate(COCO_FIRST)) if stated.count == COCO_LAST else {})
+    known = (own_labels(stated) or of_coco).fit_loosely(stated.count)
+    return {name for name, at in _numbers(known).items() if name == comparable(names.get(at, ""))}
 
 
 def renumbered(names: Mapping[int, str], own: Mapping[int, str]) -> dict[int, int]:
@@ -95,6 +111,18 @@ def _numbers(names: Mapping[int, str]) -> dict[str, int]:
     return {comparable(name): number for number, name in classes}
 
 
+def _usual_mistake(names: Mapping[int, str], *, is_ssd: bool) -> Contradiction | None:
+    """Check labels without the number of classes, which some files and helpers up to release 0.13.0 do not tell."""
+    why = "does not tell its number of classes, and the labels"
+    if is_background(names.get(0, "")):
+        do = "remove the first label, or write n/a there if the model does count the background"
+        return Contradiction(f"{why} begin with a background", do, is_certain=False)
+    if is_ssd and COCO_ENDS[1] in names.values() and (of_coco := _other_numbers_than_coco(names)):
+        why = f"{why} do not have the {COCO_LAST} numbers that SSDs for COCO use"
+        return Contradiction(why, of_coco.do, is_certain=False)
+    return None
+
+
 def _other_order(names: Mapping[int, str], own: Mapping[int, str]) -> Contradiction | None:
     for number, right in renumbered(names, own).items():
         is_merged = comparable(names.get(right, "")) == comparable(names[number])
@@ -110,7 +138,7 @@ def _other_order(names: Mapping[int, str], own: Mapping[int, str]) -> Contradict
 def _other_count(
     names: Mapping[int, str], own: Mapping[int, str], count: int
 ) -> Contradiction | None:
-    if not count or not names:
+    if not names:
         return None
     length = max(names) + 1
     why = f"has {count} classes, but the number of labels is {length}"

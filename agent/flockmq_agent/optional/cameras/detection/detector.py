@@ -205,7 +205,7 @@ def _label_problems(name: str, model: DetectionModel) -> Iterator[ProblemFinding
     if contradiction := model.contradiction:
         why, do, is_certain = contradiction
         yield ProblemFinding(
-            "model", f"the labels contradict the detector {name}", f"{title} {why}",
+            "model", f"the labels {'' if is_certain else 'may '}contradict the detector {name}", f"{title} {why}",
             f"{do}; then publish that as a new version" if model.has_packed_names else do,
             BAD if is_certain else NOTE, about=f"{name}/classes",
         )  # fmt: skip

@@ -179,6 +179,7 @@ class DetectionModel:
             classes=classes,
             stated=description.stated,
             may_name_nothing=traits is not None and traits.may_name_nothing,
+            is_ssd=traits is None,
         )
         if description.packed is not None:
             self.overruled_keys = _overruled_keys(description, settings, size, name)
