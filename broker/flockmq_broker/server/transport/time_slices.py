@@ -32,6 +32,9 @@ _WAIT_DIVISOR: Final = 10
 """A slice lasts at least a tenth of the time for which its work has waited, so that it adds little to a long turn."""
 _GROWTH_MAX: Final = 10
 """The factor by which a slice may grow. Eight neighbours need that much in turns of a second."""
+_STRETCH_MAX: Final = 500
+"""A slice also ends after this many times its length has passed, since work that blocks uses no CPU time. A device
+with a fiftieth of a core still gets its fully grown slice."""
 
 
 class TimeSlices:
@@ -58,6 +61,8 @@ class TimeSlices:
             asyncio.get_running_loop().call_soon(self._turn_ended)
         if now_s - self._began_s < self._slice_s:
             return False
+        if now_s - self._began_s >= _STRETCH_MAX * self._slice_s:
+            return True
         waited_s = now_s - (self._waiting_since_s or self._began_s)
         allowed_s = min(max(self._slice_s, waited_s / _WAIT_DIVISOR), _GROWTH_MAX * self._slice_s)
         return time.thread_time() - self._began_cpu_s >= allowed_s

@@ -82,7 +82,14 @@ async def test_many_small_reads_or_a_large_one_start_a_slice() -> None:
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("wall_ms", "cpu_ms", "is_over"),
-    [(3, 3, True), (15, 1, False), (100, 9, False), (100, 11, True), (5_000, 21, True)],
+    [
+        (3, 3, True),
+        (15, 1, False),
+        (100, 9, False),
+        (100, 11, True),
+        (900, 21, True),
+        (1_100, 1, True),
+    ],
 )
 async def test_slice_counts_cpu_time_and_grows_with_the_wait(
     monkeypatch: pytest.MonkeyPatch, wall_ms: int, cpu_ms: int, *, is_over: bool
