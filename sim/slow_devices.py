@@ -105,7 +105,7 @@ class SlowDevices(Network):
             self.call_soon(what[0].name, partial(self._run_timer, what, self.now_ns))
 
     def _run_timer(self, what: tuple[Device, int, int], due_ns: int) -> None:
-        what[0].running.lag.on_timer(self.now_ns - due_ns)
+        what[0].running.lag.on_timer(self.now_ns - due_ns, self.now_ns)
         super()._timer(what)
 
     def _receive(self, path: Path, frame: bytes) -> None:

@@ -121,8 +121,8 @@ class ReportedObstacles(StateWriter):
     def _report(self, name: str, report: ReportObstacle, by: str, *, is_awaited: bool) -> bool:
         """Publish an obstacle, and return whether it is new to the fleet.
 
-        A report that `is_awaited` is never deferred. Nor is a shared one: a device whose clock is behind can only
-        outrank the reports that it has seen.
+        A report that `is_awaited` is never deferred or shed. A shared one is not deferred either: a device whose clock
+        is behind can only outrank the reports that it has seen.
         """
         obstacle, (x_m, y_m, frame) = id_for(name), self._place(report)
         reported = self._find_reported(obstacle, by)
@@ -149,7 +149,7 @@ class ReportedObstacles(StateWriter):
             self._deferred[obstacle] = event, now_ns
             self._wake_by(reported.renewal_ns)
         else:
-            self._publish(obstacle, event, reported)
+            self._publish(obstacle, event, reported, may_shed=not is_awaited)
             if reported is not None:  # a new obstacle waits for nothing
                 self._join_packet(now_ns)
         return newest is None and (reported is None or reported.event.state == "gone")
@@ -327,7 +327,13 @@ class ReportedObstacles(StateWriter):
         self._publish(obstacle, removal, reported)
 
     def _publish(
-        self, obstacle: str, report: Obstacle, reported: _Reported | None, waited_ms: int = 0
+        self,
+        obstacle: str,
+        report: Obstacle,
+        reported: _Reported | None,
+        waited_ms: int = 0,
+        *,
+        may_shed: bool = False,
     ) -> None:
         """Publish a report with the next version, and with at least the rest of its lifetime."""
         event = replace(report, ttl_ms=report.ttl_ms - waited_ms) if waited_ms else report
@@ -352,7 +358,7 @@ class ReportedObstacles(StateWriter):
             self._make_room(obstacle, cost)
         shown = reported.event if reported and now_ns < reported.ends_ns else None
         is_update = shown is not None and (shown.state, shown.kind) == ("present", event.kind)
-        local_device.publish_effect(topic, payload, is_update=is_update)
+        local_device.publish_effect(topic, payload, is_update=is_update, may_shed=may_shed)
         self._deferred.pop(obstacle, None)
         self._reported[obstacle] = _Reported(
             event, ends_ns, stored_until_ns, cost, report, renewal_ns

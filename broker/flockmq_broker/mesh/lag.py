@@ -22,25 +22,28 @@ POINTS_MAX: Final = 2
 LAGGING_SCORE: Final = 5
 """The score at which a lag begins. It ends at 0, so that a device at the edge does not keep changing."""
 SCORE_MAX: Final = 10
-"""This many punctual timers end any lag. That takes about a second in a swarm, and five on an idle device."""
+"""This many punctual timers end any lag. That takes about a second in a swarm."""
+PUNCTUAL_MS: Final = 1_000
+"""This long without a late timer ends any lag too, since a device of a small fleet has only a few timers a second."""
 
 
 class Lag:
     """Judges the delays of the driver's timer."""
 
-    __slots__ = ("_score", "lags")
+    __slots__ = ("_last_late_ns", "_score", "lags")
 
     def __init__(self) -> None:
         self.lags = False
-        self._score = 0
+        self._score = self._last_late_ns = 0
 
-    def on_timer(self, delay_ns: int) -> None:
+    def on_timer(self, delay_ns: int, now_ns: int) -> None:
         """Record by how much a timer is late."""
         if delay_ns >= LATE_MS * MS:
+            self._last_late_ns = now_ns
             self._score = min(self._score + min(delay_ns // (LATE_MS * MS), POINTS_MAX), SCORE_MAX)
             self.lags = self.lags or self._score >= LAGGING_SCORE
         elif self._score:
-            self._score -= 1
+            self._score = self._score - 1 if now_ns - self._last_late_ns < PUNCTUAL_MS * MS else 0
             self.lags = self.lags and self._score > 0
 
 

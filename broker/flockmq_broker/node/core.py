@@ -295,11 +295,13 @@ class NodeCore:
         retained: bool,
         properties: bytes = b"",
         is_update: bool = False,
+        may_shed: bool = False,
         written_ms: int = 0,
     ) -> int:
         """Publish a message that results from an operation at QoS 1, without forcing a disk sync. Return its clock.
 
         `is_update` marks an update of a known obstacle, which a large fleet sends along the tree instead of flooding.
+        `may_shed` lets a device that is short of CPU time drop such an update, if the next one is ready too.
         `written_ms` stamps a small retained value with an earlier time, so that it loses against writes since then.
 
         Raises:
@@ -311,6 +313,7 @@ class NodeCore:
             retained=retained,
             properties=properties,
             is_update=is_update,
+            may_shed=may_shed,
             written_ms=written_ms,
         )
 

@@ -60,6 +60,7 @@ class OneDevice:
         self.world, self.disk = World(SITE, "a"), Disk(disk or {})
         self.published, self.events, self.announced = [], [], []
         self.are_updates = []
+        self.are_sheddable = []
         self.wall_ms = WALL_MS
         self.is_full, self.commits, self._retained = False, 0, {}
         self.node = SimpleNamespace(
@@ -139,7 +140,7 @@ class OneDevice:
         self.commits += 1
         self.node.has_restored = True
 
-    def _publish(self, topic, payload, *, is_update=False):
+    def _publish(self, topic, payload, *, is_update=False, may_shed=False):
         if self.is_full:
             raise Refused("the mesh is full")
         message = delivered(
@@ -147,6 +148,7 @@ class OneDevice:
         )
         self.published.append(message)
         self.are_updates.append(is_update)
+        self.are_sheddable.append(is_update and may_shed)
         asyncio.get_running_loop().call_soon(self.deliver, message)
         return message.clock
 

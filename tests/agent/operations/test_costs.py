@@ -59,6 +59,15 @@ async def test_only_a_new_obstacle_or_kind_is_no_update():
 
 
 @virtual
+async def test_only_a_move_at_qos_0_may_be_shed():
+    async with OneDevice() as device:
+        for x, is_awaited in (1, False), (2, False), (3, True):
+            device.on_message(REPORT, rock(x=x), is_awaited=is_awaited)
+        device.on_message(LOCAL + "obstacle/r/remove", b"")
+        assert device.are_sheddable == [False, True, False, False]
+
+
+@virtual
 @pytest.mark.parametrize(
     ("devices", "marks"), [(8, [FULL_FANOUT, FULL_FANOUT]), (9, [FULL_FANOUT, UPDATE])]
 )

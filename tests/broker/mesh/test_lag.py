@@ -13,10 +13,11 @@ from sim.throttled_rovers import ThrottledRovers
 OBSTACLE = {"qos": 1, "priority": 1, "lifetime_ms": 5_000}
 
 
-def lags_after(delays_ms):
-    lag = Lag()
+def lags_after(delays_ms, interval_ms=50):
+    lag, now_ms = Lag(), 0
     for delay_ms in delays_ms:
-        lag.on_timer(delay_ms * MS)
+        now_ms += interval_ms + delay_ms
+        lag.on_timer(delay_ms * MS, now_ms * MS)
     return lag.lags
 
 
@@ -29,13 +30,18 @@ def test_only_lasting_delays_are_a_lag():
     assert not lags_after([100] * 50 + [0] * 10)
 
 
+def test_lag_of_a_device_with_few_timers_ends_a_second_after_its_stall():
+    assert lags_after([100] * 50 + [0], interval_ms=500)
+    assert not lags_after([100] * 50 + [0, 0], interval_ms=500)
+
+
 def lagging(names, slow):
     """Return a complete graph in which the timers of the `slow` devices are late for good."""
     network = Network(names, combinations(names, 2))
     network.run(4_000)
     for name in slow:
         for _ in range(3):
-            network.devices[name].running.lag.on_timer(100 * MS)
+            network.devices[name].running.lag.on_timer(100 * MS, network.now_ns)
     network.run(1_100)
     return network
 
@@ -52,8 +58,7 @@ def late_links(network):
 def test_both_ends_know_that_a_link_is_late_for_as_long_as_it_is():
     network = lagging("abc", slow="a")
     assert late_links(network) == {"ab", "ba", "ac", "ca"}
-    for _ in range(10):
-        network.devices["a"].running.lag.on_timer(0)
+    network.devices["a"].running.lag.on_timer(0, network.now_ns)
     network.run(1_100)
     assert not late_links(network)
 
@@ -61,26 +66,35 @@ def test_both_ends_know_that_a_link_is_late_for_as_long_as_it_is():
 @pytest.mark.parametrize(
     ("slow", "expected"),
     [
-        ("", "new move1 other move2 move3 gone again move4 move5"),
-        ("a", "new other gone again move5"),
+        ("", "new move1 other awaited move2 gone again move3 move4"),
+        ("a", "new other awaited gone again move4"),
     ],
 )
 def test_lagging_origin_drops_only_moves_that_a_newer_update_replaces(slow, expected):
     network = lagging("ab", slow)
-    mesh, reports = (
-        network.devices["a"].running,
-        "new move1 other move2 move3 gone again move4 move5",
-    )
+    mesh = network.devices["a"].running
+    reports = "new move1 other awaited move2 gone again move3 move4"
     for report in reports.split():
         topic, is_update = "y" if report == "other" else "x", report not in {"new", "again"}
         network.now_ns += 20 * MS  # a report that is this much younger opens a bundle of its own
         mesh.publish(
-            topic, report.encode(), network.now_ns,
+            topic, report.encode(), network.now_ns, may_shed=report not in {"awaited", "gone"},
             published_ns=network.now_ns, floods=not is_update, is_update=is_update, **OBSTACLE,
         )  # fmt: skip
     network.turn("a")
     network.run(100)
     assert b" ".join(network.payloads("b")).decode() == expected
+
+
+def test_small_fleet_that_lags_gets_around_a_silent_link_as_soon_as_ever():
+    network = lagging("abc", slow="abc")
+    for _ in range(5):
+        network.publish("a", "door", b"shut", qos=1)
+        network.run(200)
+    network.block("a", "b", blocked=True)
+    network.publish("a", "door", b"open", qos=1)
+    network.run(300)
+    assert b"open" in network.payloads("b")
 
 
 @pytest.mark.slow

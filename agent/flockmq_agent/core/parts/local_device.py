@@ -46,11 +46,13 @@ class LocalDevice:
             return False
         return True
 
-    def publish_effect(self, topic: str, payload: bytes, *, is_update: bool = False) -> int:
+    def publish_effect(
+        self, topic: str, payload: bytes, *, is_update: bool = False, may_shed: bool = False
+    ) -> int:
         """Publish the effect of an agent's operation, and return its clock.
 
         It counts as the client's own message: it is synced before an acknowledgement, and waits for slow neighbours.
-        See `BrokerNode.publish_effect` for `is_update`.
+        See `BrokerNode.publish_effect` for `is_update` and `may_shed`.
 
         Raises:
             OperationRefused: The value should be retained, and there is no room for it.
@@ -61,7 +63,9 @@ class LocalDevice:
             raise OperationRefused(
                 "the fleet's retained values fill their quota", "delete unused counters and sets"
             )
-        return self.node.publish_effect(topic, payload, retained=retained, is_update=is_update)
+        return self.node.publish_effect(
+            topic, payload, retained=retained, is_update=is_update, may_shed=may_shed
+        )
 
     def publish_local(self, topic: str, report: dict[str, Any]) -> None:
         """Publish a retained JSON object on one of this device's `local/` topics."""
