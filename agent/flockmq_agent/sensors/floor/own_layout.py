@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import encode
@@ -29,8 +30,11 @@ SETTLE_S: Final = 10.0
 """How long another device may take to send its first report, or to apply a new hall."""
 NAMED_MAX: Final = 4
 """Devices that a problem names for each hall, and halls that it names."""
+_CACHED_FRAMES_MAX: Final = 32
+"""Frames whose topic level is cached, since each answer to clients needs it. A site has only a few."""
 
 
+@lru_cache(_CACHED_FRAMES_MAX)
 def frame_level(frame: str) -> str:
     """Return a frame's name as a level of a topic."""
     return as_id(frame) or "frame"
