@@ -451,8 +451,9 @@ RECONCILE_LATE_MS: Final = 1_000
 """After this time maps are reconciled even if a log could still supply the difference, which is always the case under
 steady load."""
 RECONCILE_LAGGING_MS: Final = 30_000
-"""The same if either device is short of CPU time. Their maps then always differ by the writes that wait in queues, and
-each reconciliation sends these again. A value that only reconciliation can repair waits this long. An estimate."""
+"""Replaces RECONCILE_LATE_MS if either device is short of CPU time. Their maps then always differ by the writes that
+wait in queues, and each reconciliation sends these again. A value that only reconciliation can repair waits this long.
+An estimate."""
 READ_BACK_WAIT_MS: Final = 2_000
 """How long this device waits for a new neighbour's copies of its own retained values. A time-out is needed because a
 neighbour does not answer for a topic that it lacks. An estimate: several round trips of a slow link."""

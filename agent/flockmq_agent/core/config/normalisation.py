@@ -38,7 +38,7 @@ _PATHS: Final = frozenset(
 )
 """Keys with the path of a file or folder, besides those that end in `_file`."""
 _CAMERA_PATHS: Final = ("camera", "film")
-"""The same for a camera in a model's `inputs`."""
+"""Keys with a path, for a camera in a model's `inputs`."""
 _PATH_OPTIONS: Final = {
     **{
         feature.full_name(name): paths
