@@ -92,6 +92,7 @@ def test_every_imported_package_is_declared():
         "examples",
         "deploy",
         "flockmq_ros",
+        "rover_control",
         "sim",
         "bench",
         "tools",

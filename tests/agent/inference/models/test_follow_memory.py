@@ -1,11 +1,14 @@
 """After a rollout, a device drops its copy of the model's file and returns that memory to the kernel."""
 
+from functools import partial
+
 import pytest
 
 from flockmq_agent.inference.engine import failover_client
 from flockmq_agent.inference.models.rollout import version_fetcher
 from tests.agent.inference.models.follow import (
     OTHER,
+    UNMET_CASES,
     begin,
     good,
     package,
@@ -18,8 +21,12 @@ from tests.support.waiting import until
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("write", "data", "state"),
-    [(good, OTHER, "active"), (package, OTHER, "failed"), (package, OTHER[:99], "failed")],
-    ids=["good", "wrong-sample", "does-not-load"],
+    [
+        (good, OTHER, "active"),
+        (partial(good, cases=UNMET_CASES), OTHER, "failed"),
+        (package, OTHER[:99], "failed"),
+    ],
+    ids=["good", "failed-case", "does-not-load"],
 )
 async def test_memory_is_returned_after_the_file_was_dropped(
     tmp_path, models, monkeypatch, write, data, state
