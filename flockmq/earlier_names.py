@@ -48,7 +48,7 @@ _ALIASES: Final = {
     "broker.commits": "flockmq_broker.storage.store.commits",
     "broker.delivered": "flockmq_broker.topics.delivered",
     "broker.errors": "flockmq_broker.base.errors",
-    "broker.hub": "flockmq_broker.bridge.hubs.hub",
+    "broker.hub": "flockmq_broker.optional.bridge.hubs.hub",
     "broker.link": "flockmq_broker.server.links.link",
     "broker.node": "flockmq_broker.node.node",
     "broker.secret_file": "flockmq_broker.base.files.secret_file",
@@ -110,7 +110,7 @@ _SPLIT: Final = {
         "flockmq_agent.sensors.capabilities",
     ),
     "agent.world": ("flockmq_agent.world.reducer",),
-    "broker.bridge": ("flockmq_broker.bridge.connection",),
+    "broker.bridge": ("flockmq_broker.optional.bridge.connection",),
     "broker.calls": ("flockmq_broker.services.rpc.calls",),
     "broker.store": ("flockmq_broker.storage.store.state_store",),
 }

@@ -15,7 +15,6 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from flockmq_broker.bridge.hubs.session import FRAME, HubSession, announcement
 from flockmq_broker.mesh.datagrams.channel import Interest, encode_interest
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire import frame
@@ -59,6 +58,7 @@ from flockmq_broker.mesh.wire.hashes import entry_hash, text_hash
 from flockmq_broker.mesh.wire.packing import DICTIONARY, pack, unpack
 from flockmq_broker.mesh.wire.skip import Skip, decode_skip, encode_skip
 from flockmq_broker.mesh.wire.tags import with_tag
+from flockmq_broker.optional.bridge.hubs.session import FRAME, HubSession, announcement
 from flockmq_broker.security.identity.certificates import key_number
 from flockmq_broker.security.signing.bundle_tags import mac_tag, signed_bytes
 from flockmq_broker.security.signing.mac_key import MacKey

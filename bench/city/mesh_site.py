@@ -15,8 +15,8 @@ from bench.city.junction import publish
 from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
 from flockmq_agent.optional.sites.messages import SiteSummary, SubscriptionInterest, decode_interest
 from flockmq_agent.optional.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq_broker.api.node import AnnouncementTopics
 from flockmq_broker.base.multipart import divide
-from flockmq_broker.bridge.election.announcement_topics import AnnouncementTopics
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED
 from flockmq_broker.mesh.wire.frame import DIRECT, encode_link_message

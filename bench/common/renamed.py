@@ -21,7 +21,6 @@ _MODULES: Final = {
     "flockmq_agent.fleet.interest.urgent_reports": "flockmq_agent.fleet.interest.news",
     "flockmq_agent.inference.models.file_digests": "flockmq_agent.inference.models.content",
     "flockmq_agent.rules": "flockmq_agent.actions.rules",
-    "flockmq_broker.bridge.election.announcement_topics": "flockmq_broker.bridge.election.claim_topics",
     "flockmq_broker.mesh.wire.fanout": "flockmq_broker.mesh.wire.narrow",
 }
 """The earlier module for each present one."""
@@ -40,7 +39,7 @@ _NAMES: Final = {
         "Gateway.on_claim": "on_announcement",
         "PublishClaim": "PublishAnnouncement",
     },
-    "flockmq_broker.bridge.election.claim_topics": {"ClaimTopics": "AnnouncementTopics"},
+    "flockmq_broker.api.node": {"ClaimTopics": "AnnouncementTopics"},
     "flockmq_broker.mesh.wire.narrow": {"is_narrow": "has_limited_fanout"},
     "flockmq_broker.topics.contract": {"place": "delivery_policy"},
 }

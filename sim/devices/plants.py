@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any, Final
 
 from flockmq_broker.base.files.journal import Journal
+from flockmq_broker.optional.migration.coordinator import SessionMigration
+from flockmq_broker.optional.migration.merging.history import SessionHistory
+from flockmq_broker.optional.migration.merging.selection import MergeSelection
 from flockmq_broker.server.clients.queues.in_flight import InFlightWindow
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
 from flockmq_broker.server.clients.wills.registry import Wills
-from flockmq_broker.server.migration.coordinator import SessionMigration
-from flockmq_broker.server.migration.merging.history import SessionHistory
-from flockmq_broker.server.migration.merging.selection import MergeSelection
 from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.commits import Commits

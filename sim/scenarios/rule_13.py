@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.bridge.hubs.session import HubSession
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.optional.bridge.hubs.session import HubSession
 from sim.faults.plants import PlantedBug
 from sim.randomness import stream
 
 if TYPE_CHECKING:
     from random import Random
 
-    from flockmq_broker.bridge.hubs.session import HubEnvelope, SessionOutcome
+    from flockmq_broker.optional.bridge.hubs.session import HubEnvelope, SessionOutcome
     from sim.scene import Scene
 
 RULE = "frames through a hub carry a session, a number and a tag"

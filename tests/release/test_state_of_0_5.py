@@ -21,7 +21,7 @@ from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users
 from flockmq_broker.storage.store.state_store import Store
 from tests.agent.sensors.floor.devices import places
-from tests.broker.server.migration.site import Site
+from tests.broker.optional.migration.site import Site
 from tests.support.paths import DATA
 
 

@@ -5,15 +5,6 @@ from typing import TYPE_CHECKING
 from flockmq_broker.api import lazy_exports
 
 if TYPE_CHECKING:
-    from flockmq_broker.bridge.client.mqtt_client import (
-        STABLE_S_MIN,
-        BrokerAddress,
-        BrokerRefusedError,
-        Client,
-        connect,
-        reconnect_forever,
-    )
-    from flockmq_broker.bridge.client.tls import explain, foreign_context
     from flockmq_broker.mqtt import client_packets, packets, properties
     from flockmq_broker.mqtt.broker_packets import (
         read_connack,
@@ -43,5 +34,14 @@ if TYPE_CHECKING:
     from flockmq_broker.mqtt.user_properties.alert import AlertMark, read_mark
     from flockmq_broker.mqtt.user_properties.sender import read_sender, with_sender
     from flockmq_broker.mqtt.user_properties.timestamp import TIME_NAME
+    from flockmq_broker.optional.bridge.client.mqtt_client import (
+        STABLE_S_MIN,
+        BrokerAddress,
+        BrokerRefusedError,
+        Client,
+        connect,
+        reconnect_forever,
+    )
+    from flockmq_broker.security.foreign_tls import explain, foreign_context
 else:
     __getattr__ = lazy_exports(__file__)

@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.migration.coordinator import SessionMigration
+    from flockmq_broker.optional.migration.coordinator import SessionMigration
 
 
 def _moved(path: str) -> property:

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 if TYPE_CHECKING:
-    from flockmq_broker.bridge.connection import BridgeStatistics
-    from flockmq_broker.bridge.hubs.hub import HubStatistics
     from flockmq_broker.mesh.retained.retained_map import QuotaUsage
     from flockmq_broker.mesh.statistics import MeshStatistics
     from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.optional.bridge.connection import BridgeStatistics
+    from flockmq_broker.optional.bridge.hubs.hub import HubStatistics
     from flockmq_broker.server.statistics import BrokerStatistics
 
 _NAMED: Final = 5

@@ -7,6 +7,6 @@ from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC
 __all__ = ["CLIENTS_TOPIC", "DIRECTORY_PREFIX", "MIGRATION_RPC_PREFIX"]
 
 MIGRATION_RPC_PREFIX: Final = b"\x01"
-"""Prefix of the binary messages of session migration (`server/migration/`), which programs do not receive."""
+"""Prefix of the binary messages of session migration (`optional/migration/`), which programs do not receive."""
 DIRECTORY_PREFIX: Final = b'{"sessions":'
 """Prefix of a device's list of sessions, which programs do not receive either."""

@@ -17,7 +17,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.cli.connection.connect import Target, _no_device
 from flockmq_agent.cli.connection.device_client import ConnectionEndedError
-from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.support.ports import closed_port, free_ports
 from tests.support.program import (
     DEADLINE_S,

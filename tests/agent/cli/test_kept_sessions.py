@@ -10,7 +10,7 @@ from flockmq_agent.cli.commands.sub.printer import OutputForm
 from flockmq_agent.cli.commands.sub.sub import MessageSelection, sub
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.cli.connection.session import NEVER_S, CommandSession
-from tests.broker.bridge.brokers import VersionGate
+from tests.broker.optional.bridge.brokers import VersionGate
 from tests.support.program import DEADLINE_S, broker, output_of, running
 
 

@@ -16,7 +16,7 @@ from flockmq_agent.cli.commands.sub.sub import MessageSelection, sub
 from flockmq_agent.cli.connection.connect import Target, connect, first_payload, listen
 from flockmq_agent.cli.connection.session import CommandSession
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
-from tests.broker.bridge.brokers import VersionGate
+from tests.broker.optional.bridge.brokers import VersionGate
 from tests.support.ports import closed_port
 from tests.support.program import DEADLINE_S, PROGRAM, assert_one_line, broker, output_of, run_cli
 

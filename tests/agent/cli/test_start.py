@@ -45,7 +45,7 @@ def test_unknown_command_is_compared_with_all(call):
         ),  # so `--help` and completion are quick
         (
             "flockmq_agent.cli.start, flockmq_agent.cli.commands.run.serve, agent.device",
-            "numpy typer difflib tempfile websockets flockmq_broker.bridge.connection flockmq_broker.bridge.hubs.hub",
+            "numpy typer difflib tempfile websockets flockmq_broker.optional.bridge",
         ),  # 12 MB, which devices without a model save, and time
         (
             "flockmq_agent.device, flockmq_agent.fleet.network.part, flockmq_agent.fleet.telemetry.part",

@@ -9,9 +9,9 @@ from aiohttp import web
 
 from flockmq_agent.contract.messages import Alert
 from flockmq_agent.rules.webhook import Webhook
-from flockmq_broker.bridge.client.tls import foreign_context
+from flockmq_broker.security.foreign_tls import foreign_context
 from tests.agent.rules.servers import server
-from tests.broker.bridge.certificates import Authority
+from tests.broker.optional.bridge.certificates import Authority
 from tests.support.ports import closed_port
 from tests.support.waiting import until
 

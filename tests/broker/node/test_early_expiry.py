@@ -9,16 +9,16 @@ import pytest
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
-from flockmq_broker.bridge.connection import BridgeAt, Filter
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.node.node import BrokerNode
+from flockmq_broker.optional.bridge.client.mqtt_client import BrokerAddress
+from flockmq_broker.optional.bridge.connection import BridgeAt, Filter
 from flockmq_broker.storage.delivery_log import early_expiry
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.node.machine_clocks import MachineClocks
-from tests.broker.server.migration.site import Site, numbers
+from tests.broker.optional.migration.site import Site, numbers
 
 pytestmark = pytest.mark.virtual_time
 

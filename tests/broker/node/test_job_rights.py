@@ -8,7 +8,7 @@ from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.users.users_file import Users, UsersAt, change_users
 from flockmq_broker.server.clients.shared_subscriptions.registry import ALONE_S
-from tests.broker.server.migration.site import Site, numbers
+from tests.broker.optional.migration.site import Site, numbers
 from tests.support.users import MOSQUITTO_7, MOSQUITTO_PASSWORD, written
 from tests.support.waiting import until
 

@@ -17,7 +17,7 @@ from flockmq_broker.node.lanes import may_travel_on
 from flockmq_broker.node.missed_messages import NAMES_MAX, GapSubscribers
 from flockmq_broker.node.statistics import MissedMessages
 from flockmq_broker.topics.contract import Priority
-from tests.broker.server.migration.site import Site, numbers
+from tests.broker.optional.migration.site import Site, numbers
 
 LOCAL = "127.0.0.1"
 

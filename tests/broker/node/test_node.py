@@ -13,9 +13,9 @@ from flockmq_broker.base.errors import PublishForbidden, Refused
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
-from tests.broker.bridge.brokers import free_port
 from tests.broker.node.clients import lines, mosquitto_pub, mosquitto_sub, needs_mosquitto
 from tests.broker.node.fleet import Listener, chain, established, start
+from tests.broker.optional.bridge.brokers import free_port
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.ports import closed_port
 from tests.support.power import FullDisk

@@ -8,7 +8,7 @@ from bench.city.export_traffic import sent_bytes
 from bench.city.scaling import queue_waits_ms
 from bench.city.simulated import simulate
 from bench.common.targets import TARGETS
-from tests.broker.bridge.brokers import needs_mosquitto
+from tests.broker.optional.bridge.brokers import needs_mosquitto
 
 
 @pytest.mark.long

@@ -15,8 +15,8 @@ from flockmq_agent.contract.messages import CLASSES, decode
 from flockmq_agent.device import Device
 from flockmq_agent.optional.sites.messages import SubscriptionInterest
 from flockmq_agent.world.kinds.registry import read_operation
-from flockmq_broker.bridge.election.announcements import GatewayAnnouncement
 from flockmq_broker.node.reservations import TopicReservation
+from flockmq_broker.optional.bridge.election.announcements import GatewayAnnouncement
 from flockmq_broker.topics.contract import TABLE, Lifetime, TopicClass
 from tests.project.docs.pages import blocks, section, topic_heading, topic_page
 from tests.support.paths import ROOT

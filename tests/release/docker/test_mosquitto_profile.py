@@ -10,9 +10,9 @@ import aiomqtt
 import pytest
 
 from flockmq_broker.security.identity.member import WallClockReading
-from tests.broker.bridge.brokers import Cable, foreign, needs_mosquitto
-from tests.broker.bridge.outside_client import outside_client
 from tests.broker.node.fleet import Listener
+from tests.broker.optional.bridge.brokers import Cable, foreign, needs_mosquitto
+from tests.broker.optional.bridge.outside_client import outside_client
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import running
 from tests.support.paths import ROOT

@@ -9,7 +9,7 @@ from flockmq_agent.cli.commands.doctor.checks import findings
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.bridge.client.mqtt_client import BrokerRefusedError
+from flockmq_broker.optional.bridge.client.mqtt_client import BrokerRefusedError
 from tests.agent.core.config.device_toml import written
 
 

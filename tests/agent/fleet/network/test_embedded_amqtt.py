@@ -22,7 +22,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     problems_of,
     publish,
 )
-from tests.broker.bridge.certificates import Authority
+from tests.broker.optional.bridge.certificates import Authority
 from tests.support.paths import ROOT
 from tests.support.program import output_of
 from tests.support.waiting import DEADLINE_S, until

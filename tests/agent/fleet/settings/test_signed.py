@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.agent.optional.sites.certified import broker, issue, start
-from tests.broker.bridge.brokers import needs_mosquitto, needs_nats
+from tests.broker.optional.bridge.brokers import needs_mosquitto, needs_nats
 from tests.support.program import (
     assert_one_line,
     device,

@@ -32,7 +32,7 @@ from flockmq_broker.services.credentials import pem_payload
 from tests.agent.inference.models.manifests import manifest
 from tests.agent.optional.sites.certified import issue, mosquitto, nats_cluster, start
 from tests.agent.optional.sites.fleets import obstacle
-from tests.broker.bridge.brokers import needs_mosquitto, needs_nats
+from tests.broker.optional.bridge.brokers import needs_mosquitto, needs_nats
 from tests.support.paths import SHIPPED_MODELS
 from tests.support.ports import free_ports
 from tests.support.program import assert_one_line

@@ -6,7 +6,7 @@ import pytest
 
 from tests.agent.optional.sites.certified import issue, mosquitto, nats_cluster, start
 from tests.agent.optional.sites.traffic import Traffic
-from tests.broker.bridge.brokers import needs_mosquitto, needs_nats
+from tests.broker.optional.bridge.brokers import needs_mosquitto, needs_nats
 from tests.support.ports import free_ports
 
 SITES = ("east", "north", "south")

@@ -12,7 +12,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.optional.sites.cli.status import render, sites
 from flockmq_agent.optional.sites.messages import SiteSummary
 from tests.agent.optional.sites.fleets import site
-from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import until
 
 

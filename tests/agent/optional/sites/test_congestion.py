@@ -9,7 +9,7 @@ from flockmq_agent.optional.sites.gateway.rate_limit import BYTES_MAX
 from flockmq_agent.optional.sites.part import SitesPart
 from flockmq_broker.mqtt.packet_connection import UNSENT_HIGH_BYTES
 from tests.agent.optional.sites.fleets import obstacle, site
-from tests.broker.bridge.brokers import Habits, HostedBroker
+from tests.broker.optional.bridge.brokers import Habits, HostedBroker
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time

@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from tests.agent.optional.sites.fleets import site
-from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import until
 
 

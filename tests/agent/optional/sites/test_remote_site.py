@@ -16,7 +16,7 @@ from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
 from flockmq_agent.optional.sites.remote_site import RemoteSiteView
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from tests.agent.optional.sites.fleets import obstacle, site, wishes
-from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import DEADLINE_S, until
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")

@@ -25,7 +25,7 @@ from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 from tests.agent.optional.sites.fleets import backbone, obstacle, site, wishes
-from tests.broker.bridge.brokers import foreign, needs_mosquitto, needs_nats
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto, needs_nats
 from tests.support.waiting import DEADLINE_S, until
 
 BROKERS = [

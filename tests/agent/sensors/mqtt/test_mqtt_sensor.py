@@ -22,7 +22,7 @@ from flockmq_agent.sensors.mqtt import payloads
 from flockmq_agent.sensors.mqtt import sensor as mqtt
 from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.mqtt.documented import SHOWN
-from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import DEADLINE_S, until
 
 EVERYTHING = [

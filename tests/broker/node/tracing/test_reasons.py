@@ -10,8 +10,6 @@ import pytest
 
 from flockmq.testing import run
 from flockmq_agent.cli.commands.trace.trace_text import DeviceTraceResult, TraceState, lines_of
-from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
-from flockmq_broker.bridge.connection import BridgeAt, Filter
 from flockmq_broker.mqtt.client_packets import NO_LOCAL
 from flockmq_broker.mqtt.properties import (
     MAXIMUM_PACKET_SIZE,
@@ -19,6 +17,8 @@ from flockmq_broker.mqtt.properties import (
     RECEIVE_MAXIMUM,
     SESSION_EXPIRY,
 )
+from flockmq_broker.optional.bridge.client.mqtt_client import BrokerAddress
+from flockmq_broker.optional.bridge.connection import BridgeAt, Filter
 from flockmq_broker.server.clients.queues.queued_message import has_expired
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause

@@ -11,7 +11,7 @@ from flockmq_broker.base.errors import UsersUnusable
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.acl.topic_rules import Acl
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt, read_users
-from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.broker.server.clients.harness import client, connect_packet, running, socket_to
 from tests.support.users import MOSQUITTO_7, MOSQUITTO_PASSWORD, written
 

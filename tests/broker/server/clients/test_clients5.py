@@ -17,7 +17,7 @@ from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Users, UsersAt
 from flockmq_broker.server.clients.sessions import session_expiry
-from tests.broker.bridge.brokers import Foreign, needs_mosquitto
+from tests.broker.optional.bridge.brokers import Foreign, needs_mosquitto
 from tests.broker.server.clients.background import Place, serving
 from tests.broker.server.clients.harness import program
 from tests.broker.server.clients.paho_client import PahoClient, paho_client, properties, values

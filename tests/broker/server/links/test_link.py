@@ -16,9 +16,9 @@ import uvloop
 
 from flockmq_broker.base.runtime import host_lookup
 from flockmq_broker.base.runtime.host_lookup import HostLookup
-from flockmq_broker.bridge.client.mqtt_client import Timers, connect
 from flockmq_broker.mesh.peer.name_search import boot_frame
 from flockmq_broker.mqtt import packets
+from flockmq_broker.optional.bridge.client.mqtt_client import Timers, connect
 from flockmq_broker.server.links.dialler import ATTEMPT_S, Dialler, LinkPresence
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.link import DialledPipe, Neighbour

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import astuple
 
 from bench.common.archives import unpack
-from flockmq_broker.bridge.outbound.gaps import GapFiller
+from flockmq_broker.optional.bridge.outbound.gaps import GapFiller
 from flockmq_broker.storage.delivery_log.entry import decode_entries
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from flockmq_broker.storage.store.records import decode_record

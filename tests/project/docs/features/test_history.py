@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.broker.bridge.brokers import needs_mosquitto
+from tests.broker.optional.bridge.brokers import needs_mosquitto
 from tests.project.docs.pages import blocks, commands, running_on
 from tests.support.networks import two_machines
 

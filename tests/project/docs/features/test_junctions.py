@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from flockmq_agent.device import Device
-from tests.broker.bridge.brokers import needs_mosquitto
+from tests.broker.optional.bridge.brokers import needs_mosquitto
 from tests.project.docs.pages import blocks, commands, running_on
 from tests.support.networks import two_machines
 from tests.support.paths import DATA, ROOT

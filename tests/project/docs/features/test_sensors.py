@@ -12,8 +12,8 @@ import pytest
 
 from flockmq_agent.core.config.device_config import BrokerConfig, load
 from flockmq_agent.device import Device
-from flockmq_broker.bridge.election import announcements
-from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from flockmq_broker.optional.bridge.election import announcements
+from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.project.docs.pages import blocks
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until

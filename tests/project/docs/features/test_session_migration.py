@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from tests.broker.bridge.brokers import needs_mosquitto
+from tests.broker.optional.bridge.brokers import needs_mosquitto
 from tests.project.docs.pages import commands, running_on, wait_for
 from tests.support.networks import two_machines
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.broker.bridge.brokers import needs_mosquitto
+from tests.broker.optional.bridge.brokers import needs_mosquitto
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import DEADLINE_S

@@ -1,9 +1,9 @@
 """The state machine of a gateway between a site and the backbone. This module does no I/O.
 
-One of a site's gateways is active (`flockmq_broker/bridge/election/announcements.py`). It subscribes at the backbone,
-and starts exchanging messages once the broker has answered: it publishes the site's summary, exports what remote sites
-subscribe to (`exporter.py`), and imports what local devices subscribe to (`importer.py`). All state is rebuilt on each
-new connection, so it does not matter what the broker or the previous gateway has lost.
+One of a site's gateways is active (`flockmq_broker/optional/bridge/election/announcements.py`). It subscribes at the
+backbone, and starts exchanging messages once the broker has answered: it publishes the site's summary, exports what
+remote sites subscribe to (`exporter.py`), and imports what local devices subscribe to (`importer.py`). All state is
+rebuilt on each new connection, so it does not matter what the broker or the previous gateway has lost.
 
 Revocations are the only messages that a site sends to all other sites without a subscription interest, so a member that
 is revoked through any device is locked out everywhere.

@@ -1,4 +1,4 @@
-"""The interface between the embedded broker and session migration (`flockmq_broker/server/migration/`)."""
+"""The interface between the embedded broker and session migration (`flockmq_broker/optional/migration/`)."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     repeating,
     scan,
 )
-from tests.broker.bridge.certificates import Authority
+from tests.broker.optional.bridge.certificates import Authority
 from tests.broker.server.clients.harness import connect_packet
 from tests.support.waiting import until
 

@@ -16,7 +16,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     port_of,
     publish,
 )
-from tests.broker.bridge.certificates import Authority
+from tests.broker.optional.bridge.certificates import Authority
 from tests.broker.server.clients.example_plugins import Denies
 from tests.support.waiting import until
 

@@ -25,7 +25,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
 )
 from tests.agent.inference.models.devices import JUNCTION
 from tests.agent.inference.models.follow import good
-from tests.broker.bridge.brokers import Cable
+from tests.broker.optional.bridge.brokers import Cable
 from tests.support import program, releases
 from tests.support.ports import free_ports
 from tests.support.program import output_of

@@ -23,7 +23,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     port_of,
     publish,
 )
-from tests.broker.bridge.certificates import Authority
+from tests.broker.optional.bridge.certificates import Authority
 from tests.broker.server.clients.client5 import client5, publish5
 from tests.support.waiting import until
 

@@ -19,7 +19,7 @@ from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.agent.fleet.network.embedded_amqtt.devices import configured
-from tests.broker.bridge.brokers import foreign, free_port
+from tests.broker.optional.bridge.brokers import foreign, free_port
 
 
 @asynccontextmanager

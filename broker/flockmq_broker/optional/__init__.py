@@ -1,0 +1,1 @@
+"""Features that a swarm does not need, one in each folder."""
