@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.leaves import attachments
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, WIRED, WIRELESS
-from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX, MS
+from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.spread.tree import BroadcastTrees
 from sim.faults.plants import PlantedBug
 from sim.network import Network
@@ -147,7 +147,7 @@ class Rovers(Watcher):
         for receiver in self.names if self._is_measuring else ():
             if receiver != name:
                 self._delays_ms[kind, payload, receiver] = math.inf
-        floods = not is_update or len(self.names) <= FLOODED_DEVICES_MAX
+        floods = not is_update or self.network.devices[name].running.fleet_size.is_small
         self.network.publish(
             name, kind, payload, qos=1, priority=1, lifetime_ms=5_000, floods=floods, is_update=is_update
         )  # fmt: skip

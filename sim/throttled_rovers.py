@@ -13,7 +13,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL
-from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX, MS
+from flockmq_broker.mesh.limits import MS
 from sim.overload import HEADER_BYTES, SAMPLED_MS, STEP_MS
 from sim.slow_devices import SlowDevices
 from sim.watcher import Watcher
@@ -124,7 +124,7 @@ class ThrottledRovers(Watcher):
             send(
                 f"obstacle/{report.obstacle}", b"%d " % network.now_ns + noise(110),
                 qos=1, priority=1, lifetime_ms=5_000, is_update=is_move,
-                floods=not is_move or len(self.names) <= FLOODED_DEVICES_MAX,
+                floods=not is_move or network.devices[name].running.fleet_size.is_small,
             )  # fmt: skip
         if step % 6 == 3:
             send("count", noise(200), qos=1, retained=True)

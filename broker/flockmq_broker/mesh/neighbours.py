@@ -124,10 +124,10 @@ class Neighbours:
         """Tell the mesh how many devices the fleet has.
 
         A link that does not push a reliable bundle normally announces it, so that the neighbour notices a loss. In a
-        fleet of more than FLOODED_DEVICES_MAX devices, a link omits these announcements if two common neighbours of
-        its ends can repair the loss just as fast (`leaves/detours.py`).
+        large fleet, a link omits these announcements if two common neighbours of its ends can repair the loss just as
+        fast (`leaves/detours.py`).
         """
-        if self._state.set_fleet_size(devices):
+        if self._state.fleet_size.update(devices):
             self._attachments.needs_review = True
 
     def watch_uplinks(self, on_overdue: Callable[[], None]) -> None:

@@ -18,7 +18,6 @@ from flockmq_broker.base.errors import InvalidOperation, StoreFailed
 from flockmq_broker.base.runtime.tasks import loop_defects, start_task
 from flockmq_broker.base.runtime.wall_clock import keep_wall_clock
 from flockmq_broker.base.values.payload import payload_bytes
-from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 from flockmq_broker.mesh.wire.pieces import is_large
 from flockmq_broker.node.publisher import is_sent_reliably
 from flockmq_broker.node.statistics import NodeProgress
@@ -84,8 +83,7 @@ class NodeCore:
         self.interests = mesh.interests
         """This device's subscriptions to the latest-value topics of other devices."""
         self.read_back = mesh.read_back
-        self.fleet_size = 1
-        """The number of devices in the mesh, as last passed to `set_fleet_size`."""
+        self.fleet_size = mesh.fleet_size
         self.add_reader(self.has_subscribers)
 
     # Start and stop.
@@ -178,8 +176,6 @@ class NodeCore:
 
     def set_fleet_size(self, devices: int) -> None:
         """Set the number of devices in the mesh. A small mesh floods all obstacles, and announces on all links."""
-        self.fleet_size = devices
-        self._publisher.floods_all = devices <= FLOODED_DEVICES_MAX
         self._mesh.neighbours.set_fleet_size(devices)
 
     def limit_history(self) -> None:

@@ -197,7 +197,7 @@ class Attachments:
         self.uplinks, self._has_spares, self._state.timers_changed = plan.uplinks, spares > 0, True
         self._lifeline = plan.lifeline
         ordinary = [p for p in peers if not (p.name in plan.uses or p.role.received.use)]
-        near = near_names(self._state.device, ordinary) if self._state.is_large_fleet else []
+        near = near_names(self._state.device, ordinary) if self._state.fleet_size.is_large else []
         changed = []
         for peer in peers:
             role, use = peer.role, plan.uses.get(peer.name, ORDINARY)

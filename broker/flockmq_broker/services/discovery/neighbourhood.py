@@ -5,8 +5,8 @@ seeds and mDNS; the topology (`links/topology.py`), which chooses names; and the
 topology two further facts: a device is *away* once it was dialled without success for AWAY_S, and *on the mesh* if one
 of its messages was delivered within ON_MESH_S.
 
-A fleet of up to FLOODED_DEVICES_MAX devices spends airtime on the quickest ways. There, only a device whose file says
-that it is wireless may become a leaf.
+A small fleet (`mesh/fleet_size.py`) spends airtime on the quickest ways. There, only a device whose file says that it
+is wireless may become a leaf. A device chooses its links before it can count the others, so known addresses count too.
 
 Seeds are asked for their names (`introduction.py`). In a `nearest` topology, devices without a link are also asked, one
 after another, to measure their round trips; links measure their own. Errors are shown in the report, and everything is
@@ -26,7 +26,6 @@ from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.events import DeliveryEvent, Event
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
-from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
 from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource
@@ -267,7 +266,8 @@ class Neighbourhood:
             self._look_at_interfaces()
         if self._mdns is not None:
             self._mdns.set_medium(self._medium)
-        is_large = max(self._node.fleet_size, len(self._book) + 1) > FLOODED_DEVICES_MAX
+        size = self._node.fleet_size
+        is_large = size.is_large or size.will_be_large(len(self._book) + 1)
         self._topology.medium = self._medium if is_large or stated else NEUTRAL
         # A wired device also serves the leaves of a small fleet, whose files have asked for it.
         medium = WIRED if self._medium == WIRED else self._topology.medium
