@@ -9,7 +9,11 @@ from tests.support.paths import ROOT
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tools/*.md")])
 CONTENTS = ROOT / "docs" / "README.md"
-MANUAL = [page for page in PAGES if page.parent.name in {"guide", "features", "reference"}]
+MANUAL = [
+    page
+    for each in ("guide", "features", "reference")
+    for page in sorted(ROOT.glob(f"docs/{each}/*.md"))
+]
 FOLDERS = {path.name for path in ROOT.iterdir() if path.is_dir() and path.name[0] != "."}
 
 PATH_IN_CODE = re.compile(r"`([\w.-]+/[\w./-]*)`")

@@ -25,7 +25,7 @@ def block(language):
 
 
 def test_every_command_is_tested():
-    tested = {*commands("docs/guide/swarm.md"), *commands("docs/guide/install.md")}
+    tested = {*commands("docs/guide/swarm.md"), *commands("docs/guide/boards.md")}
     others = [line.split()[:2] for line in commands(PAGE) if line not in tested]
     assert others == [["make", "demo"], ["make", "test"], ["mosquitto_sub", "-p"]]
     assert "flockmq demo swarm $(OPTIONS)" in (ROOT / "Makefile").read_text()

@@ -1,4 +1,4 @@
-"""The last three sections of docs/guide/swarm.md, on two booted boards with Debian 12 and 13.
+"""docs/guide/boards.md, on two booted boards with Debian 12 and 13.
 
 The commands are those of the page, except that `cp` stands in for `scp`, and addresses for the boards' names.
 """
@@ -13,11 +13,12 @@ from tests.support.program import started
 
 pytestmark = MARKS
 
-INIT, ISSUE, COPY, INVITE, INSTALL, PUBLISH, UPDATE, LOG = commands(
-    "docs/guide/swarm.md", "Put it on boards"
-)
-STOP, GO = commands("docs/guide/swarm.md", "Stop all rovers")
-STATUS, SUBSCRIBE, _ = commands("docs/guide/swarm.md", "Watch from the laptop")
+PAGE = "docs/guide/boards.md"
+INIT, ISSUE, COPY, INVITE, INSTALL = commands(PAGE, "Install the folder")
+PUBLISH, STATUS = commands(PAGE, "Publish the models")
+SUBSCRIBE, _ = commands(PAGE, "Watch from the laptop")
+STOP, GO = commands(PAGE, "Stop all rovers")
+UPDATE, LOG = commands(PAGE, "Update the folder")
 PROCESSES = "systemctl show --property=InvocationID flockmq flockmq-agent"
 
 

@@ -1,4 +1,4 @@
-"""The last section of docs/guide/camera.md on a booted board, whose rover drives before it gets its camera.
+"""The folder of docs/guide/camera.md on a booted board, whose rover drives before it gets its camera.
 
 A film in the board's own device.toml stands in for the USB camera. The stand-in for libedgetpu runs the compiled file,
 and a plain file stands in for the device file of a PCIe Coral.
@@ -6,15 +6,16 @@ and a plain file stands in for the device file of a PCIe Coral.
 
 import shutil
 
-from tests.project.docs.guide.camera_folder import PAGE, add_camera
+from tests.project.docs.guide.camera_folder import add_camera
 from tests.project.docs.pages import append, blocks, commands, edit
 from tests.release.deploy.boards import MARKS, board_network, output_of
 from tests.support import program
 
 pytestmark = MARKS
 
-PUBLISH, STATUS = commands(PAGE, "Put it on boards")
-UPDATE = "sudo deploy/pi/install --swarm ~/my-swarm --folder-only"
+PAGE = "docs/guide/boards.md"
+PUBLISH, STATUS = commands(PAGE, "Publish the models")
+UPDATE, _ = commands(PAGE, "Update the folder")
 IMPORT_OPENCV = "/opt/flockmq/bin/python -c 'import cv2'"
 STATE = "/var/lib/flockmq"
 PLUG_IN_CORAL = f"""set -e
@@ -36,9 +37,7 @@ def until_speed(board, condition):
 
 def plug_in_camera(board):
     """Override the camera as the page shows, and give it a film as its source."""
-    (override,) = (
-        block.text for block in blocks(PAGE, "Put it on boards") if block.language == "toml"
-    )
+    (override,) = (block.text for block in blocks(PAGE, "Change a single board"))
     board.shell(f"sudo install -o flockmq ~/my-swarm/r2.mp4 {STATE}/camera.mp4")
     append(board.card / STATE[1:] / "device.toml", f'{override}source = "camera.mp4"\n')
     board.shell("sudo systemctl restart flockmq")

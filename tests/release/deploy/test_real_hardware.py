@@ -9,7 +9,8 @@ from tests.support import program
 
 pytestmark = MARKS
 
-*_, PUBLISH, UPDATE, LOG = commands("docs/guide/swarm.md", "Put it on boards")
+PUBLISH, _ = commands("docs/guide/boards.md", "Publish the models")
+UPDATE, LOG = commands("docs/guide/boards.md", "Update the folder")
 AGENT_LOG = "sudo journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value -p InvocationID flockmq-agent)"
 SETTINGS = " ".join(f"{name}={value}" for name, value in MOCK_PINS.items())
 MOCK_THE_PINS = f"""set -e

@@ -177,12 +177,6 @@ def test_page_works_as_printed(reader):
     reader.until_results("2", done=False)
     reader.type(remove)
     assert remains_of(reader.project) == []
-    # tests/project/docs/guide/test_swarm_folder.py and tests/release/deploy/test_booted_boards.py run the others.
-    before, after = (
-        [line for heading in headings for line in commands(PAGE, heading)]
-        for headings in (
-            ("Create it", "Run it", "Test it"),
-            ("Put it on boards", "Stop all rovers", "Watch from the laptop"),
-        )
-    )
-    assert before + reader.typed + after == commands(PAGE)
+    # tests/project/docs/guide/test_swarm_folder.py runs the others.
+    before = [line for each in ("Create it", "Run it", "Test it") for line in commands(PAGE, each)]
+    assert before + reader.typed == commands(PAGE)

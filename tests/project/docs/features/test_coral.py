@@ -33,7 +33,7 @@ def write_published_files(folder):
 
 
 def test_every_block_is_valid_bash():
-    for block in blocks(PAGE):
+    for block in blocks(PAGE) + blocks("docs/guide/boards.md", "Connect the camera and the Coral"):
         if block.language == "sh":
             subprocess.run(["bash", "-n", "-c", block.text], check=True)
 

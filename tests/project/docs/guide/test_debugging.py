@@ -1,4 +1,4 @@
-"""The commands of docs/guide/debugging.md run as printed, but for the ports, and its index quotes real messages."""
+"""The commands of docs/guide/debugging.md run as printed, but for the ports, and the index of warnings is real."""
 
 import re
 import shlex
@@ -9,7 +9,8 @@ import pytest
 
 from flockmq_agent.apps.swarm.layout import AMQTT_PORT
 from tests.agent.apps.swarm.live import calm_swarm
-from tests.project.docs.pages import commands, section
+from tests.project.docs.pages import commands
+from tests.support.paths import ROOT
 from tests.support.program import output_of, poll_until
 from tools.upgrade_notes import is_said
 
@@ -45,7 +46,7 @@ EXPECTED = [
 
 @pytest.mark.slow
 def test_index_quotes_messages_of_the_code():
-    index = "".join(section(PAGE, each) for each in ("Warnings", "Refusals", "On a board"))
+    index = (ROOT / "docs/reference/warnings.md").read_text()
     quoted = re.findall(r'(?m)^\| "(.*?)" \|', index)
     assert len(quoted) >= 20
     assert [each for each in quoted if not is_said([one.strip() for one in each.split("…")])] == []

@@ -1,4 +1,4 @@
-"""The demos and the two brokers of docs/guide/try.md are run as printed, but for ports and running times."""
+"""The demos and the two brokers of docs/guide/try.md and map.md are run as printed, but for ports and running times."""
 
 import contextlib
 import json
@@ -16,7 +16,7 @@ from tests.support.ports import free_ports
 from tests.support.program import OWN_CPU_SHARE, PROGRAM, started
 from tests.support.waiting import DEADLINE_S
 
-PAGE = "docs/guide/try.md"
+PAGE, HALL_PAGE = "docs/guide/try.md", "docs/guide/map.md"
 FIRST_PORT = 18_831
 
 pytestmark = [
@@ -25,7 +25,7 @@ pytestmark = [
 
 
 _, SWARM_CHECK = commands(PAGE, "The demo")
-_, *HALL, HALL_CHECK = commands(PAGE, "Robots among people")
+_, *HALL, HALL_CHECK = commands(HALL_PAGE, "The demo")
 SERVING = commands(PAGE, "Two brokers")
 
 
@@ -93,9 +93,7 @@ def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch
         lines = list(process.stdout)
         assert process.wait() == 0, "".join(lines)
     result = json.loads(lines[-1])
-    documented = re.findall(
-        r"^\| `([a-z-]+)` \|", section(PAGE, "Robots among people"), re.MULTILINE
-    )
+    documented = re.findall(r"^\| `([a-z-]+)` \|", section(HALL_PAGE, "The demo"), re.MULTILINE)
     assert [step["name"] for step in result["steps"] if step["happened"]] == documented
     assert result["limited"]["watched-ground"] > 0 < result["judged"]
     assert result["with_sharing"]["driven_m"] > 0 < result["without_sharing"]["driven_m"]

@@ -25,7 +25,7 @@ TOMLS = [
     if each.language == "toml"
 ]
 _, CAMERA = blocks("docs/guide/camera.md", "Add the camera")
-*_, OVERRIDE = blocks("docs/guide/camera.md", "Put it on boards")
+(OVERRIDE,) = blocks("docs/guide/boards.md", "Change a single board")
 
 
 def test_guide_shows_the_robots_file_and_no_other():

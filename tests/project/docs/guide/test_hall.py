@@ -145,8 +145,7 @@ def start_the_robots(hall):
 
 
 def look_inside(hall):
-    pages = (OPERATE, OPERATE_HALL, "docs/guide/connect.md", "docs/guide/map.md")
-    for line in (line for page in pages for line in commands(page)):
+    for line in (*commands(OPERATE_HALL), *commands("docs/guide/map.md", "Read the map")):
         if line.startswith("mosquitto_sub"):
             assert hall.boards["r1"].shell(line.replace(" ", " -C 1 ", 1)), line
     issue, status, watch = commands("docs/guide/security.md", "Admit a person or a program")
@@ -172,7 +171,10 @@ def move_a_shelf(hall):
 
 
 def replace_a_board(hall):
-    revoke, invitation = commands(OPERATE, "Replace a board")
+    revoke, invitation = (
+        line.replace("rover2", "cam2").replace("rover1.local", "127.0.0.1")
+        for line in commands(OPERATE, "Replace a board")
+    )
     hall.programs["cam2"].close()
     old, new = hall.boards["cam2"], hall.boards["spare"]
     for name in ("device.toml", "yolox_nano.onnx", "coco.names"):
