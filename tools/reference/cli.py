@@ -7,7 +7,7 @@ from typing import Any, Final
 from typer.main import get_command
 
 from flockmq_agent.cli.program import program
-from tools.reference.markdown import link, table
+from tools.reference.markdown import link, table, tables_without_repeats
 from tools.reference.source import described
 
 __all__ = ["paragraphs"]
@@ -55,6 +55,9 @@ def paragraphs() -> Iterator[str]:
     }
     uses = [row for rows in options.values() for row in rows]
     common = dict.fromkeys(row for row in uses if uses.count(row) >= COMMON_USES_MIN)
+    # In alphabetical order, `model publish` describes the options that `swarm publish` passes on to it.
+    own = {name: [row for row in options[name] if row not in common] for name in sorted(options)}
+    tables = tables_without_repeats(HEADER, own)
     yield HEAD
     yield " · ".join(link(name.split()[1], name) for name in commands if name.count(" ") == 1)
     yield f"## {COMMON}"
@@ -62,6 +65,6 @@ def paragraphs() -> Iterator[str]:
     for name, command in commands.items():
         yield f"{'#' * max(2, len(name.split()))} {name}"
         yield inspect.cleandoc(described(name, command.help))
-        yield table(HEADER, (row for row in options[name] if row not in common))
+        yield from tables[name]
         if shared := [f"`{flag}`" for row, flag in options[name].items() if row in common]:
             yield f"{link(COMMON, COMMON)}: {', '.join(shared)}."

@@ -18,7 +18,7 @@ from flockmq_agent.optional.cameras.options import Options as CameraOptions
 from flockmq_agent.optional.junctions.sensor import TraceOptions
 from flockmq_agent.sensors.mqtt.positions.options import MappingOptions
 from flockmq_agent.sensors.mqtt.sensor import ReadingMapping
-from tools.reference.markdown import link, number, table
+from tools.reference.markdown import link, number, tables_without_repeats
 from tools.reference.source import declarations, described
 
 __all__ = ["ROOTS", "headings", "paragraphs"]
@@ -147,21 +147,21 @@ def _meaning(struct: type, name: str) -> str:
     return described(f"{owner.__name__}.{name}", declarations(owner)[name].docstring)
 
 
+def _rows(struct: type, names: dict[type, str]) -> list[tuple[str, ...]]:
+    return [
+        (f"`{key.encode_name}`", _type(key.type, names), _default(key), _meaning(struct, key.name))
+        for key in _fields(struct)
+    ]
+
+
 def paragraphs() -> Iterator[str]:
     """Yield the page."""
     yield HEAD
     yield " · ".join(link(each, each) for each in ROOTS.values())
     names = headings()
+    rows = {heading: _rows(struct, names) for struct, heading in names.items()}
+    tables = tables_without_repeats(("key", "type", "default", "meaning"), rows)
     for struct, heading in names.items():
         yield f"{'##' if struct in ROOTS else '###'} {heading}"
         yield inspect.cleandoc(described(struct.__name__, struct.__doc__))
-        rows = [
-            (
-                f"`{key.encode_name}`",
-                _type(key.type, names),
-                _default(key),
-                _meaning(struct, key.name),
-            )
-            for key in _fields(struct)
-        ]
-        yield table(("key", "type", "default", "meaning"), rows)
+        yield from tables[heading]

@@ -199,12 +199,25 @@ def _fields(owner: type) -> str:
     return "\n".join(found)
 
 
+def _repeats_device(method: str) -> bool:
+    """Return whether a method of `Fleet` has the signature of `Device`'s, and no details of its own."""
+    own, other = getattr(flockmq.Fleet, method), getattr(flockmq.Device, method, None)
+    return (
+        inspect.isfunction(other)
+        and inspect.signature(own) == inspect.signature(other)
+        and len(_docstring(own)) == 1
+    )
+
+
 def _entry(name: str, methods: tuple[str, ...]) -> list[str]:
     """Return the entry of a function, or of a class with its fields or signature, and its methods."""
     member = attrgetter(name)(flockmq)
     found = [f"### {name}"]
     if not callable(member) or get_origin(member):
         return [*found, f"`{re.sub(r'[a-z.]+[.]', '', str(member))}`"]
+    if member is flockmq.Config:
+        keys = "Its fields are [the keys of `device.toml`](keys.md#devicetoml)."
+        return [*found, *_docstring(member), keys]
     fields = _fields(member) if inspect.isclass(member) else ""
     if fields:
         found += [*_docstring(member, omit="Args"), fields]
@@ -214,7 +227,11 @@ def _entry(name: str, methods: tuple[str, ...]) -> list[str]:
         found += _docstring(member, omit="Args")  # programs do not create it
     else:
         found += [f"```python\n{_signature(name, member)}\n```", *_docstring(member)]
-    for method in methods:
+    twins = [each for each in methods if member is flockmq.Fleet and _repeats_device(each)]
+    if twins:
+        names = ", ".join(f"`{each}`" for each in twins)
+        found.append(f"These methods are those of [Device](#device), without `await`: {names}.")
+    for method in (each for each in methods if each not in twins):
         function = getattr(member, method)
         if isinstance(function, property):
             result = inspect.signature(function.fget).return_annotation

@@ -200,15 +200,15 @@ same size as the previous one."""
 RETAINED_MERGED_TOPICS_MAX: Final = 2 * (
     RETAINED_TOPICS_MAX + RETAINED_OWN_TOPICS_MAX + RETAINED_CONTROL_TOPICS_MAX
 )
-"""Values in one map after a merge. Two partitions of a fleet that both filled up during a network split lose nothing,
+"""The most values in a merged map. Two partitions of a fleet that both filled up during a network split lose nothing,
 unless both have also filled the tables with different keys. The objects take 56 MB; a Pi Zero 2 has 512. Beyond this
-limit the oldest record or value of a program is evicted. That must be the same value on every device and release."""
+limit the oldest record or value of a program is evicted, which must be the same one on every device and release."""
 RETAINED_MERGED_BYTES_MAX: Final = (
     (2 * (RETAINED_BYTES_MAX + RETAINED_OWN_BYTES_MAX + RETAINED_CONTROL_BYTES_MAX))
     * (RETAINED_GROWTH_DIVISOR + 1)
     // RETAINED_GROWTH_DIVISOR
 )
-"""Bytes in the retained map after two partitions of a fleet have merged: 81 MiB. Beyond this, entries are evicted."""
+"""The most bytes in the retained map after two partitions have merged. Beyond this, entries are evicted."""
 RETAINED_ENTRIES_MAX: Final = 40_000
 """The most values and tombstones in the retained map. Beyond this the oldest tombstone is dropped. Earlier releases use
 the same number, and maps must agree."""

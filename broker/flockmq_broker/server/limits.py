@@ -45,7 +45,7 @@ LINK_SLICE_S: Final = 0.002
 class Limits:
     """Limits that a test or a small device may change."""
 
-    # Admitted clients. Together with the reserved slots below, this stays under the usual limit of 1024 open files per
+    # Admitted clients. Together with the reserved slots, this stays under the usual limit of 1024 open files per
     # process, which the store shares.
     connections_max: int = 512
     # Token bucket for new connections from one address, or one IPv6 network (`transport/addresses.py`). The burst
@@ -151,7 +151,7 @@ class Limits:
     keep_alive_factor: float = 1.5
 
     # QoS 0 messages that wait for one session's congested socket: three of the largest, whose bytes the sessions share.
-    # The oldest are dropped.
+    # Beyond this, the oldest are dropped.
     qos0_queue_bytes_max: int = 4 * MIB
     # QoS 1 and 2 messages of one session that were sent and not acknowledged: wide enough for one read of 64 KiB of
     # small messages (about 500).
@@ -165,7 +165,7 @@ class Limits:
     first_acknowledgement_s: float = 5.0
     inflight_bytes_max: int = MIB
     # QoS 1 and 2 messages that wait for that window in the session's own queue; later ones wait in the delivery log.
-    # This is twice the lag threshold below, so that a burst from a local publisher stays off the disk.
+    # This is twice `lag_messages`, so that a burst from a local publisher stays off the disk.
     queue_messages_max: int = 10_000
     queue_bytes_max: int = 8 * MIB
     # Total size of all queues and windows. Above half of it, waiting messages go to the log. Above the limit, the

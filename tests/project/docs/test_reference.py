@@ -15,6 +15,7 @@ from flockmq_agent.inference.local.floor_inputs import read_floor_table
 from flockmq_broker.server.links.topology import TopologyKind
 from tests.support.paths import ROOT
 from tools.reference import FOLDER, PAGES, keys, page
+from tools.reference.markdown import tables_without_repeats
 
 
 class Undescribed(msgspec.Struct):
@@ -32,6 +33,16 @@ def test_key_without_a_docstring_is_refused(monkeypatch):
     monkeypatch.setattr(keys, "ROOTS", {Undescribed: "new"})
     with pytest.raises(ValueError, match=r"Undescribed\.colour"):
         page("keys.md")
+
+
+def test_long_repeats_become_a_link_and_short_or_required_ones_stay():
+    long, short, required = ("`a`", "", "word " * 60), ("`b`", "", "word"), ("`c`", "required", "")
+    sections = {"first": [long, short, required], "second": [long, required], "third": [short]}
+    tables = tables_without_repeats(("key", "default", "meaning"), sections)
+    (first,), (second, link), (third,) = tables.values()
+    assert "`a`" in first and "`a`" not in second
+    assert link == "As for [first](#first): `a`."
+    assert "`c`" in second and "`b`" in third
 
 
 def test_every_table_has_a_heading_of_its_own():
