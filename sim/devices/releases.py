@@ -57,9 +57,11 @@ class Release:
         self.link = self._module("server.links.link", "links.link")
         self.host_lookup = self._module("base.runtime.host_lookup", "runtime.host_lookup")
         self.wall_clock = self._module("base.runtime.wall_clock", "runtime.wall_clock")
-        self.bridge = self._module("bridge.connection", "bridge.bridge")
-        self.bridge_filters = self._module("bridge.filters", "bridge.filters")
-        self.bridge_client = self._module("bridge.client.mqtt_client", "mqtt.client.client")
+        up_to_0_13 = name in list(COMMITS)[: list(COMMITS).index("0.13.0") + 1]
+        bridge = "bridge" if up_to_0_13 else "optional.bridge"
+        self.bridge = self._module(f"{bridge}.connection", "bridge.bridge")
+        self.bridge_filters = self._module(f"{bridge}.filters", "bridge.filters")
+        self.bridge_client = self._module(f"{bridge}.client.mqtt_client", "mqtt.client.client")
         self.session = self._module("server.clients.sessions.session", "embedded.sessions.session")
         self.stream = self._module("server.transport.byte_stream", "embedded.streams.byte_stream")
         self.sync = name != "0.2.0" and self._module(
