@@ -1,9 +1,9 @@
 """The limits that the documentation states. A finding within one is counted, and is no violation.
 
-They stand in docs/guide/guarantees.md, in docs/developers/guarantee-limits.md, and for earlier
-releases in docs/upgrading.md. Each limit is recognised by what has happened to the fleet. What a device says never
-suffices, but where the guide promises that a loss is reported, the limit covers it only if the status has named its
-origin and its client.
+They stand in docs/guide/guarantees.md, in docs/developers/guarantee-limits.md, and for earlier releases in
+docs/developers/protocol/earlier-releases.md. Each limit is recognised by what has happened to the fleet. What a device
+says never suffices, but where the guide promises that a loss is reported, the limit covers it only if the status has
+named its origin and its client.
 """
 
 from __future__ import annotations

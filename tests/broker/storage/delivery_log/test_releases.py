@@ -1,4 +1,4 @@
-"""Backlogs over an upgrade and the way back, with kills: what docs/upgrading.md says of the delivery log."""
+"""Backlogs over an upgrade and the way back, with kills: what the manual says of the delivery log."""
 
 import pytest
 
