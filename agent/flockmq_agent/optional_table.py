@@ -215,6 +215,14 @@ FEATURES: Final = (
         ),
         hooks={"--examples": "cli.labels:add_labels", "check labels": "cli.labels:check_labels"},
     ),
+    # Maps the messages of MQTT clients to scans and poses, with jq.
+    OptionalFeature(
+        "mappings",
+        hooks={
+            "scan or pose in [sensor]": "sensor:PositionSensor",
+            "flockmq messages map": "cli:try_mappings",
+        },
+    ),
     # Runs a model, or some of its stages, on other devices.
     OptionalFeature(
         "offloading",
@@ -227,7 +235,14 @@ FEATURES: Final = (
                 is_needed=lambda context: context.config.uses_offloading,
             ),
         ),
-        hooks={"Fleet.infer": "fleet_models:models_of_others"},
+        hooks={
+            "Fleet.infer": "fleet_models:models_of_others",
+            "flockmq model cuts": "cutting.cli:print_cuts",
+            "--cut": "cutting.stages:cut",
+            "--stage": "cutting.cli:parse_stage",
+            "split compiled": "cutting.stages:split_compiled",
+            "print stages": "cutting.cli:print_stages",
+        },
     ),
     # Joins the meshes of several sites through a backbone broker.
     OptionalFeature(

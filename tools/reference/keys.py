@@ -16,7 +16,7 @@ from flockmq_agent.core.config.tables import inputs
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
 from flockmq_agent.optional.cameras.options import Options as CameraOptions
 from flockmq_agent.optional.junctions.sensor import TraceOptions
-from flockmq_agent.sensors.mqtt.positions.options import MappingOptions
+from flockmq_agent.optional.mappings.options import MappingOptions
 from flockmq_agent.sensors.mqtt.sensor import ReadingMapping
 from tools.reference.markdown import link, number, tables_without_repeats
 from tools.reference.source import declarations, described

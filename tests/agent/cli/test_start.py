@@ -66,7 +66,7 @@ def test_unknown_command_is_compared_with_all(call):
         ("flockmq_agent.cli.commands.sub.sub", "aiomqtt paho"),
         (
             "flockmq_agent.sensors.part, flockmq_agent.sensors.mqtt.sensor",
-            "jq flockmq_agent.sensors.mqtt.positions",
+            "jq flockmq_agent.optional.mappings",
         ),
         ("flockmq_agent.cli.commands.fleet.authority", "zeroconf"),
         ("flockmq_agent.cli.commands.setting.settings", "cryptography"),

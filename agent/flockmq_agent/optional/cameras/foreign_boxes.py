@@ -12,7 +12,7 @@ from flockmq_agent.contract.position_keys import PlacementError, read_text
 from flockmq_agent.optional.cameras.detection.detections import Detection
 from flockmq_agent.optional.cameras.floor_view import FloorView
 from flockmq_agent.optional.cameras.options import check_geometry, read_with_lens
-from flockmq_agent.sensors.mqtt.positions.options import PAGE
+from flockmq_agent.optional.mappings.options import PAGE
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:

@@ -1,1 +1,1 @@
-"""The sensor that turns messages of MQTT clients, such as ESP32 boards, into readings, scans or poses."""
+"""The sensor that turns messages of MQTT clients, such as ESP32 boards, into readings."""

@@ -13,8 +13,8 @@ from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
 from flockmq_agent.inference.local.picture_input import PictureSource
 from flockmq_agent.inference.models.packing.case_file import read_cases
 from flockmq_agent.optional.cameras import sensor as camera
+from flockmq_agent.optional.mappings.options import MappingOptions, read_position_options
 from flockmq_agent.sensors.mqtt import sensor as mqtt
-from flockmq_agent.sensors.mqtt.positions.options import MappingOptions, read_position_options
 from tests.agent.core.config.device_toml import written
 from tests.support.program import assert_one_line, run_cli
 

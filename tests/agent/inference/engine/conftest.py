@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flockmq_agent.sensors.mqtt.positions.jq_process import JQ
+from flockmq_agent.optional.mappings.jq_process import JQ
 from tests.agent.inference.engine.stub_tpu import library, tpu
 from tests.support.fork_servers import start_program
 

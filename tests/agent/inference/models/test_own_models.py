@@ -18,10 +18,10 @@ from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.tensors.outputs import result_fields
-from flockmq_agent.inference.models.cutting.stages import open_file
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
+from flockmq_agent.optional.offloading.cutting.stages import open_file
 from tests.agent.inference.models.follow import SITE, payload
 from tests.agent.world.floor_messages import scan, thing
 from tests.support.waiting import until

@@ -13,6 +13,7 @@ from flockmq_agent.cli.connection.options import (
     run_async,
 )
 from flockmq_agent.contract.text.typed_values import expanded
+from flockmq_agent.optional_table import load_hook
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -104,7 +105,5 @@ def map_messages(
 
     Nothing is published. The exit status is 1 if anything was refused.
     """
-    from flockmq_agent.cli.commands.messages.mapping import try_mappings
-
-    if not try_mappings(config, messages or []):
+    if not load_hook("flockmq messages map")(config, messages or []):
         raise typer.Exit(1)

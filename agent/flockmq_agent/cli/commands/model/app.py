@@ -50,6 +50,7 @@ from flockmq_agent.cli.connection.options import (
     connects_to_any_device,
 )
 from flockmq_agent.contract.text.typed_values import expanded
+from flockmq_agent.optional_table import load_hook
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -408,9 +409,7 @@ def cuts(
     json: Json = False,
 ) -> None:
     """List where a model can be cut into stages for several devices."""
-    from flockmq_agent.cli.commands.model.cuts import print_cuts
-
-    print_cuts(file, as_json=json)
+    load_hook("flockmq model cuts")(file, as_json=json)
 
 
 @app.command()

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec.structs import replace
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
-from flockmq_agent.cli.commands.model.cuts import parse_stage, print_stages
 from flockmq_agent.cli.commands.model.model_options import (
     check_pixels,
     describe_model_options,
@@ -32,7 +31,6 @@ from flockmq_agent.inference.engine.runtimes.onnx_categories import (
     format_categories,
     known_categories,
 )
-from flockmq_agent.inference.models.cutting.stages import cut, split_compiled
 from flockmq_agent.inference.models.manifest import Draft, InvalidManifestError, manifest_of_stage
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.builder import check_sample, load, read_models
@@ -107,7 +105,7 @@ def pack(
             f"--name {described.name} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
         )
     earlier = [find_package(base) for base in bases]
-    plans = [parse_stage(stage) for stage in stages]
+    plans = [load_hook("--stage")(stage) for stage in stages]
     if plans and not cuts:
         raise ModelUnusable("--stage needs --cut; `flockmq model cuts FILE` lists where to cut")
     detector = detector or DetectorOptions()
@@ -122,7 +120,7 @@ def pack(
             fixed, model_options = with_length(name, data, kind_of(data), length, described.options)
             models[at], described = (name, fixed), described._replace(options=model_options)
     with without_info_lines() as errors, waiting("testing the model", errors):
-        models, compiled = split_compiled(models) if cuts else (models, [])
+        models, compiled = load_hook("split compiled", "--cut")(models) if cuts else (models, [])
         if softmax:  # the sample and the cases must see the probabilities
             logits, contents = pack_files(described._replace(cases=()), models)
             logits, backend = _with_classes(logits, contents, detector)
@@ -139,7 +137,7 @@ def pack(
         }
         if cuts:
             named = {kind_of(data): (name, data) for name, data in models}
-            parts = cut(draft, described, named, cuts, plans, compiled)
+            parts = load_hook("--cut")(draft, described, named, cuts, plans, compiled)
             draft = parts.draft
         if examples is not None and any(examples):
             add_labels = load_hook("--examples")
@@ -158,7 +156,7 @@ def pack(
     for trial in tried:
         print_line(str(trial))
     if parts is not None:
-        print_stages(parts)
+        load_hook("print stages")(parts)
     if labels is not None:
         labels.print_results()
     notes = [

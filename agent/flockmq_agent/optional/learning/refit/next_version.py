@@ -12,7 +12,6 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.inference.models.cutting.stages import StagePlan, cut
 from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import Variant
 from flockmq_agent.inference.models.packing.builder import (
@@ -29,6 +28,7 @@ from flockmq_agent.optional.learning.refit.classifier import (
 )
 from flockmq_agent.optional.learning.refit.layers.linear import NoLinearLayerError
 from flockmq_agent.optional.learning.refit.limits import CHANGE_VALUES_MAX
+from flockmq_agent.optional.offloading.cutting.stages import StagePlan, cut
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array

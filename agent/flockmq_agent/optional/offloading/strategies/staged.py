@@ -12,7 +12,7 @@ from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.image_input import picture_layout
-from flockmq_agent.inference.models.cutting.model_file import has_fine_grid
+from flockmq_agent.optional.offloading.cutting.model_file import has_fine_grid
 from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
 from flockmq_agent.optional.offloading.strategies.base import OffloadPlan, answer_with_fallback
 

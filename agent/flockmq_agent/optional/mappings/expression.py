@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.contract.position_keys import PlacementError
+from flockmq_agent.optional.mappings.jq_process import JQ, JqEndedError, jq_folder
 from flockmq_agent.sensors.mqtt.payloads import ForeignPayloadError, parsed
-from flockmq_agent.sensors.mqtt.positions.jq_process import JQ, JqEndedError, jq_folder
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,16 +14,16 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.cutting.model_file import suggest_cut
-from flockmq_agent.inference.models.cutting.stages import StagePlan, open_sources
 from flockmq_agent.inference.models.manifest import StageRequirements
 from flockmq_agent.inference.models.packing.builder import read_models
+from flockmq_agent.optional.offloading.cutting.model_file import suggest_cut
+from flockmq_agent.optional.offloading.cutting.stages import StagePlan, open_sources
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_agent.inference.models.cutting.stages import StagedVersion
     from flockmq_agent.inference.models.manifest import Stage
+    from flockmq_agent.optional.offloading.cutting.stages import StagedVersion
 
 NEEDS: Final = {
     "sensor": StageRequirements(sensor=True),

@@ -17,29 +17,29 @@ from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
 from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.core.interfaces.sensor import BLIND, SensorReport
-from flockmq_agent.sensors.mqtt.positions.expression import Expression, decoded
-from flockmq_agent.sensors.mqtt.positions.held import (
+from flockmq_agent.optional.mappings.expression import Expression, decoded
+from flockmq_agent.optional.mappings.held import (
     SILENT,
     VALUES_MAX,
     HeldById,
     HeldByTopic,
     HoldingMapper,
 )
-from flockmq_agent.sensors.mqtt.positions.mappers import (
+from flockmq_agent.optional.mappings.mappers import (
     Mapper,
     PoseMapper,
     ScanMapper,
     with_message,
 )
-from flockmq_agent.sensors.mqtt.positions.options import ScanOptions, read_position_options
-from flockmq_agent.sensors.mqtt.positions.results import ResultReader
+from flockmq_agent.optional.mappings.options import ScanOptions, read_position_options
+from flockmq_agent.optional.mappings.results import ResultReader
 from flockmq_broker.api.runtime import get_logger, time_limit, without_secrets, worker_thread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.sensor import Observation
-    from flockmq_agent.sensors.mqtt.positions.options import PositionOptions
+    from flockmq_agent.optional.mappings.options import PositionOptions
 
 logger = get_logger(__name__)
 

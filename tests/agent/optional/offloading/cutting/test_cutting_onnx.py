@@ -9,10 +9,10 @@ import pytest
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import find_runtime
-from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
-from flockmq_agent.inference.models.cutting.stages import cut, open_file
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
+from flockmq_agent.optional.offloading.cutting.onnx_file import OnnxFile
+from flockmq_agent.optional.offloading.cutting.stages import cut, open_file
 
 pytest.importorskip("onnxruntime", reason="runs the stages")
 pytestmark = pytest.mark.skipif(

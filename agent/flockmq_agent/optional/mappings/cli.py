@@ -15,10 +15,10 @@ from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.short_forms import MQTT_FACTORY
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
+from flockmq_agent.optional.mappings.sensor import PositionSensor
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
-from flockmq_agent.sensors.mqtt.positions.sensor import PositionSensor
 from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.position_keys import PlacementError, read_frame
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.optional.mappings.options import ScanOptions
 from flockmq_agent.optional_table import load_hook
 from flockmq_agent.sensors.floor.earlier_keys import (
     ambiguous_in_pose,
@@ -20,14 +21,13 @@ from flockmq_agent.sensors.floor.scan_faults import ScanFaults
 from flockmq_agent.sensors.floor.scan_placer import EXTENT_M_MAX
 from flockmq_agent.sensors.floor.scans import scan_of
 from flockmq_agent.sensors.floor.sightings import kind_of
-from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
 from flockmq_agent.world.floor.geometry import from_pose
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.interfaces.sensor import Observation, Sighting
+    from flockmq_agent.optional.mappings.options import PositionOptions
     from flockmq_agent.sensors.floor.repetitions import Repetitions
-    from flockmq_agent.sensors.mqtt.positions.options import PositionOptions
 
 EXACT_MAX: Final = 2**53
 """jq rounds numbers from this on, so two such ids could become one."""

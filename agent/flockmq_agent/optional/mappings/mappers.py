@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.optional.mappings.expression import DeclaredError, decoded
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
-from flockmq_agent.sensors.mqtt.positions.expression import DeclaredError, decoded
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS
 
 if TYPE_CHECKING:
-    from flockmq_agent.sensors.mqtt.positions.expression import Expression
-    from flockmq_agent.sensors.mqtt.positions.results import ResultReader
+    from flockmq_agent.optional.mappings.expression import Expression
+    from flockmq_agent.optional.mappings.results import ResultReader
 
 POSE_READING: Final = "pose"
 """The name of a pose's reading, after the sensor's name."""

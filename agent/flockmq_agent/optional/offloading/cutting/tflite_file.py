@@ -15,8 +15,8 @@ from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema, new_builder
-from flockmq_agent.inference.models.cutting.graph import Graph, Operator, TensorKey
-from flockmq_agent.inference.models.cutting.model_file import (
+from flockmq_agent.optional.offloading.cutting.graph import Graph, Operator, TensorKey
+from flockmq_agent.optional.offloading.cutting.model_file import (
     Activation,
     CuttableFile,
     describe_constraint,

@@ -14,14 +14,14 @@ import numpy as np
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile, channels_last
 from flockmq_agent.inference.models.packing.builder import load
+from flockmq_agent.optional.offloading.cutting.onnx_file import OnnxFile, channels_last
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.inference.models.cutting.graph import TensorKey
+    from flockmq_agent.optional.offloading.cutting.graph import TensorKey
 
 DIFFERENCE_MAX: Final = 0.1
 """Largest mean difference between two tensors that count as the same, as a fraction of their range. The tensors of an

@@ -13,8 +13,8 @@ import pytest
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.optional.mappings import expression
 from flockmq_agent.sensors.floor.scan_faults import UNREADABLE
-from flockmq_agent.sensors.mqtt.positions import expression
 from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.floor.devices import places, thing
 
@@ -224,7 +224,7 @@ async def test_device_goes_on_while_jq_works(monkeypatch, keys):
 
 
 async def test_flood_of_messages_loses_none(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.sensors.mqtt.positions.sensor.WAITING_BYTES_MAX", 3_000)
+    monkeypatch.setattr("flockmq_agent.optional.mappings.sensor.WAITING_BYTES_MAX", 3_000)
     sensor = mapped(BY_ID)
     for number in range(10):
         payload = json.dumps(ANNA | {"id": number}).encode()

@@ -24,20 +24,20 @@ from flockmq_agent.contract.position_keys import (
     read_timestamp,
 )
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
+from flockmq_agent.optional.mappings.expression import decoded
+from flockmq_agent.optional.mappings.mappers import Mapper, unplaced_by, with_message
 from flockmq_agent.sensors.floor.earlier_keys import former_timestamps
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
 from flockmq_agent.sensors.floor.sightings import kind_of
-from flockmq_agent.sensors.mqtt.positions.expression import decoded
-from flockmq_agent.sensors.mqtt.positions.mappers import Mapper, unplaced_by, with_message
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.core.interfaces.sensor import Sighting
-    from flockmq_agent.sensors.mqtt.positions.expression import Expression
-    from flockmq_agent.sensors.mqtt.positions.results import ResultReader
+    from flockmq_agent.optional.mappings.expression import Expression
+    from flockmq_agent.optional.mappings.results import ResultReader
 
 SILENT: Final = "the source has sent nothing new within hold_s"
 TIMESTAMPS_MAX: Final = 4 * TRACKS_MAX

@@ -14,7 +14,7 @@ from flockmq_agent.inference.engine.tensors.image_input import PictureLayout, pi
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_agent.inference.models.cutting.graph import Graph, TensorKey
+    from flockmq_agent.optional.offloading.cutting.graph import Graph, TensorKey
 
 VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
 """The tensor types that devices can pass between stages, with their sizes."""

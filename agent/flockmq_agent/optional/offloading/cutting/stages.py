@@ -30,9 +30,6 @@ from flockmq_agent.core.interfaces.backend import (
 )
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind, kind_of
 from flockmq_agent.inference.engine.model_options import AS_DECLARED, ModelOptions
-from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
-from flockmq_agent.inference.models.cutting.tensor_matching import cut_at_same_values
-from flockmq_agent.inference.models.cutting.tflite_file import TfliteFile
 from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import (
     STAGES_MAX,
@@ -53,14 +50,17 @@ from flockmq_agent.inference.models.packing.builder import (
     tensors_of,
 )
 from flockmq_agent.inference.models.rollout.trial import sample_features
+from flockmq_agent.optional.offloading.cutting.onnx_file import OnnxFile
+from flockmq_agent.optional.offloading.cutting.tensor_matching import cut_at_same_values
+from flockmq_agent.optional.offloading.cutting.tflite_file import TfliteFile
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import Backend, FloatArray
-    from flockmq_agent.inference.models.cutting.model_file import CuttableFile
     from flockmq_agent.inference.models.packing.builder import VersionDescription
+    from flockmq_agent.optional.offloading.cutting.model_file import CuttableFile
 
 EXPECTED_MAX: Final = 128
 """Maximum number of output values in a stage's sample: at most 2 KB in the manifest."""

@@ -14,8 +14,8 @@ import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import first_line
-from flockmq_agent.inference.models.cutting.graph import Graph, Operator, TensorKey
-from flockmq_agent.inference.models.cutting.model_file import (
+from flockmq_agent.optional.offloading.cutting.graph import Graph, Operator, TensorKey
+from flockmq_agent.optional.offloading.cutting.model_file import (
     Activation,
     CuttableFile,
     describe_constraint,

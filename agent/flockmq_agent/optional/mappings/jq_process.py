@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from flockmq_agent.sensors.mqtt.positions import jq_worker
+from flockmq_agent.optional.mappings import jq_worker
 
 COMPILE_S: Final = 2.0
 """The CPU time for compiling an expression: a hundred times what a recipe takes on a server."""

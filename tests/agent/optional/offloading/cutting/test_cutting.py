@@ -10,10 +10,15 @@ import pytest
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite import RUNTIMES
-from flockmq_agent.inference.models.cutting.stages import StagePlan, cut, open_file, split_compiled
-from flockmq_agent.inference.models.cutting.tflite_file import TfliteFile
 from flockmq_agent.inference.models.manifest import RolloutPolicy, StageRequirements
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
+from flockmq_agent.optional.offloading.cutting.stages import (
+    StagePlan,
+    cut,
+    open_file,
+    split_compiled,
+)
+from flockmq_agent.optional.offloading.cutting.tflite_file import TfliteFile
 from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.models.follow import DATA
 from tests.support.paths import SHIPPED_MODELS
