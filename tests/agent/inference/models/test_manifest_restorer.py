@@ -14,9 +14,9 @@ from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.file_digests import sha256_of
-from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
+from flockmq_agent.inference.models.manifest import encode_manifest
 from flockmq_agent.inference.models.publishing import signing
 from flockmq_agent.inference.models.publishing.history import remember
 from flockmq_agent.inference.models.publishing.signing import SignedManifest
@@ -26,7 +26,6 @@ from flockmq_agent.inference.models.rollout.acceptance import (
     manifest_digest,
 )
 from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import WallClockReading
 from flockmq_broker.security.signing.model_envelope import write_envelope
 from flockmq_broker.server.links.link import Neighbour
@@ -100,14 +99,12 @@ async def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(
 ):
     models = tmp_path / "models"
     counts, late = payload(good(models, "1"), 1), good(models, "2", OTHER)
-    days, now_ms = 1, wall_ms()
-
-    def digest(made_ms):
-        made = {"made_ms": made_ms, "expires_ms": made_ms + days * DAY_MS}
-        return sha256_of(encode_manifest(manifest_from_draft(late, site=SITE, counter=1, **made)))
-
-    made_ms = next(ms for ms in range(now_ms, 0, -1) if digest(ms) < manifest_digest(counts))
-    monkeypatch.setattr(signing, "wall_ms", lambda: made_ms)
+    days, empty_fleet = 1, FleetSnapshot(SITE, "a", {})
+    for made_ms in range(wall_ms(), 0, -1):  # until the late manifest loses by its digest
+        monkeypatch.setattr(signing, "wall_ms", lambda made_ms=made_ms: made_ms)
+        signed = signing.sign_package(late, {}, empty_fleet, Signer(None, {}), days)
+        if manifest_digest(signed.payload) < manifest_digest(counts):
+            break
     asked = model_publish.fetch_retained
 
     async def ask_before(at, filters):
