@@ -53,11 +53,11 @@ async def test_five_rovers_add_an_input_roll_out_with_canaries_and_roll_back_and
                 await rover.drive()
         assert "unused: inputs.tank" in await fleet.model("status drive --wait-for 4 --within 60")
         away.radio.leave_range()
+        parked.radio.leave_range()  # as the canary, it would wait for its input for the whole window
 
         await fleet.publish(2, WITH_TANK, "--canary-share 0.2 --health-window 600")
-        await until(
-            lambda: any(rover.model["state"] == "watched" for rover in (r1, r2, parked)), "a canary"
-        )
+        await until(lambda: "watched" in {r1.model["state"], r2.model["state"]}, "a canary")
+        parked.radio.is_in_range = True
         new = await fleet.add("new", NEW_INPUTS)
         waits = r"no version runs yet, since drive version 2 is waiting.*for canaries: \w+.*health window.* 600 s"
         await until(lambda: re.search(waits, new.problems), "what the new rover waits for")
