@@ -10,7 +10,7 @@ import pytest
 
 from flockmq_agent.cli.commands.messages.message_line import MessageLine
 from flockmq_agent.cli.commands.messages.recording import HEADER
-from flockmq_agent.contract.local_topics import STOP_TOPIC
+from flockmq_agent.contract.local_topics import AGENTS_TOPIC, STATUS_TOPIC, STOP_TOPIC
 from flockmq_agent.contract.recording import NEWEST_TOPIC, PICTURE_TOPIC
 from flockmq_agent.optional.cameras.model_pictures import recording
 from tests.agent.inference import model_kinds as kinds
@@ -242,10 +242,15 @@ async def record_a_running_fleet(drive, inputs, *options):
         pi.send({"x_m": 1, "y_m": 0, "heading_rad": 0}, sensor="pose")
         pi.send({"n": 1}, sensor="tick")
 
+    def note_reports(batch):
+        reports.update({message.topic: json.loads(message.payload) for message in batch})
+
+    reports = {STATUS_TOPIC: {"peers": {}}, AGENTS_TOPIC: {}}
     floor = '[floor]\nframe = "hall"\npose = "pose"\n'
     tables = f'{floor}{MODEL}inputs.tick = "sensor/pi/tick/n"\ninputs.x = {inputs}'
     async with drive.device(tables) as pi, drive.device("", "other", beside=pi) as other:
         world = pi.device.world
+        pi.device.node.subscribe(note_reports, prefixes=tuple(reports))
         for member, percent in (pi, 90), (other, 70):
             await member.device.heartbeat("Driver_1", timeout_s=3600)
             member.send({"percent": percent}, sensor="battery")
@@ -257,6 +262,10 @@ async def record_a_running_fleet(drive, inputs, *options):
                 and now.peers
             ),
             "the fleet",
+        )
+        await until(
+            lambda: reports[STATUS_TOPIC]["peers"].get("other") and len(reports[AGENTS_TOPIC]) == 2,
+            "the fleet in the device's reports",
         )
         report = scan(thing(1, 5, 0), ttl_ms=60_000).payload
         await pi.device.publish("flock/v1/home/tracks/pi/door", report)
