@@ -148,6 +148,8 @@ class StandInNode:
         """Return False, since nobody asks for the map."""
         return False
 
+    has_subscribers_below = has_subscribers
+
     def has_neighbours(self) -> bool:
         """Return True, since partitions only drop messages."""
         return True

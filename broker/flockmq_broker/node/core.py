@@ -559,6 +559,10 @@ class NodeCore:
         """Return whether an MQTT client of this device subscribes to a topic."""
         return bool(self._broker.trie.match(topic)[0])
 
+    def has_subscribers_below(self, prefix: str) -> bool:
+        """Return whether an MQTT client of this device may subscribe to a topic below a prefix, such as `a/b/`."""
+        return self._broker.trie.matches_below(prefix)
+
     def writers_of(self, topic: str) -> list[str]:
         """Return this device's clients that have recently published on a topic."""
         return writers_of(self._broker.sessions.values(), topic)

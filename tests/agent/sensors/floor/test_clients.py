@@ -14,6 +14,7 @@ import pytest
 import flockmq
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.cli.connection.device_client import DeviceClient
+from flockmq_agent.sensors.floor.part import ANSWER_S, FloorPart
 from tests.agent.sensors.floor.devices import places, scanning, send, thing
 from tests.agent.sensors.floor.simulation import HALL, box
 from tests.support.program import output_of, run_cli
@@ -93,6 +94,27 @@ async def test_subscriber_hears_when_the_last_report_expires(floor, query, is_ov
         async with subscription(device, query) as answer:
             assert not is_over(await answer())
             assert is_over(await answer())
+
+
+@pytest.mark.virtual_time
+async def test_floor_is_served_only_while_a_client_subscribes(monkeypatch):
+    passes, answer_for = [], FloorPart._answer_for
+    monkeypatch.setattr(FloorPart, "_answer_for", lambda *it: passes.append(1) or answer_for(*it))
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device({"device": "post", "floor": {"frame": "hall"}})
+
+        async def report(verb, x_m=0):
+            payload = json.dumps(thing("rock", x_m, 1)) if verb == "report" else ""
+            await device.publish(f"local/flockmq/obstacle/rock/{verb}", payload)
+            await asyncio.sleep(2 * ANSWER_S)
+
+        await report("report", 1)
+        assert places(device) and not passes
+        await report("remove")
+        assert not device.world.floors()
+        async with subscription(device, "objects") as answer:
+            await report("report", 5)
+            assert [each["x_m"] for each in await answer()] == [5]
 
 
 @pytest.mark.skipif(not shutil.which("mosquitto_sub"), reason="needs mosquitto-clients")

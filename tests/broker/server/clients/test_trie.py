@@ -65,6 +65,20 @@ def test_trie_matches_like_the_standard(
     assert not trie._root.children
 
 
+@pytest.mark.parametrize(
+    ("topic_filter", "is_below"),
+    [(each, True) for each in ("#", "a/#", "+/b/#", "a/b/c", "a/+/+/d")]
+    + [(each, False) for each in ("a", "a/b", "a/+", "a/c/#", "b/#")],
+)
+def test_trie_knows_whether_a_filter_reaches_below_a_prefix(topic_filter, is_below) -> None:
+    trie: Trie[int] = Trie()
+    assert not trie.matches_below("a/b/")
+    trie.add(topic_filter, 1, 0)
+    assert trie.matches_below("a/b/") == is_below
+    trie.remove(topic_filter, 1)
+    assert not trie.matches_below("a/b/")
+
+
 @pytest.mark.slow
 @given(filters)
 def test_generated_filters_are_valid(topic_filter: str) -> None:

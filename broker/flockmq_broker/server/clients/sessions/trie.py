@@ -45,6 +45,8 @@ class Trie(Generic[T]):
     def __init__(self, on_added: Callable[[], None] | None = None) -> None:
         self._root: _Node[T] = _Node()
         self._cache: dict[str, tuple[Targets[T], bytes]] = {}
+        self._covered: dict[str, bool] = {}
+        """The cached results of `matches_below`."""
         self.site = ""
         """The site filter: other sites' topics match only if `named` is given. Empty: all sites match."""
         self._on_added = on_added
@@ -100,6 +102,7 @@ class Trie(Generic[T]):
         self.count += subscriber not in node.subscribers
         node.subscribers[subscriber] = options
         self._cache.clear()
+        self._covered.clear()
         if self._on_added is not None:
             self._on_added()
 
@@ -118,6 +121,7 @@ class Trie(Generic[T]):
             return
         self.count -= 1
         self._cache.clear()
+        self._covered.clear()
         for parent, level, shape in reversed(path[1:]):
             if node.subscribers or node.children:
                 return
@@ -144,6 +148,17 @@ class Trie(Generic[T]):
         if cached is not None:
             return cached
         return remember(self._cache, topic, self._find(topic, 0))
+
+    def matches_below(self, prefix: str) -> bool:
+        """Return whether a filter may match a topic that begins with `prefix`, which ends with a slash."""
+        if prefix in self._covered:
+            return self._covered[prefix]
+        nodes = [self._root]
+        for level in prefix.split("/")[:-1]:
+            if any("#" in node.children for node in nodes):
+                break
+            nodes = [n.children[name] for n in nodes for name in (level, "+") if name in n.children]
+        return remember(self._covered, prefix, any(node.children for node in nodes))
 
     def _find(self, topic: str, named: int) -> tuple[Targets[T], bytes]:
         matches: dict[T, list[int]] = {}
