@@ -28,11 +28,12 @@ def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> 
     """Shift stored expiry times by a jump of the clock; if it is forward, also restamp own bundles from `first` on."""
     step = step_ms << LOGICAL_BITS
     state.changes.postpone_expiries(step)
-    _follow_in_newest_events(state, step, first, now_ns)
+    last = state.clock.read(now_ns) - step
+    state.newest_events.restamp_own(step, first, last, state.authenticator)
+    state.newest_events.store_own(START, state.clock, state.changes)
     if step < 0:
         _store_own_expiries(state, now_ns)
         return
-    last = state.clock.read(now_ns) - step
     bundles = [flight.stored for flight in state.flights.in_flight() if flight.stored is not None]
     for stored in (*bundles, *_own_bundles(state)):
         header = stored.header
@@ -45,17 +46,6 @@ def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> 
                 state.changes.own.append(
                     OwnBundle(header.lane, header.position, stored.head, stored.body)
                 )
-
-
-def _follow_in_newest_events(state: MeshState, step: int, first: int, now_ns: int) -> None:
-    """Apply a jump of the clock to this device's bundles of newest obstacle events, which the log may have dropped."""
-    table, last = state.newest_events, state.clock.read(now_ns) - step
-    for bundle in table.bundles(state.device):
-        if step > 0 and first <= bundle.header.clock <= last:
-            header = bundle.header._replace(clock=bundle.header.clock + step)
-            bundle.header, bundle.head = with_tag(header, bundle.body, state.authenticator)
-    table.on_disk = dict.fromkeys(table.on_disk, 0)
-    table.store_own(START, state.clock, state.changes)
 
 
 def _store_own_expiries(state: MeshState, now_ns: int) -> None:

@@ -195,7 +195,7 @@ def _move(
         if old:
             new = [stored for stored in moved if stored.stream == stream]
             state.log.replace(stream, old[0].position, end, new)
-            state.streams.reliable[stream].position = new[-1].position
+            state.streams.renumber_own(stream, new[-1].position)
             state.vector.mark_advanced(stream, state.changes)
     for stored in moved:
         if stored.header.lane == EVENTS_LANE and stored.body:

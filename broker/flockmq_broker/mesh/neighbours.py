@@ -64,16 +64,13 @@ class Neighbours:
         """Count a direct message from a neighbour, which shows that it is alive."""
         peer = self._state.peers.get(name)
         if peer is not None:
-            peer.last_received_ns = now_ns
-            peer.frames_in += 1
-            peer.bytes_in += frame_bytes
+            peer.on_frame(frame_bytes, now_ns)
 
     def on_direct_sent(self, name: str, frame_bytes: int) -> None:
         """Count a direct message to a neighbour."""
         peer = self._state.peers.get(name)
         if peer is not None:
-            peer.frame_builder.frames_sent += 1
-            peer.frame_builder.bytes_sent += frame_bytes
+            peer.frame_builder.count_sent(1, frame_bytes)
 
     def accepts_deflated(self, name: str) -> bool:
         """Return whether a neighbour's hello has allowed deflated frames."""
@@ -82,13 +79,11 @@ class Neighbours:
 
     def on_deflated(self, name: str, saved_bytes: int) -> None:
         """Deduct what deflation has saved from the bytes sent to a neighbour."""
-        self._state.peers[name].frame_builder.bytes_sent -= saved_bytes
+        self._state.peers[name].frame_builder.count_sent(0, -saved_bytes)
 
     def on_inflated(self, name: str, saved_bytes: int) -> None:
         """Deduct what deflation has saved from the bytes received from a neighbour."""
-        peer = self._state.peers[name]
-        if not peer.closing:  # otherwise the frame is not counted
-            peer.bytes_in -= saved_bytes
+        self._state.peers[name].on_inflated(saved_bytes)
 
     def on_inflation_failed(self, name: str, reason: str, now_ns: int) -> None:
         """Report a frame that does not inflate, and close its link, since later frames depend on that one."""

@@ -165,8 +165,8 @@ class MeshTimers:
             if lags != peer.frame_builder.lags:
                 peer.set_lags(now_ns, here=lags, there=peer.lateness.neighbour_lags)
                 self._tree.on_lateness(peer)
-            if was_paused:  # the neighbour may have sent frames meanwhile
-                peer.last_received_ns = now_ns
+            if was_paused:
+                peer.excuse_silence(now_ns)
             if now_ns - peer.last_received_ns >= peer.timeout_ns:
                 hint = "" if peer.established else " from the start; is it a flockmq device?"
                 state.close_link(peer, f"silent for {peer.timeout_ns // MS} ms{hint}")
@@ -180,8 +180,8 @@ class MeshTimers:
                 peer.suspend()
                 state.counters["suspended"] += 1
                 self._unicast.reroute_from(peer.name, now_ns)
-            if peer.ihave_due_ns is not None and now_ns >= peer.ihave_due_ns:
-                peer.check_ihaves(now_ns)
+            if (due_ns := peer.announcements.due_ns) is not None and now_ns >= due_ns:
+                peer.announcements.check(now_ns)
             if peer.digest_request_ns is not None and now_ns >= peer.digest_request_ns:
                 peer.request_digest(now_ns)
             if peer.shared_frame.due_ns is not None and now_ns >= peer.shared_frame.due_ns:
@@ -218,7 +218,7 @@ class MeshTimers:
         for _ in range(min(self._digest_interval.fanout, len(names))):
             name = state.random.choice(names)
             names.remove(name)
-            state.peers[name].digest_due = True
+            state.peers[name].progress.schedule_digest()
 
     def _search_holes(self, now_ns: int) -> None:
         """Handle the ranges of missing bundles: give up old ones, fill what the log can, and search for the rest."""
@@ -236,9 +236,8 @@ class MeshTimers:
         counters, late = self._state.counters, False
         for peer in self._state.peers.values():
             if peer.constant_rate_bytes:
-                if exceeded := peer.frame_builder.exceeded:
+                if exceeded := peer.frame_builder.take_exceeded():
                     counters["steady_exceeded"] += exceeded
-                    peer.frame_builder.exceeded = 0
                 late = late or peer.outbox.size_bytes > peer.constant_rate_bytes
         if late:
             counters["steady_late_s"] += 1

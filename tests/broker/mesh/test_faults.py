@@ -427,7 +427,7 @@ def test_digest_does_not_postpone_the_retry_of_a_lost_request():
     publish_with_loss(network, 2, b=[1])
     network.run(300)
     network.path("b", "a").conditions = network.conditions
-    network.devices["a"].running._state.peers["b"].digest_due = True
+    network.devices["a"].running._state.peers["b"].progress.schedule_digest()
     network.turn("a")
     network.run(200)
     assert new_payloads(network, "b") == [b"1", b"2"]

@@ -150,7 +150,7 @@ def test_inconsistent_digest_is_requested_again_until_one_is_consistent(digests_
     a._timers.next_digest_ns = b._timers.next_digest_ns = 1 << 62
     b._state.peers["a"].progress.hash ^= 1  # as if a digest had been lost
     network.path("b", "a").conditions = PathConditions(loss=1.0)
-    a._state.peers["b"].digest_due = True
+    a._state.peers["b"].progress.schedule_digest()
     network.turn("a")
     network.run(100)
     assert b.statistics().counters["digests_resynced"]

@@ -116,7 +116,7 @@ def test_large_message_survives_a_new_incarnation_in_its_middle(is_first_minute)
     network.publish("a", "t", LARGE, qos=1)
     stream = ("a", 5)
     while incarnations._replicated_upto(a._state, stream)[1] < 5:
-        b._state.peers["a"].digest_due = True
+        b._state.peers["a"].progress.schedule_digest()
         network.run(0.1)
     assert incarnations._replicated_upto(a._state, stream)[1] < PIECES_MAX
     a._state.rebuild.is_active = is_first_minute

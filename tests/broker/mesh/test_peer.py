@@ -9,9 +9,9 @@ from flockmq_broker.mesh.limits import (
     SLOWEST_RTT_MS,
     STALL_MS,
 )
-from flockmq_broker.mesh.peer import peer as peer_module
 from flockmq_broker.mesh.peer.peer import Peer, PeerProgress
 from flockmq_broker.mesh.repair.vector import entry_hash
+from flockmq_broker.mesh.spread import announcements
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, encode_header
 from flockmq_broker.mesh.wire.control import Digest
@@ -86,7 +86,7 @@ def test_neighbour_is_suspended_after_a_stall_and_resumes_with_room_in_socket_an
     assert not peer.update_stall(1, NOW + 20 * MS)
     peer.window.disable()
     assert [peer.update_stall(1, NOW + 20 * MS) for _ in range(2)] == [True, False]
-    assert (peer.suspended, peer.digest_due, peer.stalled_ns) == (False, True, None)
+    assert (peer.suspended, peer.progress.is_digest_due, peer.stalled_ns) == (False, True, None)
 
 
 @pytest.mark.parametrize(
@@ -102,23 +102,23 @@ def test_bad_frames_close_a_link_only_if_they_come_close_together(span_ms, close
 def test_announcements_keep_the_earliest_times_and_the_newest_bundle():
     peer = answered()
     times = (20, 50), (10, 40), (30, 60)
-    wakes = [peer.queue_ihave(STREAM, hops, hops, *each) for hops, each in enumerate(times)]
+    wakes = [peer.announcements.queue(STREAM, hops, hops, *each) for hops, each in enumerate(times)]
     assert (wakes, peer.next_due_ns(0, NOW)) == ([True, True, False], 40)
-    peer.check_ihaves(9)
+    peer.announcements.check(9)
     assert (peer.is_due(39), peer.is_due(41)) == (False, True)
-    peer.check_ihaves(11)
+    peer.announcements.check(11)
     assert peer.is_due(11)
-    assert not peer.queue_ihave(STREAM, 3, 3, 70, 80)
-    assert [peer.take_ihaves() for _ in range(2)] == [{STREAM: (3, 3)}, {}]
+    assert not peer.announcements.queue(STREAM, 3, 3, 70, 80)
+    assert [peer.announcements.take() for _ in range(2)] == [{STREAM: (3, 3)}, {}]
     assert not peer.is_due(100)
 
 
 def test_full_table_of_grafts_takes_changes_but_no_further_origin(monkeypatch):
-    monkeypatch.setattr(peer_module, "STREAMS_MAX", 2)
+    monkeypatch.setattr(announcements, "STREAMS_MAX", 2)
     peer = answered()
     for origin, eager in ("x", True), ("y", True), ("z", True), ("x", False):
-        peer.queue_tree_change(origin, eager=eager)
-    assert peer.tree_changes == {"x": False, "y": True}
+        peer.announcements.queue_tree_change(origin, eager=eager)
+    assert peer.announcements.tree_changes == {"x": False, "y": True}
 
 
 def digest(sequence, *, full=False, more=False):

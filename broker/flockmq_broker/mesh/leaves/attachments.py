@@ -64,6 +64,10 @@ class Attachments:
         self._has_spares = False
         self._lifeline: Peer | None = None
 
+    def on_hello(self, peer: Peer, medium: int) -> None:
+        """Store the medium that a neighbour's hello states."""
+        peer.role.medium, self.needs_review = medium, True
+
     def on_record(self, peer: Peer, record: Attachment, now_ns: int) -> None:
         """Store a neighbour's ATTACHMENT record, unless a later one has overtaken it.
 
@@ -221,7 +225,8 @@ class Attachments:
         elif former == SPARE:
             # The digest repairs the reliable bundles that the former uplink has not passed on.
             state.counters["spares_used"] += 1
-            peer.digest_due = state.timers_changed = True
+            peer.progress.schedule_digest()
+            state.timers_changed = True
             if peer in self.uplinks:
                 state.origin.sampler.hurry_all()
                 self.probe(now_ns)

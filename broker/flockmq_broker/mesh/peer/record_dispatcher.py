@@ -46,7 +46,7 @@ class RecordDispatcher:
             whole = peer.fragment_assembler.add(body)
             if whole is None:
                 if peer.fragment_assembler.is_resent():
-                    peer.last_resend_ns = now_ns
+                    self._state.repair.on_answer(peer.name, now_ns)
                 return
             kind, body = whole
         if kind == frame.BOOT_ID:

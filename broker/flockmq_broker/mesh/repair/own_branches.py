@@ -18,15 +18,16 @@ from flockmq_broker.mesh.wire.bundle import START
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
 
 
-def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
-    """Return the requests, not yet sent to this neighbour, for own bundles that this device's disk may have lost."""
-    asked = peer.asked_branches
+def requests(state: MeshState, asked: dict[tuple[Stream, int], Position]) -> list[BundleRequest]:
+    """Return the new requests to a neighbour for own bundles that the disk may have lost, and add them to `asked`.
+
+    That has, by stream and incarnation, the last lost position that was known at the request, or START.
+    """
     possible: list[BundleRange] = []
     announced: list[BundleRange] = []
     for lane in sorted(state.rebuild.lanes):

@@ -172,7 +172,7 @@ def receive(
         raise InvalidFrameError("preview without obstacle events")
     if validator.find_fault(peer, frame.PREVIEW, data, header, head, body, sent_ns):
         return
-    peer.last_resend_ns = now_ns
+    state.repair.on_answer(peer.name, now_ns)
     if not body or validator.is_expired(header, remaining_ms, now_ns):
         return
     try:

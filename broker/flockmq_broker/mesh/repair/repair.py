@@ -62,6 +62,7 @@ class GapRepair:
     """Tracks the gaps of all streams."""
 
     __slots__ = (
+        "_answered_ns",
         "_branch_ends",
         "_gaps",
         "_peers",
@@ -80,6 +81,8 @@ class GapRepair:
         self._peers = peers
         self._branch_ends = branch_ends
         self._gaps: dict[Stream, OpenGap] = {}
+        self._answered_ns: dict[str, int] = {}
+        """By neighbour: when it last resent a requested bundle or a fragment of one, or else when its link came up."""
         self.wants = 0
         self.gaps_from_digests = 0
         """The number of gaps that were revealed by a digest rather than by a later bundle."""
@@ -90,6 +93,11 @@ class GapRepair:
         if gap is None:
             gap = self._gaps[stream] = OpenGap(now_ns + REPAIR_DELAY_MS * MS)
         gap.source = source
+
+    def on_answer(self, name: str, at_ns: int) -> int:
+        """Restart the wait for a neighbour's answers. Return when it was last restarted."""
+        before_ns, self._answered_ns[name] = self._answered_ns.get(name, 0), at_ns
+        return before_ns
 
     def on_resent(self, stream: Stream, position: Position, now_ns: int) -> None:
         """Record that a requested bundle has arrived.
@@ -170,6 +178,7 @@ class GapRepair:
 
     def forget_peer(self, name: str) -> None:
         """Forget the requests to a lost neighbour, so that other neighbours are asked at once."""
+        self._answered_ns.pop(name, None)
         for gap in self._gaps.values():
             if gap.requested_from == name:
                 gap.requested_from, gap.due_ns = "", 0
@@ -235,14 +244,14 @@ class GapRepair:
         fetched_after, gap.fetched_after = gap.fetched_after, None
         peer = self._peers.get(gap.requested_from)
         if peer is not None:
-            if now_ns < _answer_due_ns(gap, peer):
+            if now_ns < self._answer_due_ns(gap, peer):
                 after = max(position, gap.requested_upto)
             else:
                 # A neighbour that never claimed to hold the bundles was only asked as a last resort, and has not
                 # failed.
                 was_last_resort = gap.unfillable_since_ns is not None
                 gap.failed_requests[peer.name] += (
-                    peer.last_resend_ns < gap.requested_ns and not was_last_resort
+                    self._answered_ns.get(peer.name, 0) < gap.requested_ns and not was_last_resort
                 )
                 peer = None
         if peer is None:
@@ -277,7 +286,12 @@ class GapRepair:
                 actions.grafts.append((stream[0], peer.name))
         # A stream of which nothing has arrived may be a false claim, so it is requested seldom.
         seldom = mine is None and gap.unfillable_since_ns is not None
-        gap.due_ns = now_ns + GAP_TIMEOUT_MS * MS if seldom else _answer_due_ns(gap, peer)
+        gap.due_ns = now_ns + GAP_TIMEOUT_MS * MS if seldom else self._answer_due_ns(gap, peer)
+
+    def _answer_due_ns(self, gap: OpenGap, peer: Peer) -> int:
+        """Return until when to wait for a neighbour's answer."""
+        timeout_ns = max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
+        return max(gap.requested_ns, self._answered_ns.get(peer.name, 0)) + timeout_ns
 
 
 def _within(
@@ -286,12 +300,6 @@ def _within(
     """Return the parts of ranges that lie between two positions."""
     parts = [(max(a, after), min(b, upto)) for a, b in ranges]
     return [(a, b) for a, b in parts if a < b]
-
-
-def _answer_due_ns(gap: OpenGap, peer: Peer) -> int:
-    """Return until when to wait for a neighbour's answer."""
-    timeout_ns = max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
-    return max(gap.requested_ns, peer.last_resend_ns) + timeout_ns
 
 
 def _position_behind_gap(search: GapSearch, now_ns: int) -> Position | None:

@@ -144,7 +144,7 @@ class Reconciler:
         self._compare_compacted(peer, digest.graves, now_ns)
         if exchange.difference == 0:
             if before:
-                peer.digest_due = True
+                peer.progress.schedule_digest()
         elif peer.lateness.is_late and exchange.backs_off(now_ns):
             exchange.recheck_ns = None
         elif state.startup.is_joining or state.device < peer.name:
@@ -184,7 +184,7 @@ class Reconciler:
                 continue
             exchange.recheck_ns = None
             exchange.schedule_recheck(now_ns)
-            peer.digest_due = True
+            peer.progress.schedule_digest()
 
     def _drop_untrusted(self, authenticator: Authenticator) -> None:
         """Drop the values that their origins may no longer publish, for instance because a signer was revoked."""
@@ -388,7 +388,7 @@ class Reconciler:
             if other is peer or other.exchange.horizon is None:
                 continue
             if other.exchange.may_drop(clock):
-                other.digest_due = True
+                other.progress.schedule_digest()
             else:
                 other.exchange.offer(topic, clock)
 
@@ -457,7 +457,7 @@ class Reconciler:
                 self._drop(topic, entry)
                 self._merger.early_writes.on_fetched(topic, "", tombstone[0])
                 for other in state.peers.values():
-                    other.digest_due = True
+                    other.progress.schedule_digest()
 
     def _drop(self, topic: str, entry: RetainedEntry) -> None:
         """Drop an entry without leaving a tombstone, and deliver the deletion."""

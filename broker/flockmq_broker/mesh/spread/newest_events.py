@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.events import StoredEvents
 from flockmq_broker.mesh.limits import MS, NEWEST_BYTES_MAX, NEWEST_ORIGIN_BYTES_MAX
 from flockmq_broker.mesh.wire.bundle import RELIABLE, START, URGENT_PRIORITY
+from flockmq_broker.mesh.wire.tags import Authenticator, with_tag
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import HybridClock
@@ -166,6 +167,14 @@ class NewestEvents:
                     )
         for position in before:
             changes.newest_events[position] = None
+
+    def restamp_own(self, step: int, first: int, last: int, keys: Authenticator | None) -> None:
+        """Follow a jump of the clock: store all own bundles again, and advance the stamps from `first` to `last`."""
+        for bundle in self.bundles(self._device):
+            if step > 0 and first <= bundle.header.clock <= last:
+                header = bundle.header._replace(clock=bundle.header.clock + step)
+                bundle.header, bundle.head = with_tag(header, bundle.body, keys)
+        self.on_disk = dict.fromkeys(self.on_disk, 0)
 
     def _shrink(self, row: _OriginEvents) -> None:
         """Evict an eighth of an origin's bytes: removals before present obstacles, and the oldest first."""

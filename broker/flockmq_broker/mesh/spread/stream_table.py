@@ -49,6 +49,10 @@ class StreamTable:
         reliable = self.reliable[stream] = ReliableStream(position, rebuild=rebuild)
         return reliable
 
+    def renumber_own(self, stream: Stream, position: Position) -> None:
+        """Move an own stream to the position that its last bundle has got in a new incarnation."""
+        self.reliable[stream].position = position
+
     def add_best_effort(self, stream: Stream) -> BestEffortStream:
         """Add a best-effort stream, and return it."""
         best_effort = self.best_effort[stream] = BestEffortStream()
