@@ -213,6 +213,8 @@ class Links(VirtualTime, abc.ABC):
         if not frames:
             return
         conditions = path.conditions
+        if path.losses:
+            mesh.neighbours.count_losses(path.target, path.losses, self.now_ns)
         for frame in frames:
             self.frames += 1
             self.frame_bytes += len(frame)

@@ -57,6 +57,7 @@ class Path:
         "free_ns",
         "head_due",
         "in_flight_bytes",
+        "losses",
         "queue",
         "random",
         "sent_bytes",
@@ -82,6 +83,8 @@ class Path:
         self.in_flight_bytes = 0
         self.sent_bytes = self.sent_frames = 0
         """Totals since the start of the simulation."""
+        self.losses = 0
+        """The packets of this session that TCP had to repeat."""
         self.free_ns = 0
         """When all frames so far will have been transmitted."""
         self.session = 0
@@ -102,7 +105,7 @@ class Path:
         self.up = True
         self.session = session
         self.queue.clear()
-        self.in_flight_bytes = self.free_ns = 0
+        self.in_flight_bytes = self.free_ns = self.losses = 0
         self.starved = False
 
     def transmit(self, frame: bytes, now_ns: int) -> int:
@@ -122,6 +125,7 @@ class Path:
         timeout_ms = RETRANSMIT_MS
         while conditions.retransmit and self.random.random() < conditions.retransmit:
             delay_ms, timeout_ms = delay_ms + timeout_ms, 2 * timeout_ms
+            self.losses += 1
         return int(delay_ms * MS)
 
     def add(self, frame: bytes, at_ns: int) -> None:

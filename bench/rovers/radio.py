@@ -54,6 +54,8 @@ class Radio(DelayedPipe):
         """The probability that a packet is lost."""
         self.faded_until_s = 0.0
         """Until this time of the loop, every packet is lost."""
+        self.resent = 0
+        """How many frames were sent again, which a real device reads from its kernel."""
         self._ends, self._context, self._log = ends, context, log
         self._loop, self._chance = asyncio.get_running_loop(), random.Random(str(ends))
         self._unread: deque[_Segment] = deque()
@@ -73,6 +75,7 @@ class Radio(DelayedPipe):
         super().close()
 
     def _transmit(self, segment: _Segment) -> None:
+        self.resent += segment.timer is not None
         segment.timer = None
         if self._chance.random() < self.loss or self._loop.time() < self.faded_until_s:
             segment.timer = self._loop.call_later(segment.timeout_s, self._time_out, segment)

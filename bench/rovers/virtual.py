@@ -27,7 +27,6 @@ from bench.rovers.traffic import Transfer, in_sequence, totals, with_acks
 from bench.rovers.workload import MOVING, RESTING, is_timed, name_of, publishes
 from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
 from bench.warehouse.clock import HallLoop
-from bench.warehouse.wires import frames_to
 from flockmq import Device
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from flockmq_agent.inference.models.manifest import (
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
 
     from bench.rovers.row import Row
     from flockmq_broker.api.topics import Delivered
+    from flockmq_broker.node.node import Node
 
 __all__ = ["measure"]
 
@@ -180,7 +180,7 @@ class _Swarm:
         self._radios |= radios
         for (sender, receiver), radio in radios.items():
             node, back = self._devices[receiver].node, radios[receiver, sender]
-            radio.receive = frames_to(node, name_of(sender), back)
+            radio.receive = partial(_receive, node, name_of(sender), radio, back)
             radio.loss = self._loss_share
             radio.on_closed = partial(node.links.link_detached, name_of(sender), back)
         self._devices[one].node.links.link_dialled(neighbour, radios[one, other])
@@ -209,6 +209,13 @@ class _Swarm:
                 )
             if self._reports or not each.is_new_obstacle:
                 node.client_publish(each.topic, each.payload, each.qos, retained=False)
+
+
+def _receive(node: Node, peer: str, radio: Radio, back: Radio, frame: bytes) -> None:
+    """Give a node a frame, and the count of its link's lost packets."""
+    neighbours = node._mesh.neighbours  # noqa: SLF001 - it would ask the kernel
+    neighbours.count_losses(peer, radio.resent + back.resent, time.monotonic_ns())
+    node.links.link_frame(peer, back, frame)
 
 
 def _count_obstacles(device: Device) -> int:

@@ -92,6 +92,11 @@ class Neighbours:
             self._state.report_bad_frame(peer, reason, now_ns)
             self._state.close_link(peer, reason)
 
+    def count_losses(self, name: str, losses: int, now_ns: int) -> None:
+        """Take a link's running count of lost packets. The link is *lossy* for a while after each rise."""
+        if (peer := self._state.peers.get(name)) is not None:
+            peer.loss.update(losses, now_ns)
+
     def mark_hub_link(self, name: str) -> None:
         """Note that a link runs through a hub, which delays it, and does not prove who the neighbour is."""
         self._state.peers[name].exchange.is_direct = False

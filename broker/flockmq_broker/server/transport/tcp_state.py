@@ -18,8 +18,9 @@ LAST_STATE: Final = "last_tcp_state"
 """The extra information under which a transport that has lost its socket keeps that socket's state."""
 RETRANSMISSIONS: Final = 3
 """A segment is stuck after this many time-outs in a row, which take at least 0.6 s."""
-_TCP_INFO: Final = struct.Struct("=2xB13xI4xI24xII168xI")
-"""From `linux/tcp.h`: retransmits, snd_mss, unacked, last_data_recv, last_ack_recv, and since Linux 5.4 snd_wnd."""
+_TCP_INFO: Final = struct.Struct("=2xB13xI4xI24xII40xI112xI4xII")
+"""From `linux/tcp.h`: retransmits, snd_mss, unacked, last_data_recv, last_ack_recv, total_retrans, dsack_dups, and
+since Linux 5.4 rcv_ooopack and snd_wnd."""
 _CLOSED: Final = 7
 """TCP_CLOSE of `net/tcp_states.h`, in the first byte of `tcp_info`."""
 _SO_MEMINFO: Final = 55
@@ -35,6 +36,8 @@ class TcpState(NamedTuple):
     acknowledged_ago_ms: int
     has_gap: bool
     """Whether received data waits for an earlier segment."""
+    losses: int = 0
+    """Rises with lost packets in either direction: it counts needed retransmissions, and arrivals behind a gap."""
 
 
 def tcp_state(transport: asyncio.Transport) -> TcpState | None:
@@ -50,10 +53,11 @@ def tcp_state(transport: asyncio.Transport) -> TcpState | None:
     except (OSError, ValueError):
         return None
     fields = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
-    repeats, segment_bytes, in_flight, data_ms, acknowledged_ms, window_bytes = fields
+    repeats, segment_bytes, in_flight, data_ms, acknowledged_ms = fields[:5]
+    resent, needless, behind_gap, window_bytes = fields[5:]
     # A reset also leaves data that is not in flight.
     is_held_back = not in_flight and window_bytes >= segment_bytes and info[0] != _CLOSED
     is_stuck = repeats >= RETRANSMISSIONS or is_held_back
     stuck_bytes = int.from_bytes(queued, sys.byteorder) if is_stuck else 0
     has_gap = buffered_bytes > 0 and not unread_bytes(transport)
-    return TcpState(stuck_bytes, data_ms, acknowledged_ms, has_gap)
+    return TcpState(stuck_bytes, data_ms, acknowledged_ms, has_gap, resent - needless + behind_gap)
