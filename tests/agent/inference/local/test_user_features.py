@@ -54,7 +54,6 @@ class Fitting(Following):
 async def test_observations_run_the_model(keys, expected):
     async with Rig(Features(), PAIR, **keys) as rig:
         assert not rig.own.inputs.follows_world and not rig.own.elsewhere
-        rig.own.inputs.drives_commands = True
         assert await rig.observe(1, 2) == expected
         assert (rig.published[-1]["state_age_ms"], rig.published[-1]["horizon_s"]) == (3, 10)
         assert list(rig.emitted(ResultEvent)[-1].inputs["input"]) == [2, 0]
