@@ -10,7 +10,6 @@ on a budget. While a flood has used that up, messages are not checked, and the r
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -35,7 +34,7 @@ from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.mqtt import read_mark
-from flockmq_broker.api.runtime import TokenBucket, get_logger, time_limit
+from flockmq_broker.api.runtime import TokenBucket, get_logger, wait_for_event
 from flockmq_broker.api.topics import classify, topic_names
 
 if TYPE_CHECKING:
@@ -191,9 +190,7 @@ class RulesPart(Part):
             self._evaluate()
             next_s = time.monotonic() + FLOOD_S
             self._spend(EVALUATION_CHECKS)
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(self._wait_s()):
-                    await self._woken.wait()
+            await wait_for_event(self._woken, self._wait_s())
             if self._is_flooded:
                 await asyncio.sleep(next_s - time.monotonic())
 

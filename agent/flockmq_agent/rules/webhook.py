@@ -10,7 +10,6 @@ the address in device.toml. The address is often a secret, so no error text cont
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +18,7 @@ import aiohttp
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.alert import alert_number
 from flockmq_broker.api.mqtt import explain
-from flockmq_broker.api.runtime import error_text, time_limit
+from flockmq_broker.api.runtime import error_text, wait_for_event
 
 if TYPE_CHECKING:
     import ssl
@@ -91,9 +90,7 @@ class Webhook:
                     else:
                         next_s = time.monotonic() + pause_s
                         pause_s = min(2 * pause_s, RETRY_S_MAX)
-                with contextlib.suppress(TimeoutError):
-                    async with time_limit(POLL_S):
-                        await self._woken.wait()
+                await wait_for_event(self._woken, POLL_S)
 
     def _note_new_alerts(self) -> bool:
         """Record since when each alert has been waiting. Return whether any alert is new."""

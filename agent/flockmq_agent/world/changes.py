@@ -16,7 +16,7 @@ from weakref import WeakSet
 from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.snapshot import Heard, Seen
 from flockmq_agent.world.values.newest_readings import fields_of
-from flockmq_broker.api.runtime import time_limit
+from flockmq_broker.api.runtime import wait_for_event
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -104,11 +104,7 @@ class ChangeStream:
                 self._waiting.extend(_changes(before, self._seen, self.kinds))
             if self._waiting:
                 return self._waiting.popleft()
-            try:
-                async with time_limit(self._wait_s()):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
+            await wait_for_event(self._changed, self._wait_s())
         raise StopAsyncIteration
 
     def _wait_s(self) -> float:

@@ -26,7 +26,7 @@ import msgspec
 from flockmq_broker.base.errors import IdentityUnusable, Refused, SecretUnusable
 from flockmq_broker.base.files.background_writes import BackgroundWrites, RunWrite
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.time_limits import time_limit
+from flockmq_broker.base.runtime.time_limits import time_limit, wait_for_event
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.security.identity.limits import DAY_MS
@@ -197,9 +197,7 @@ class CredentialUpdater:
         while self._authenticator is not None:
             self._signer_added.clear()
             await self._save_signers(self._authenticator.signers)
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(CHECK_S):
-                    await self._signer_added.wait()
+            await wait_for_event(self._signer_added, CHECK_S)
 
     def reload(self) -> None:
         """Use the certificate in the identity folder if it is a newer one for the same key."""

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from flockmq_broker.base.runtime.time_limits import time_limit, time_limit_at
+from flockmq_broker.base.runtime.time_limits import time_limit, time_limit_at, wait_for_event
 
 
 async def expires():
@@ -71,3 +71,10 @@ async def test_block_ends_with_the_error_of_its_cause(earlier_cancellations, blo
 
     with pytest.raises(error):
         await asyncio.create_task(run())
+
+
+async def test_wait_for_an_event_says_whether_it_was_set():
+    event = asyncio.Event()
+    assert not await wait_for_event(event, 0)
+    asyncio.get_running_loop().call_soon(event.set)
+    assert await wait_for_event(event, None)

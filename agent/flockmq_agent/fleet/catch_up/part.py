@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.catch_up import ALONE, CATCH_UP_S, CATCHING_UP, CAUGHT_UP
@@ -31,7 +30,7 @@ from flockmq_agent.core.parts.protocols import CatchesUp
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_broker.api.node import PROGRAM_PREFIX
-from flockmq_broker.api.runtime import time_limit
+from flockmq_broker.api.runtime import wait_for_event
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -134,9 +133,7 @@ class CatchUpPart(Part, CatchesUp):
                 if not self._links_changed.is_set():
                     self._links.update(dict.fromkeys(matching, True))
             self._update()
-            with suppress(TimeoutError):
-                async with time_limit(self._pause_s()):
-                    await self._links_changed.wait()
+            await wait_for_event(self._links_changed, self._pause_s())
 
     def _pause_s(self) -> float | None:
         """Return the time until the next comparison; None if only a change of the links can change the state."""

@@ -36,7 +36,7 @@ from flockmq_agent.optional.learning.local_lessons import OwnLesson, OwnLessons,
 from flockmq_agent.optional.learning.recent_inputs import SECONDS_MAX, RecentInputs, examples_among
 from flockmq_agent.optional.learning.votes import MAKER, OWN, LabelVotes
 from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import get_logger, run_to_completion, time_limit
+from flockmq_broker.api.runtime import get_logger, run_to_completion, wait_for_event
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -315,11 +315,7 @@ class Learner:
             await self._follow_version()
             await self._take_lessons()
             await self._aggregate()
-            try:
-                async with time_limit(POLL_S):
-                    await self._changed.wait()
-            except TimeoutError:
-                pass
+            await wait_for_event(self._changed, POLL_S)
             self._changed.clear()
 
     async def _follow_version(self) -> None:

@@ -10,7 +10,6 @@ import asyncio
 import threading
 import time
 from collections import Counter, deque
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
@@ -33,7 +32,12 @@ from flockmq_agent.optional.mappings.mappers import (
 )
 from flockmq_agent.optional.mappings.options import ScanOptions, read_position_options
 from flockmq_agent.optional.mappings.results import ResultReader
-from flockmq_broker.api.runtime import get_logger, time_limit, without_secrets, worker_thread
+from flockmq_broker.api.runtime import (
+    get_logger,
+    wait_for_event,
+    without_secrets,
+    worker_thread,
+)
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
@@ -138,9 +142,7 @@ class PositionSensor:
         """Yield each scan or pose, without end."""
         holds = isinstance(self._mapper, HoldingMapper)
         while True:
-            with suppress(TimeoutError):
-                async with time_limit(REPEAT_S if holds else None):
-                    await self._arrived.wait()
+            await wait_for_event(self._arrived, REPEAT_S if holds else None)
             if holds and self._arrived.is_set():
                 await asyncio.sleep(GATHER_S)
             if self._arrived.is_set():

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -30,7 +29,7 @@ from flockmq_agent.optional.sites.messages import (
 )
 from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.node import SITE_LEVELS, is_announcement_due
-from flockmq_broker.api.runtime import get_logger, start_task, time_limit
+from flockmq_broker.api.runtime import get_logger, start_task, wait_for_event
 from flockmq_broker.api.topics import is_publishable, wanted_topic
 
 if TYPE_CHECKING:
@@ -152,9 +151,7 @@ class RemoteSites:
             self._update()
             if self._filters == () and not self._is_gateway:
                 return
-            with suppress(TimeoutError):
-                async with time_limit(POLL_S):
-                    await self._has_changed.wait()
+            await wait_for_event(self._has_changed, POLL_S)
 
     def _update(self) -> None:
         """Publish this device's subscription interest if it has changed, or if a gateway must repeat it."""

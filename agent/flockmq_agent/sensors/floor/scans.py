@@ -39,7 +39,7 @@ from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE, ScanFaults
 from flockmq_agent.sensors.floor.sightings import EXAMPLE, kind_of, read_sighting
 from flockmq_agent.world.floor.geometry import from_pose, opened
-from flockmq_broker.api.runtime import time_limit
+from flockmq_broker.api.runtime import wait_for_event
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping
@@ -93,10 +93,7 @@ class ScanSensor:
     async def observations(self) -> AsyncIterator[Observation]:
         """Yield each scan, until the program signs off or has been silent for long."""
         while True:
-            try:
-                async with time_limit(self._patience_s):
-                    await self._arrived.wait()
-            except TimeoutError:
+            if not await wait_for_event(self._arrived, self._patience_s):
                 return
             self._arrived.clear()
             assert self._newest is not None, "it has arrived"

@@ -23,6 +23,15 @@ def time_limit_at(deadline_s: float | None) -> TimeLimit:
     return TimeLimit(asyncio.timeout_at(deadline_s))  # noqa: TID251 - this is its replacement
 
 
+async def wait_for_event(event: asyncio.Event, seconds: float | None) -> bool:
+    """Wait until an event is set, for at most this many seconds. Return False if the time has run out."""
+    try:
+        async with time_limit(seconds):
+            return await event.wait()
+    except TimeoutError:
+        return False
+
+
 class TimeLimit:
     """Raises TimeoutError when a timeout has expired, unless the task was also cancelled during the block."""
 

@@ -18,7 +18,6 @@ A neighbour that refuses the TCP connection or hangs up at once is retried, and 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -26,7 +25,7 @@ from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.base.runtime.time_limits import time_limit
+from flockmq_broker.base.runtime.time_limits import time_limit, wait_for_event
 from flockmq_broker.security.identity.tls import DISCONNECT_ERRORS, PORTS_MIXED_UP_HINT, explain
 from flockmq_broker.server.links.link import DialledPipe, DuplicateNodeIdError, Unwelcome
 from flockmq_broker.server.links.port_notice import ask_ports
@@ -187,9 +186,7 @@ class Dialler:
                     task = start_task(self._attempt(results), f"{self._device} dialling")
                     attempts.add(task)
                     task.add_done_callback(attempts.discard)
-                with contextlib.suppress(TimeoutError):
-                    async with time_limit(self._interval_s()):
-                        await self._wake_up.wait()
+                await wait_for_event(self._wake_up, self._interval_s())
                 self._wake_up.clear()
                 if results:
                     first = results.pop(0)

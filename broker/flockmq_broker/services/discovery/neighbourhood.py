@@ -16,14 +16,13 @@ retried.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.base.runtime.time_limits import time_limit
+from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.events import DeliveryEvent, Event
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
 from flockmq_broker.server.links.link import Neighbour
@@ -253,9 +252,7 @@ class Neighbourhood:
             if self._settings.kind != "static":
                 self._choose()
             await asyncio.sleep(CHOOSE_S_MIN)
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(CHOOSE_S):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, CHOOSE_S)
             self._changed.clear()
 
     def _follow_medium(self) -> None:

@@ -33,7 +33,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.base.runtime.time_limits import time_limit
+from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.store.background_sync import BackgroundSync
 from flockmq_broker.storage.store.write_thread import WriteThread
@@ -351,9 +351,7 @@ class Commits:
     async def keep(self) -> None:
         """Sync every SYNC_S, or earlier if a checkpoint is due, until cancelled."""
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(SYNC_S):
-                    await self._checkpoint_due.wait()
+            await wait_for_event(self._checkpoint_due, SYNC_S)
             syncs_failed = self.syncs_failed
             try:
                 # After a failure, only a checkpoint can show whether the disk is writable again.

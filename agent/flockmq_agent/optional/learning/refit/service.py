@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -30,7 +29,7 @@ from flockmq_agent.optional.learning.refit.messages import (
     Reply,
     Verify,
 )
-from flockmq_broker.api.runtime import get_logger, run_to_completion, time_limit
+from flockmq_broker.api.runtime import get_logger, run_to_completion, wait_for_event
 from flockmq_broker.api.security import manifest_in, read_envelope
 
 if TYPE_CHECKING:
@@ -160,9 +159,7 @@ class RefitService:
         if request.job is not None:
             self._requested.set()
             return Reply()
-        with suppress(TimeoutError):
-            async with time_limit(POLL_S):
-                await session.is_done.wait()
+        await wait_for_event(session.is_done, POLL_S)
         if session.is_done.is_set() or self._process is None:
             return session.reply
         return Reply(progress=self._process.progress)
@@ -193,10 +190,7 @@ class RefitService:
                     session.is_done.set()
                 if reply.refused or isinstance(job, Verify):
                     return
-            try:
-                async with time_limit(IDLE_S):
-                    await self._requested.wait()
-            except TimeoutError:
+            if not await wait_for_event(self._requested, IDLE_S):
                 return
 
     async def _do(self, job: Job, manifest: Manifest, *, is_idle_only: bool = True) -> Reply:

@@ -13,12 +13,11 @@ On failure: without a replica holder, sessions can migrate only while this devic
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 import time
 from typing import TYPE_CHECKING
 
-from flockmq_broker.base.runtime.time_limits import time_limit
+from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.optional.migration.host import MigrationError, wait_until
 from flockmq_broker.optional.migration.limits import (
@@ -141,9 +140,9 @@ class ProgressReporter:
             ]:
                 self._send_replies(owned)
             pause_s = POLL_S if self._deferred_replies else TICK_S
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(pause_s if has_sessions() and self._host.linked else None):
-                    await self._woken.wait()
+            await wait_for_event(
+                self._woken, pause_s if has_sessions() and self._host.linked else None
+            )
             self._woken.clear()
             if not has_sessions() or not self._host.linked:
                 continue

@@ -24,13 +24,12 @@ Assumes: the publisher's rights were checked. On failure: `publish` raises what 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq_broker.base.errors import InvalidOperation, PublishForbidden, Refused
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.base.runtime.time_limits import time_limit
+from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.wire.expiry import without_lease
 from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, TOPIC_BYTES_MAX
@@ -490,9 +489,7 @@ class TopicBridge(MessageTap):
                 self._events.on_queued(target, topic, payload, min(qos, granted))
 
     async def _drain(self, *, is_stored: bool) -> None:
-        with suppress(TimeoutError):
-            async with time_limit(_FIRST_SUBSCRIBER_S if is_stored else 0):
-                await self._has_subscriber.wait()
+        await wait_for_event(self._has_subscriber, _FIRST_SUBSCRIBER_S if is_stored else 0)
         for cursor in self._backlog.cursors:
             self._spawn(self._backlog.drain(cursor, self._deliver_logged))
 
