@@ -13,7 +13,7 @@ from threading import RLock, Thread, current_thread
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_broker.api.runtime import loop_factory
+from flockmq_broker.api.runtime import cancel_and_wait, loop_factory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -95,7 +95,4 @@ class LoopThread:
 
 
 async def _cancel_others() -> None:
-    others = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in others:
-        task.cancel()
-    await asyncio.gather(*others, return_exceptions=True)
+    await cancel_and_wait(*asyncio.all_tasks() - {asyncio.current_task()})

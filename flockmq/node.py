@@ -33,6 +33,7 @@ from flockmq_broker.api.node import LINKS, Durability, Neighbour, RpcEndpoint, S
 from flockmq_broker.api.node import node as broker_node
 from flockmq_broker.api.runtime import (
     Startable,
+    cancel_and_wait,
     payload_bytes,
     start_task,
     timeout_ms,
@@ -236,9 +237,7 @@ class Node(_Base, Startable):
         self._streams.close()
         if self._registered_will is not None:
             self._node.clients.wills.discard(self._registered_will)
-        if self._renewal is not None:
-            self._renewal.cancel()
-            await asyncio.gather(self._renewal, return_exceptions=True)
+        await cancel_and_wait(self._renewal)
         await broker_node.BrokerNode.stop(self._node)
         if self._temporary is not None:
             self._temporary.cleanup()

@@ -24,7 +24,11 @@ if TYPE_CHECKING:
     from flockmq_broker.base.files.text_file import decode_characters, decode_text, read_text
     from flockmq_broker.base.logs import get_logger
     from flockmq_broker.base.multipart import BODY_BYTES_MAX
-    from flockmq_broker.base.runtime.completion import run_to_completion, run_while_progressing
+    from flockmq_broker.base.runtime.completion import (
+        cancel_and_wait,
+        run_to_completion,
+        run_while_progressing,
+    )
     from flockmq_broker.base.runtime.descriptors import (
         kill_process,
         open_memory_file,

@@ -15,6 +15,7 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.errors import InvalidOperation, StoreFailed
+from flockmq_broker.base.runtime.completion import cancel_and_wait
 from flockmq_broker.base.runtime.tasks import loop_defects, start_task
 from flockmq_broker.base.runtime.wall_clock import keep_wall_clock
 from flockmq_broker.base.values.payload import payload_bytes
@@ -123,9 +124,7 @@ class NodeCore:
         self._broker.report_shared_messages()
         self._turn.finish()  # other devices learn what they may take over
         self._turn.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         for extension in self._extensions:
             await extension.wait_closed()
         await self.links.close()

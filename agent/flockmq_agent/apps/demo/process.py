@@ -14,6 +14,7 @@ from flockmq_agent.apps.demo.fleet.process_group import DeviceStartError
 from flockmq_agent.apps.demo.ports import PortUnavailableError
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import cancel_and_wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -40,9 +41,7 @@ async def run_until_one_ends(
         for task in sorted(done, key=lambda task: task is tasks[0]):
             task.result()
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 def write_line(text: str) -> None:

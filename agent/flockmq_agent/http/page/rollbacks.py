@@ -14,6 +14,7 @@ from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
 from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import cancel_and_wait
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -72,9 +73,7 @@ class RollbackRunner:
         """Cancel a rollback that has not begun to publish, or wait for one that has."""
         del app
         self._is_stopped = True
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _run(self, who: str, model: str, replaces: str) -> RollbackOutcome:
         try:

@@ -53,7 +53,7 @@ from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.optional.cameras.tracking.lens import Lens
 from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
-from flockmq_broker.api.runtime import start_task
+from flockmq_broker.api.runtime import cancel_and_wait, start_task
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
@@ -381,9 +381,7 @@ class CameraSensor:
                 await self._capture.close()
             if self._stall is not None:
                 self._stall.cancel()
-            if deciding is not None:
-                deciding.cancel()
-                await asyncio.gather(deciding, return_exceptions=True)
+            await cancel_and_wait(deciding)
             await self._detector.stop()
             if self._view_file is not None:
                 await self._view_file.write()

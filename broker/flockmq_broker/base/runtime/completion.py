@@ -1,4 +1,4 @@
-"""Cancellation helpers: shields steps that must not be interrupted, and times out steps that make no progress.
+"""Cancellation helpers: ends tasks, shields steps that must not be interrupted, and times out those that stall.
 
 Shielding is needed because a thread continues when its caller is cancelled, so a file that it opens would never be
 closed, and because interrupting an inference loses the worker process. A shielded step must end within seconds. An
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -64,5 +64,12 @@ async def run_while_progressing(
                 raise TimeoutError
         return task.result()
     finally:
+        await cancel_and_wait(task)
+
+
+async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
+    """Cancel tasks, and wait until all have ended, with whatever exception. None stands for one that never began."""
+    begun = [task for task in tasks if task is not None]
+    for task in begun:
         task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+    await asyncio.gather(*begun, return_exceptions=True)

@@ -33,6 +33,7 @@ from zeroconf import (
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.completion import cancel_and_wait
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.leaves.link_role import MEDIUM_NAMES, UNKNOWN
 from flockmq_broker.mesh.wire.frame import PROTOCOL
@@ -178,10 +179,7 @@ class Mdns:
                     task.cancel()
                 await browser.async_cancel()
         finally:
-            resolving = list(self._resolving.values())
-            for task in resolving:
-                task.cancel()
-            await asyncio.gather(*resolving, return_exceptions=True)
+            await cancel_and_wait(*self._resolving.values())
             await _close(zeroconf)
 
     async def _time_search(self) -> None:

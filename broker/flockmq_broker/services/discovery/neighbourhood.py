@@ -20,6 +20,7 @@ import time
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from flockmq_broker.base.runtime.completion import cancel_and_wait
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.runtime.time_limits import wait_for_event
@@ -155,9 +156,7 @@ class Neighbourhood:
 
     async def stop(self) -> None:
         """Stop looking for devices, and withdraw the announcement. The node closes the links."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     def expects_link_by_mdns(self) -> bool:
         """Return whether mDNS has found another device, or has yet to finish its first search."""

@@ -36,6 +36,7 @@ from flockmq_broker.base.multipart import (
     is_binary,
     is_first,
 )
+from flockmq_broker.base.runtime.completion import cancel_and_wait
 from flockmq_broker.base.runtime.time_limits import time_limit, time_limit_at
 from flockmq_broker.base.values.json_text import write_json
 from flockmq_broker.base.values.payload import is_bytes_or_text, json_value, payload_bytes
@@ -317,9 +318,7 @@ class RpcEndpoint:
         self._services.clear()
         if self._dropping is not None:
             self._dropping.cancel()
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+        await cancel_and_wait(*running)
 
     # Messages from the mesh.
 

@@ -10,6 +10,7 @@ from flockmq_agent.cli.commands.messages.live_data import command_topics
 from flockmq_agent.cli.connection.device_client import ConnectionEndedError
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
+from flockmq_broker.api.runtime import cancel_and_wait
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.device_client import DeviceClient
@@ -30,8 +31,7 @@ class LiveRobots:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._listening.cancel()
-        await asyncio.gather(self._listening, return_exceptions=True)
+        await cancel_and_wait(self._listening)
 
     async def are_there(self) -> bool:
         """Return whether there may be a robot. Only the first call waits for one."""

@@ -23,6 +23,7 @@ from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import count_of, print_line, printable
 from flockmq_agent.contract.errors import ConfigError, RecordingError
 from flockmq_broker.api.mqtt import FAILURE, reason_text
+from flockmq_broker.api.runtime import cancel_and_wait
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -71,10 +72,7 @@ class Replay:
 
     async def abandon(self) -> None:
         """Cancel the publishes that are not yet acknowledged."""
-        tasks = [task for _, task in self._sending]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*(task for _, task in self._sending))
 
     def summary(self) -> Iterator[str]:
         """Yield the lines that say what has become of the messages."""

@@ -33,7 +33,13 @@ from flockmq_agent.contract.operating_system import require_linux
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.runtime import loop_factory, start_task, tune_gc, use_one_heap
+from flockmq_broker.api.runtime import (
+    cancel_and_wait,
+    loop_factory,
+    start_task,
+    tune_gc,
+    use_one_heap,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -131,9 +137,7 @@ async def serve(
         await stopped.wait()
     finally:
         supervisor.notify("STOPPING=1")
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
         await server.stop()
         loop.call_later(CLOSE_S, _force_exit)
 

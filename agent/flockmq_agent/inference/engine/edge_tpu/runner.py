@@ -35,7 +35,7 @@ from flockmq_agent.inference.engine.runtimes.edgetpu import (
     explain_crash,
 )
 from flockmq_agent.inference.engine.tensors.compiled_order import InterfaceMismatchError
-from flockmq_broker.api.runtime import get_logger, time_limit_at
+from flockmq_broker.api.runtime import cancel_and_wait, get_logger, time_limit_at
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -187,9 +187,7 @@ class EdgeTpuRunner:
     async def stop(self) -> None:
         """Close the accelerator, and wait until its worker has ended."""
         supervision, self._supervision = self._supervision, None
-        if supervision is not None:
-            supervision.cancel()
-            await asyncio.gather(supervision, return_exceptions=True)
+        await cancel_and_wait(supervision)
         await self._close()
         self._active = self._target_version = None
         Owners.of_running_loop().members.discard(self)

@@ -24,7 +24,12 @@ from flockmq_agent.inference.models.errors import TransferError
 from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.limits import OFFER_IDLE_S
 from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError
-from flockmq_broker.api.runtime import get_logger, run_while_progressing, start_task
+from flockmq_broker.api.runtime import (
+    cancel_and_wait,
+    get_logger,
+    run_while_progressing,
+    start_task,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -79,9 +84,7 @@ class UploadReceiver:
 
     async def close(self) -> None:
         """Stop the current upload."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _serve(self, request: Request) -> bytes:
         try:

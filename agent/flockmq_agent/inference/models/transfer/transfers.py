@@ -47,7 +47,7 @@ from flockmq_agent.inference.models.transfer.chunks import (
 )
 from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 from flockmq_broker.api.errors import CallFailed, CallTimeout, Refused, Unreachable
-from flockmq_broker.api.runtime import get_logger, run_to_completion, start_task
+from flockmq_broker.api.runtime import cancel_and_wait, get_logger, run_to_completion, start_task
 from flockmq_broker.api.topics import chunk_topic, parse
 
 if TYPE_CHECKING:
@@ -184,10 +184,7 @@ class Transfers:
 
     async def close(self) -> None:
         """Cancel all tasks. Cancel the callers of `fetch` first."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     # Fetching.
 

@@ -24,7 +24,7 @@ from flockmq_agent.optional.cameras.detection.model import (
 )
 from flockmq_agent.optional.cameras.detection.model_files import read_stated_classes
 from flockmq_agent.optional.cameras.detection.remote_source import RemoteSource
-from flockmq_broker.api.runtime import log_failure
+from flockmq_broker.api.runtime import cancel_and_wait, log_failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -143,8 +143,7 @@ class Detector:
         loading, self._loading = self._loading, None
         if loading is not None and self.file is not None:
             await asyncio.sleep(0)  # `runner.stop` must follow a call of `runner.start`
-            loading.cancel()
-            await asyncio.gather(loading, return_exceptions=True)
+            await cancel_and_wait(loading)
             await self.file.runner.stop()
 
     async def _load(self, file: FileSource) -> None:

@@ -17,7 +17,7 @@ from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
 from flockmq_agent.optional.cameras.detection.model_files import read_files
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import cancel_and_wait, get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -158,9 +158,7 @@ class LocalModel:
             return
         starting, self._starting = self._starting, None
         async with self._stopping:
-            if starting is not None:
-                starting.cancel()
-                await asyncio.gather(starting, return_exceptions=True)
+            await cancel_and_wait(starting)
             await self._client.stop()
 
     def install(self, state: Path) -> None:

@@ -17,7 +17,7 @@ from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedErro
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC, RELEASED_TOPIC
 from flockmq_agent.contract.payloads.release import ReleaseAnswer
 from flockmq_broker.api.mqtt import FAILURE
-from flockmq_broker.api.runtime import time_limit
+from flockmq_broker.api.runtime import cancel_and_wait, time_limit
 from flockmq_broker.api.topics import as_id, is_id
 
 if TYPE_CHECKING:
@@ -74,9 +74,7 @@ async def _ask(client: DeviceClient, robot: str, word: str) -> ReleaseAnswer:
             )
         return await answer
     finally:
-        sent.cancel()
-        answer.cancel()
-        await asyncio.gather(sent, answer, return_exceptions=True)
+        await cancel_and_wait(sent, answer)
 
 
 async def _answer_of(client: DeviceClient, robot: str) -> ReleaseAnswer:
