@@ -11,6 +11,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.operations.driven_topics import reads_any
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -36,10 +37,7 @@ class AgentSubscriptions:
         """Note the filters of the connection that carries an agent's heartbeats."""
         known = self._filters.setdefault(agent_id, {})
         for topic_filter in _bounded(filters):
-            known.pop(topic_filter, None)
-            known[topic_filter] = None
-        while len(known) > FILTERS_MAX:
-            del known[next(iter(known))]
+            store_newest(known, topic_filter, None, FILTERS_MAX)
 
     def note_end(self, agent_id: str, now_s: float) -> None:
         """Note that the MQTT connection of an agent's heartbeats has ended."""

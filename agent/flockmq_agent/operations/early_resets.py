@@ -14,7 +14,7 @@ from flockmq_agent.contract.limits import CONTRIBUTIONS_MAX
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.kinds.counters import newest_setter
 from flockmq_broker.api.node import MS, is_step, wall_ms_of
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import get_logger, store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -54,9 +54,8 @@ class EarlyResets:
         """Record an agent's `set`, which is dated `clock`."""
         self._resets.pop(name, None)
         if self._node.clock_may_lag:
-            if len(self._resets) >= CONTRIBUTIONS_MAX:
-                del self._resets[next(iter(self._resets))]
-            self._resets[name] = _Reset(total, wall_ms_of(clock) - self._offset_ms(), mark)
+            reset = _Reset(total, wall_ms_of(clock) - self._offset_ms(), mark)
+            store_newest(self._resets, name, reset, CONTRIBUTIONS_MAX)
 
     def review(self) -> None:
         """Update `lost`, and log the new losses."""

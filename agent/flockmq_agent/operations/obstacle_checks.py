@@ -25,6 +25,7 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.kinds.obstacles import degrees_in
 from flockmq_agent.world.kinds.registry import PREFIX
 from flockmq_agent.world.outcomes import Outcome
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -135,9 +136,7 @@ class ObstacleChecks(Part):
         trail.is_on_map = bool(event.reported_by) or event.frame in {"", self._floor.frame}
         is_comparable = self._floor.origin and event.frame == self._floor.frame
         trail.degrees = degrees_in(event.further_fields) if is_comparable else None
-        self._trails[message.topic] = trail
-        if len(self._trails) > REPORTED_OBSTACLES_MAX:
-            del self._trails[next(iter(self._trails))]
+        store_newest(self._trails, message.topic, trail, REPORTED_OBSTACLES_MAX)
 
     def _beyond_extent(self, trail: _Trail) -> ProblemFinding | None:
         problem = trail.is_on_map and position_problem(*trail.place.position, self._floor.extent_m)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,10 +39,7 @@ class PartitionNotes:
         if has_fleet:
             self._report(f"`{operation.verb}` on {operation.subject} has acted as in a partition")
             return
-        self._without_fleet.pop(operation.subject, None)
-        self._without_fleet[operation.subject] = operation
-        if len(self._without_fleet) > SUBJECTS_MAX:
-            del self._without_fleet[next(iter(self._without_fleet))]
+        store_newest(self._without_fleet, operation.subject, operation, SUBJECTS_MAX)
 
     def review(self, others_have_written: Callable[[Operation], bool]) -> None:
         """Check the operations from the time without a fleet. Call this when the device has caught up."""

@@ -13,6 +13,7 @@ import msgspec
 
 from flockmq_agent.contract.payloads.alert import Alert, alert_number
 from flockmq_broker.api.node import wall_ms_of
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -120,11 +121,9 @@ class KnownAlerts:
         if partial is not None and alert_number(partial.id) > alert_number(mark.id):
             return
         done = partial.done if partial is not None and partial.id == mark.id else frozenset()
-        self.partial.pop(key, None)  # reinsert to keep the oldest entry first
-        self.partial[key] = PartialAlert(mark.id, mark.state, done | {mark.number})
+        begun = PartialAlert(mark.id, mark.state, done | {mark.number})
+        store_newest(self.partial, key, begun, BEGUN_MAX)
         self._unsettled[key] = None
-        if len(self.partial) > BEGUN_MAX:
-            del self.partial[next(iter(self.partial))]
 
     def published(self, alert: Alert, now_ns: int, clock: int) -> None:
         """Record an alert that this device has published, with the hybrid clock of its message."""

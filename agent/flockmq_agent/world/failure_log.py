@@ -6,6 +6,8 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.api.runtime import store_newest
+
 if TYPE_CHECKING:
     from flockmq_agent.contract.failed_fields import Failure
 
@@ -41,14 +43,12 @@ class FailureLog:
     def note_failure(self, key: tuple[str, str], name: str, failure: Failure, now_ns: int) -> None:
         """Record a reading with a failed measurement. `name` is what people call the sensor."""
         sensor = self.sensors.pop(key, None) or FailingSensor(name, "", now_ns)
-        self.sensors[key] = sensor
+        store_newest(self.sensors, key, sensor, SENSORS_MAX)
         sensor.field, sensor.failed_ns = failure.fields[0], now_ns
         if sensor.since_ns is None:
             sensor.since_ns = now_ns
         if failure.has_numbers and not failure.is_total:
             sensor.gave_none_ns = now_ns
-        if len(self.sensors) > SENSORS_MAX:
-            del self.sensors[next(iter(self.sensors))]
 
     def note_recovery(self, key: tuple[str, str], at_ns: float = math.inf) -> None:
         """Record a good reading, or the sensor's removal. A repaired reading from before the failure proves nothing."""

@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 
 from flockmq_agent.contract.limits import HEALTH_MAX, LAG_TOLERATED_NS, PEERS_MAX
 from flockmq_agent.world.view import View
+from flockmq_broker.api.runtime import store_newest
 
 THRESHOLD: Final = 8.0
 """The phi at which a device is suspected: one wrong suspicion in 10**8 silences of this length. Pekko's default."""
@@ -176,9 +177,7 @@ class Liveness:
         if peer is not None and peer.incarnation > incarnation:
             return
         self.forget(device)
-        self._ended[device] = max(incarnation, self._ended.pop(device, -1))
-        if len(self._ended) > PEERS_MAX:
-            del self._ended[next(iter(self._ended))]
+        store_newest(self._ended, device, max(incarnation, self._ended.get(device, -1)), PEERS_MAX)
 
     def forget(self, device: str) -> None:
         """Forget `device`, until its next heartbeat."""

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from flockmq_broker.api import lazy_exports
 
 if TYPE_CHECKING:
+    from flockmq_broker.base.bounded_dicts import store_newest
     from flockmq_broker.base.eviction import EvictionPolicy, describe_common_prefix
     from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
     from flockmq_broker.base.files.disk_faults import describe_disk_error, is_damage, is_disk_fault

@@ -3,6 +3,8 @@
 The caller passes the time in, so this module does no I/O and also runs on virtual time.
 """
 
+from flockmq_broker.base.bounded_dicts import store_newest
+
 
 class TokenBucket:
     """A token bucket that starts full.
@@ -54,9 +56,7 @@ class TokenBuckets:
     def reserve(self, address: str, now_s: float, wait_s_max: float) -> float | None:
         """Take the address's next token, and return how long until it is due. If that is too long, return None."""
         bucket = self._buckets.pop(address, None) or TokenBucket(self._burst, self._per_s)
-        self._buckets[address] = bucket
-        if len(self._buckets) > self._addresses_max:
-            del self._buckets[next(iter(self._buckets))]
+        store_newest(self._buckets, address, bucket, self._addresses_max)
         bucket.refill(now_s)
         wait_s = (1 - bucket.tokens) / self._per_s if bucket.tokens < 1 else 0.0
         if wait_s > wait_s_max:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mqtt.user_properties.alert import read_mark
 
 SILENT_MS: Final = 3_000
@@ -91,10 +92,7 @@ class Ownership:
 
     def on_other_writer(self, writer: str, now_ms: int) -> None:
         """Remember a writer that is not the owner."""
-        self._others.pop(writer, None)
-        self._others[writer] = now_ms
-        if len(self._others) > NAMED_MAX:
-            del self._others[next(iter(self._others))]
+        store_newest(self._others, writer, now_ms, NAMED_MAX)
 
     def other_writers(self, now_ms: int) -> list[str]:
         """Return who else has recently written the topic, and a device whose reservation may block this one."""

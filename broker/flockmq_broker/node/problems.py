@@ -9,6 +9,7 @@ import time
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.retained.quotas import PROGRAMS, quota_group_of
@@ -174,10 +175,7 @@ class NodeProblems:
     def report_closed_link(self, closed: CloseLink) -> None:
         """Record why this device closed a link."""
         self.report(f"link to {closed.peer} closed: {closed.reason}")
-        self.closed_links.pop(closed.peer, None)
-        self.closed_links[closed.peer] = closed.reason
-        if len(self.closed_links) > LINKS_MAX:
-            del self.closed_links[next(iter(self.closed_links))]
+        store_newest(self.closed_links, closed.peer, closed.reason, LINKS_MAX)
 
 
 def _describe(gap: Gap | Loss) -> str:

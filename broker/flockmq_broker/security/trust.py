@@ -18,6 +18,7 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.errors import IdentityUnusable, NotAdmitted
 from flockmq_broker.base.files.background_writes import RunWrite, write_now
 from flockmq_broker.base.files.secret_file import read_secret, write_file
@@ -321,10 +322,7 @@ class Trust:
             raise self._refuse(
                 "wrong name or role", f"{role} {name} at {where}, expected device {peer}"
             )
-        self._neighbours.pop(where, None)
-        self._neighbours[where] = None
-        if len(self._neighbours) > _NEIGHBOURS_MAX:
-            del self._neighbours[next(iter(self._neighbours))]
+        store_newest(self._neighbours, where, None, _NEIGHBOURS_MAX)
         return holder
 
     @property

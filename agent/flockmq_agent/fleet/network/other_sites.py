@@ -13,6 +13,7 @@ from flockmq_agent.contract.messages import CLASSES
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.problem_list import RECENT_S
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -50,10 +51,8 @@ class OtherSites:
             return
         if not is_own and (message.retained or self._is_of_this_site(message.origin)):
             return
-        self._newest.pop((site, is_own), None)
-        self._newest[site, is_own] = _Ignored(message.origin, message.topic, time.monotonic())
-        if len(self._newest) > SITES_MAX:
-            del self._newest[next(iter(self._newest))]
+        ignored = _Ignored(message.origin, message.topic, time.monotonic())
+        store_newest(self._newest, (site, is_own), ignored, SITES_MAX)
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem that names both sites, for each site whose messages were recently ignored."""

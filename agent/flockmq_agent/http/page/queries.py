@@ -13,6 +13,7 @@ import msgspec
 
 from flockmq_agent.http.page.limits import ANSWER_S, ANSWERS_MAX, BRANCHES_MAX, ROWS_MAX
 from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
+from flockmq_broker.api.runtime import store_newest
 from flockmq_broker.api.topics import check_topic_filter
 
 if TYPE_CHECKING:
@@ -89,10 +90,7 @@ class SiteQueries:
                 answer = msgspec.json.encode(readings)
             else:
                 answer = await self._find(ask)
-            self._cache.pop(ask, None)
-            self._cache[ask] = (time.monotonic() + ANSWER_S, answer)
-            if len(self._cache) > ANSWERS_MAX:
-                del self._cache[next(iter(self._cache))]
+            store_newest(self._cache, ask, (time.monotonic() + ANSWER_S, answer), ANSWERS_MAX)
         return answer
 
     def value(self, ask: ValueQuery) -> bytes:

@@ -19,7 +19,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.payloads.counters import Hourly
-from flockmq_broker.api.runtime import StoredValue
+from flockmq_broker.api.runtime import StoredValue, store_newest
 
 FILE: Final = "hourly.json"
 RESULTS_MAX: Final = 168
@@ -133,9 +133,7 @@ class HourlyLedger:
         """Store a sensor's newest numbers as the baseline. Return the previous baseline, or None."""
         baselines = self._state.before.setdefault(name, {})
         before = baselines.pop(reading, None)
-        if len(baselines) >= READINGS_PER_DEVICE_MAX:
-            del baselines[next(iter(baselines))]  # evict the least recently updated reading
-        baselines[reading] = numbers
+        store_newest(baselines, reading, numbers, READINGS_PER_DEVICE_MAX)
         return before
 
     def forget(self, hours: Collection[int]) -> None:

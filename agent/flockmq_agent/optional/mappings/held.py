@@ -31,6 +31,7 @@ from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
 from flockmq_agent.sensors.floor.sightings import kind_of
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -184,9 +185,8 @@ class HeldById(HoldingMapper):
         if scan.floor and scan.floor.unplaced:
             self._unplace(name, scan.floor.unplaced, at_ns)
             return False
-        repetitions = self._repetitions[name] = self._repetitions.pop(name, Repetitions())
-        if len(self._repetitions) > TIMESTAMPS_MAX:
-            del self._repetitions[next(iter(self._repetitions))]
+        repetitions = self._repetitions.get(name, Repetitions())
+        store_newest(self._repetitions, name, repetitions, TIMESTAMPS_MAX)
         if repetitions.is_repeated(scan.sightings, read_timestamp(entry), at_ns):
             return False
         self._unplaced.pop(name, None)

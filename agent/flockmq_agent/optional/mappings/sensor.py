@@ -34,6 +34,7 @@ from flockmq_agent.optional.mappings.options import ScanOptions, read_position_o
 from flockmq_agent.optional.mappings.results import ResultReader
 from flockmq_broker.api.runtime import (
     get_logger,
+    store_newest,
     wait_for_event,
     without_secrets,
     worker_thread,
@@ -178,9 +179,7 @@ class PositionSensor:
         A single one may have any age: Mosquitto's bridge and many boards send their stored values when they connect.
         """
         before_ns = self._retained_ns.pop(stream, None)
-        self._retained_ns[stream] = at_ns
-        if len(self._retained_ns) > VALUES_MAX:
-            del self._retained_ns[next(iter(self._retained_ns))]
+        store_newest(self._retained_ns, stream, at_ns, VALUES_MAX)
         return before_ns is not None and at_ns - before_ns <= self._mapper.period_ns
 
     def _follow_availability(self, topic: str, payload: bytes) -> None:

@@ -31,6 +31,7 @@ from flockmq_agent.contract.text.written_values import (
 )
 from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.paths import fields_in
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -94,9 +95,9 @@ class FieldNotations:
         notation = stored_notation or Notation(decimal)
         has_evidence = notation.note(text) or stored_notation is not None
         if has_evidence and len(topic) + len(path) <= PATH_CHARACTERS_MAX:
-            _touch(self._notations, (topic, path), notation)
+            store_newest(self._notations, (topic, path), notation, NOTATIONS_MAX)
             if notation.decimal == ",":
-                _touch(self._topics, topic, notation)
+                store_newest(self._topics, topic, notation, NOTATIONS_MAX)
         if ambiguity := notation.ambiguity(text):
             notation = self._topics.get(topic, notation)
             if notation.ambiguity(text):
@@ -114,14 +115,6 @@ class FieldNotations:
         """Return and clear the warning about a value that stayed text because it is ambiguous; empty if none did."""
         ambiguity, self._ambiguity = self._ambiguity, ""
         return ambiguity
-
-
-def _touch(notations: dict[Any, Notation], key: Any, notation: Notation) -> None:
-    """Store a notation as the most recently used, and evict the least recently used if there are too many."""
-    notations.pop(key, None)
-    notations[key] = notation
-    if len(notations) > NOTATIONS_MAX:
-        del notations[next(iter(notations))]
 
 
 def _read_alone(path: str, text: str) -> Any:

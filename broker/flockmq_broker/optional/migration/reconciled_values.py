@@ -11,6 +11,7 @@ import time
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.optional.migration.limits import RECONCILED_MAX, RECONCILED_S
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 
@@ -33,10 +34,7 @@ class ReconciledValues:
         """Record a reconciled value. Call this before the value is delivered to sessions."""
         value = self._mesh.retained.get(topic)
         if value is not None and value.clock == clock and value.qos:
-            self._latest[topic] = clock, time.monotonic()
-            self._latest.move_to_end(topic)
-            if len(self._latest) > RECONCILED_MAX:
-                self._latest.popitem(last=False)
+            store_newest(self._latest, topic, (clock, time.monotonic()), RECONCILED_MAX)
 
     def has(self, entry: LogEntry) -> bool:
         """Return whether a message is one of the reconciled values."""

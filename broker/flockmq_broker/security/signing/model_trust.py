@@ -15,6 +15,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.security.signing.model_envelope import ManifestSignatureError, is_superseded
 from flockmq_broker.security.signing.model_signature import (
     ManifestSignature,
@@ -139,9 +140,7 @@ class ModelTrust:
         is_older = self.is_superseded(signature)
         seen = _NewestKey(signature.keys, signature.serial)
         newest = self._newest.pop(signature.operator, seen)
-        self._newest[signature.operator] = newest if is_older else seen
-        if len(self._newest) > OPERATORS_MAX:
-            del self._newest[next(iter(self._newest))]
+        store_newest(self._newest, signature.operator, newest if is_older else seen, OPERATORS_MAX)
 
     def is_revoked(self, serial: int) -> bool:
         """Return whether the certificate with this serial number is revoked."""

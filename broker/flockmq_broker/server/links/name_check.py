@@ -21,6 +21,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final, Protocol
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mesh.peer.name_search import boot_frame, decode_boot
 
 if TYPE_CHECKING:
@@ -118,10 +119,8 @@ class NameCheck:
 
     def link_down(self, peer: str) -> None:
         """Remember when a link was lost, before the mesh forgets its boot number."""
-        self._lost.pop(peer, None)
-        self._lost[peer] = (self._mesh.neighbours.boot_of(peer), time.monotonic())
-        if len(self._lost) > PENDING_MAX:
-            del self._lost[next(iter(self._lost))]
+        loss = self._mesh.neighbours.boot_of(peer), time.monotonic()
+        store_newest(self._lost, peer, loss, PENDING_MAX)
 
     def on_answer(self, peer: str, boot: int, *, name_taken: bool) -> None:
         """Handle the result of the mesh's search for another device with this name."""

@@ -32,6 +32,7 @@ from zeroconf import (
 )
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.completion import cancel_and_wait
 from flockmq_broker.base.runtime.tasks import start_task
@@ -309,10 +310,8 @@ class Mdns:
             return
         if len(self._names) < INSTANCES_MAX:
             self._names[info.name] = neighbour.name
-        self._seen_addresses.pop(info.name, None)
-        if len(self._seen_addresses) >= INSTANCES_MAX:
-            del self._seen_addresses[next(iter(self._seen_addresses))]
-        self._seen_addresses[info.name] = info.parsed_addresses(IPVersion.V4Only)
+        addresses = info.parsed_addresses(IPVersion.V4Only)
+        store_newest(self._seen_addresses, info.name, addresses, INSTANCES_MAX)
         self._found(neighbour)
         self._on_medium(
             neighbour.name, _MEDIA.get(info.decoded_properties.get("medium") or "", UNKNOWN)

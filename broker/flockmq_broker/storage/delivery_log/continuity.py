@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS, STREAMS_MAX
@@ -77,7 +78,5 @@ class RunTracker:
             return ALONE
         if incarnation != header.incarnation or not (is_reliable or header.sequence == last + 1):
             first = header.sequence
-        self._runs[stream] = header.incarnation, first, header.sequence
-        if len(self._runs) > STREAMS_MAX:
-            del self._runs[next(iter(self._runs))]
+        store_newest(self._runs, stream, (header.incarnation, first, header.sequence), STREAMS_MAX)
         return first

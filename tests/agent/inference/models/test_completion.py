@@ -4,7 +4,11 @@ import asyncio
 
 import pytest
 
-from flockmq_broker.base.runtime.completion import run_to_completion, run_while_progressing
+from flockmq_broker.base.runtime.completion import (
+    cancel_and_wait,
+    run_to_completion,
+    run_while_progressing,
+)
 
 
 @pytest.mark.parametrize("times", [1, 3])
@@ -48,3 +52,19 @@ async def test_step_is_cancelled_when_its_progress_stops():
     with pytest.raises(TimeoutError):
         await run_while_progressing(step(1), lambda: len(done), 0.1)
     assert len(asyncio.all_tasks()) == 1
+
+
+async def test_cancelled_tasks_have_ended_although_one_fails():
+    async def fails_when_cancelled():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0)
+            raise RuntimeError("as the test says")
+
+    failing = asyncio.create_task(fails_when_cancelled())
+    waiting = asyncio.create_task(asyncio.Event().wait())
+    await asyncio.sleep(0)
+    await cancel_and_wait(failing, None, waiting)
+    assert isinstance(failing.exception(), RuntimeError)
+    assert waiting.cancelled()

@@ -21,6 +21,7 @@ from flockmq_agent.optional.cameras.images.limits import (
     LIVE_FRACTION_MAX,
     LIVE_GAP_S,
 )
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable
@@ -64,9 +65,8 @@ class LiveFrames:
         self, key: Hashable, make: Callable[[LiveFrame | None], Awaitable[LiveFrame | None]]
     ) -> LiveFrame | None:
         """Return the present frame of a view. If a new one is due, it is made by `make`, which gets the last one."""
-        view = self._views[key] = self._views.pop(key, _SharedView())
-        if len(self._views) > CACHED_IMAGES_MAX:
-            del self._views[next(iter(self._views))]
+        view = self._views.get(key, _SharedView())
+        store_newest(self._views, key, view, CACHED_IMAGES_MAX)
         async with view.making:
             began_s = time.monotonic()
             if began_s >= view.due_s:

@@ -35,6 +35,7 @@ from flockmq_agent.optional.cameras.images.live import LiveFrames, LiveRequest, 
 from flockmq_agent.optional.cameras.page.calibrating import send_calibration
 from flockmq_agent.optional.cameras.page.camera_settings import send_camera_settings
 from flockmq_broker.api.errors import CallError, CallFailed, Refused
+from flockmq_broker.api.runtime import store_newest
 from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
@@ -217,10 +218,8 @@ class ImageRoutes(Part):
             if not jpeg.startswith(_JPEG) or len(jpeg) > SENT_BYTES_MAX:
                 continue
             key = ids["device"], ids["sensor"]
-            self._received.pop(key, None)
-            self._received[key] = _ReceivedImage(jpeg, time.monotonic_ns())
-            if len(self._received) > CACHED_IMAGES_MAX:
-                del self._received[next(iter(self._received))]
+            image = _ReceivedImage(jpeg, time.monotonic_ns())
+            store_newest(self._received, key, image, CACHED_IMAGES_MAX)
 
 
 def _own_images(context: PartContext) -> ImagesPart | None:

@@ -16,7 +16,7 @@ import msgspec
 from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
 from flockmq_agent.optional.offloading.wire.model_interface import INTERFACE_SERVICE, ModelInterface
 from flockmq_broker.api.errors import CallError, Refused
-from flockmq_broker.api.runtime import start_task
+from flockmq_broker.api.runtime import start_task, store_newest
 
 if TYPE_CHECKING:
     from flockmq_agent.inference.models.published_models import PublishedModels
@@ -77,16 +77,11 @@ class HelperInterfaces:
         finally:
             del self._fetching[device, name]
         if interface.version == version:
-            self._remember(key, interface)
+            store_newest(self._interfaces, key, interface, INTERFACES_MAX)
 
     def _remember_published(self, name: str) -> None:
         manifest = self._published.manifest(name)
         if manifest is not None and manifest.is_single_tensor:
             key = name, manifest.version, manifest.variants[0].content.sha256
-            self._remember(key, self._interfaces.get(key) or ModelInterface.of(manifest))
-
-    def _remember(self, key: _Key, interface: ModelInterface) -> None:
-        self._interfaces.pop(key, None)
-        self._interfaces[key] = interface
-        if len(self._interfaces) > INTERFACES_MAX:
-            del self._interfaces[next(iter(self._interfaces))]
+            interface = self._interfaces.get(key) or ModelInterface.of(manifest)
+            store_newest(self._interfaces, key, interface, INTERFACES_MAX)

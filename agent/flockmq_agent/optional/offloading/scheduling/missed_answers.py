@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.optional.offloading.limits import REMOTE_WORKERS_MAX
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,9 +58,7 @@ class MissedAnswers:
         before = self._misses.pop((miss.device, miss.model), None)
         if before is not None and before.version == miss.version:
             miss = miss._replace(times=miss.times + before.times)
-        self._misses[miss.device, miss.model] = miss
-        if len(self._misses) > REMOTE_WORKERS_MAX:
-            del self._misses[next(iter(self._misses))]
+        store_newest(self._misses, (miss.device, miss.model), miss, REMOTE_WORKERS_MAX)
 
     def clear(self, device: str, model: str) -> None:
         """Record a usable answer."""

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.mqtt.properties import (
     SUBSCRIPTION_ID,
@@ -35,9 +36,8 @@ class OverlapDeduplicator:
         """Count a message with these identifiers, and return whether it already arrived for another filter."""
         key = topic, hash(payload)
         counts = self._counts.pop(key) if key in self._counts else Counter()
-        if len(self._counts) >= MESSAGES_MAX:
-            del self._counts[next(iter(self._counts))]
-        self._counts[key], before = counts, max(counts.values(), default=0)
+        store_newest(self._counts, key, counts, MESSAGES_MAX)
+        before = max(counts.values(), default=0)
         counts.update(identifiers)
         return max(counts.values()) == before
 

@@ -28,6 +28,7 @@ from collections import OrderedDict, deque
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.optional.bridge.inbound.messages import IncomingMessage
 
@@ -154,10 +155,7 @@ class CopyMatcher:
         is_standby = self.complete_since_ns is not None
         if self._expected.take(topic, digest, with_earlier=is_standby):
             key = hash((topic, message.payload))
-            self._paired_ns[key] = message.received_ns
-            self._paired_ns.move_to_end(key)
-            if len(self._paired_ns) > EXPECTED_MAX:
-                self._paired_ns.popitem(last=False)
+            store_newest(self._paired_ns, key, message.received_ns, EXPECTED_MAX)
             return True
         if not self._echoes.take(topic, digest):
             return False

@@ -30,6 +30,7 @@ from collections import Counter, deque
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, Protocol
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.errors import (
     MalformedPacket,
     PublishForbidden,
@@ -606,11 +607,9 @@ class InwardForwarder:
         """Remember the broker's value of an inbound-only topic, and return whether it is unchanged."""
         if self._filters.is_two_way(topic):
             return False
-        before = self._last_hashes.pop(topic, None)
-        if len(self._last_hashes) >= HASHES_MAX:
-            del self._last_hashes[next(iter(self._last_hashes))]
-        self._last_hashes[topic] = hash((payload, without_times(properties)))
-        return before == self._last_hashes[topic]
+        before, now = self._last_hashes.get(topic), hash((payload, without_times(properties)))
+        store_newest(self._last_hashes, topic, now, HASHES_MAX)
+        return before == now
 
     async def _until_committed(self) -> None:
         while True:

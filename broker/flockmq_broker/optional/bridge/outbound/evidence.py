@@ -20,14 +20,15 @@ I/O.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.base.bounded_dicts import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_broker.optional.bridge.outbound.messages import OutgoingMessage
 
-T = TypeVar("T")
 
 ROUNDS_MIN: Final = 5
 """Rounds of a witness and a refusal that are no coincidence. The value is an estimate."""
@@ -146,7 +147,7 @@ class RefusalEvidence:
                 self._note_verdict(message, now_ms)
                 return given_up
         case.last_witnesses, case.waited = self._witnesses, len(messages)
-        _remember(self._cases, message.topic, case)
+        store_newest(self._cases, message.topic, case, TOPICS_MAX)
         return []
 
     def shed(self, messages: Iterable[OutgoingMessage], now_ms: int) -> list[OutgoingMessage]:
@@ -178,7 +179,7 @@ class RefusalEvidence:
         if (before := self._verdicts.get(message.topic)) and before.covers(message, now_ms):
             size_bytes, is_confirmed = before.size_bytes, True
         verdict = _Verdict(size_bytes, now_ms, self._witnesses, is_confirmed)
-        _remember(self._verdicts, message.topic, verdict)
+        store_newest(self._verdicts, message.topic, verdict, TOPICS_MAX)
 
     def _had_room(self, case: _Case) -> bool:
         """Return whether the witnesses rule out a byte quota."""
@@ -190,11 +191,3 @@ class RefusalEvidence:
 
 def _size_bytes(message: OutgoingMessage) -> int:
     return len(message.topic) + len(message.payload) + len(message.properties)
-
-
-def _remember(table: dict[str, T], topic: str, value: T) -> None:
-    """Store the newest entry of a table, and evict the oldest beyond TOPICS_MAX."""
-    table.pop(topic, None)
-    table[topic] = value
-    if len(table) > TOPICS_MAX:
-        del table[next(iter(table))]

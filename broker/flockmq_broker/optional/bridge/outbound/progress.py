@@ -19,6 +19,7 @@ from collections import Counter
 from itertools import chain, groupby, islice
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mesh.wire.pieces import is_large
 from flockmq_broker.optional.bridge.filters import BridgeFilters
 from flockmq_broker.optional.bridge.outbound.send_queue import IN_FLIGHT_MAX
@@ -112,9 +113,7 @@ class GatewayProgress:
         open_run, open_first, open_last = self._open.pop(stream, (ALONE, 0, 0))
         if run != ALONE and run == open_run and first >= open_last:
             first = open_first
-        if len(self._open) >= STREAMS_MAX:
-            del self._open[next(iter(self._open))]
-        self._open[stream] = run, first, last
+        store_newest(self._open, stream, (run, first, last), STREAMS_MAX)
         self._own.add(stream, first, last)
 
     def on_announcement(self, device: str, ranges: ClockRanges, log_end: int) -> None:

@@ -28,6 +28,7 @@ from collections import Counter, deque
 from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import Connack
@@ -402,10 +403,7 @@ class SendQueue:
     def note_rejected(self, topic: str) -> None:
         """Count a rejected message."""
         self.rejected += 1
-        self._rejected_topics.pop(topic, None)
-        if len(self._rejected_topics) >= REJECTED_TOPICS_MAX:
-            del self._rejected_topics[next(iter(self._rejected_topics))]
-        self._rejected_topics[topic] = None
+        store_newest(self._rejected_topics, topic, None, REJECTED_TOPICS_MAX)
 
     def forget_rejected(self) -> None:
         """Forget on which topics the broker has rejected messages."""

@@ -11,6 +11,7 @@ turns that could not be stored. The node stores these turns as soon as it can, a
 from collections import deque
 from collections.abc import Iterable
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mqtt.packets import PUBCOMP, PUBREC, encode_ack
 from flockmq_broker.storage.store.session_journal import SessionJournal
 
@@ -72,10 +73,7 @@ class ReplyQueue:
         paho ignores a failed PUBREC, sends PUBREL, and reports the code of the PUBCOMP, which must then fail too. Other
         unknown ids get a success, since a client also repeats the PUBREL of an accepted message after a reconnect.
         """
-        self.rejected.pop(packet_id, None)
-        self.rejected[packet_id] = reason
-        if len(self.rejected) > count_max:
-            del self.rejected[next(iter(self.rejected))]
+        store_newest(self.rejected, packet_id, reason, count_max)
 
     def release(self, packet_id: int) -> None:
         """Release a QoS 2 packet id after PUBREL, and answer with PUBCOMP."""

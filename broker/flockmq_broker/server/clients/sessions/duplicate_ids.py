@@ -8,6 +8,7 @@ import asyncio
 from collections import OrderedDict
 from typing import Final
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.server.statistics import Counters
 
@@ -35,9 +36,7 @@ class DuplicateIdDetector:
         since_s, times = self._taken_over.pop(client_id, (now_s, 0))
         if now_s - since_s > _WINDOW_S:
             since_s, times = now_s, 0
-        self._taken_over[client_id] = since_s, times + 1
-        if len(self._taken_over) > _IDS_MAX:
-            self._taken_over.popitem(last=False)
+        store_newest(self._taken_over, client_id, (since_s, times + 1), _IDS_MAX)
         if times + 1 == _TAKEOVERS_TO_REPORT:
             self._counters.shared_ids += 1
             self._counters.last_shared_id = client_id

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.base.bounded_dicts import store_newest
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -52,10 +54,7 @@ class RemoteMembers:
             steps and steps[:1] != members.get(key, (0, []))[1][:1]
             for key, (_, steps) in former.items()
         ):
-            self._lost.pop(device, None)
-            self._lost[device] = self._clock()
-            if len(self._lost) > LOST_MAX:
-                del self._lost[next(iter(self._lost))]
+            store_newest(self._lost, device, self._clock(), LOST_MAX)
 
     def of_device(self, device: str) -> dict[str, DeviceMembers]:
         """Return a device's members, by subscription."""

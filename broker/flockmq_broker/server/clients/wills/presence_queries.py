@@ -26,6 +26,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
@@ -104,10 +105,7 @@ class WillQueries:
             hashes = notice.wills[at] if at < len(notice.wills) else (0, 0)
             lost = notice.lost[at] if at < len(notice.lost) else _UNKNOWN
             self._open.append(_Query(key, notice.query, lost, *hashes, now_s))
-            self._lost[hashes] = None
-            self._lost.move_to_end(hashes)
-            if len(self._lost) > QUESTION_WILLS_MAX:
-                self._lost.popitem(last=False)
+            store_newest(self._lost, hashes, None, QUESTION_WILLS_MAX)
         # The answer is sent in a later turn than the query.
         asyncio.get_running_loop().call_soon(self._check)
 
@@ -133,10 +131,7 @@ class WillQueries:
 
     def client_connected(self, key: str) -> None:
         """Record that a client has just registered the will with this key, and answer open queries about it."""
-        self._connects[key] = time.monotonic()
-        self._connects.move_to_end(key)
-        if len(self._connects) > _CONNECTS_MAX:
-            self._connects.popitem(last=False)
+        store_newest(self._connects, key, time.monotonic(), _CONNECTS_MAX)
         if any(query.key == key for query in self._open):
             self._check()
 
