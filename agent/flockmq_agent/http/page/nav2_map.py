@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import math
 import re
-import struct
 import zlib
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 import yaml
 
+from flockmq_agent.inference.engine.tensors.picture_files import (
+    PNG_GREY,
+    PNG_SIGNATURE,
+    png_file,
+    png_size,
+)
 from flockmq_broker.api.mqtt import MIB
 
 if TYPE_CHECKING:
@@ -18,7 +23,6 @@ if TYPE_CHECKING:
 
 IMAGE_BYTES_MAX: Final = 32 * MIB
 """A PGM of 290 by 290 m at Nav2's usual 5 cm."""
-_PNG: Final = b"\x89PNG\r\n\x1a\n"
 _PGM: Final = re.compile(rb"P5" + rb"(?:\s|#[^\n]*\n)++([1-9]\d{0,5})" * 3 + rb"\s")
 
 
@@ -51,12 +55,12 @@ def read_map(text: bytes, folder: Path) -> tuple[bytes, tuple[float, float, floa
         ) from None
     if len(image) > IMAGE_BYTES_MAX:
         raise ValueError(f"names {nav2_map.image}, which has over {IMAGE_BYTES_MAX // MIB} MiB")
-    png = image if image.startswith(_PNG) else _png_of(image, negate=nav2_map.negate)
-    if len(png) < 24:
+    png = image if image.startswith(PNG_SIGNATURE) else _png_of(image, negate=nav2_map.negate)
+    if (size := png_size(png)) is None:
         raise ValueError(
             f"names {nav2_map.image}, which is neither a PNG nor a complete 8-bit binary PGM"
         )
-    width, height = struct.unpack_from(">II", png, 16)
+    width, height = size
     return png, (
         left,
         bottom,
@@ -78,11 +82,4 @@ def _png_of(pgm: bytes, *, negate: bool) -> bytes:
     rows = (
         b"\0" + pgm[at : at + width].translate(shades) for at in range(header.end(), end, width)
     )
-    chunks = (
-        b"IHDR" + struct.pack(">IIBBBBB", width, height, 8, 0, 0, 0, 0),
-        b"IDAT" + b"".join(map(packer.compress, rows)) + packer.flush(),
-        b"IEND",
-    )
-    return _PNG + b"".join(
-        (len(chunk) - 4).to_bytes(4) + chunk + zlib.crc32(chunk).to_bytes(4) for chunk in chunks
-    )
+    return png_file(width, height, PNG_GREY, b"".join(map(packer.compress, rows)) + packer.flush())

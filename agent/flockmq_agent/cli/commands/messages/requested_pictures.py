@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import struct
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +12,7 @@ import msgspec
 from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import RecordingError
 from flockmq_agent.contract.recording import PICTURE_TOPIC, PIXELS_MAX, RECORD_TOPIC, REQUEST_S
+from flockmq_agent.inference.engine.tensors.picture_files import png_size
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -48,8 +48,8 @@ class RequestedPictures:
         topic, payload = str(message.topic), bytes(message.payload)
         if topic == PICTURE_TOPIC:
             self._count += 1
-            if self._count == 1 and self._request.size and len(payload) >= 24:
-                self._check_size(*struct.unpack_from(">II", payload, 16))
+            if self._count == 1 and self._request.size and (size := png_size(payload)):
+                self._check_size(*size)
         return topic != RECORD_TOPIC
 
     async def _keep_asking(self, client: ListeningClient) -> None:

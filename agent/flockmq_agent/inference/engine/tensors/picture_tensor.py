@@ -36,7 +36,7 @@ def says_how_to_scale(tensor: TensorInfo) -> bool:
     return bool(tensor.pixels) or tensor.dtype == "uint8"
 
 
-def _resized(picture: Array, size: tuple[int, int]) -> Array:
+def resized(picture: Array, size: tuple[int, int]) -> Array:
     """Stretch a picture to a height and a width, by nearest neighbours, which needs no OpenCV."""
     if picture.shape[:2] == size:
         return picture
@@ -57,7 +57,7 @@ def picture_as_input(picture: Array, tensor: TensorInfo) -> Array:
     layout = picture_layout(tensor)
     assert layout is not None, "the caller has checked it"
     height, width, channels, channels_first = layout
-    picture = _resized(picture, (height, width))  # it may have been made for another version
+    picture = resized(picture, (height, width))  # it may have been made for another version
     if channels == 1:
         picture = np.rint(picture @ LUMA).astype(np.uint8)
     if tensor.pixels:

@@ -16,11 +16,12 @@ os.environ.setdefault("LIBCAMERA_LOG_LEVELS", "*:WARN")  # libcamera reads it on
 
 from picamera2 import Picamera2
 
+from flockmq_agent.inference.engine.tensors.picture_tensor import resized
 from flockmq_agent.optional.cameras.capture.crop import cropped, region_of
 from flockmq_agent.optional.cameras.capture.reader import SourceLost
 from flockmq_agent.optional.cameras.capture.scaling import region_at_size
 from flockmq_agent.optional.cameras.detection.formats import ImageFit
-from flockmq_agent.optional.cameras.detection.letterbox import fitted, resized
+from flockmq_agent.optional.cameras.detection.letterbox import fitted
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.inference.engine.tensors.picture_tensor import resized
 from flockmq_agent.optional.cameras.capture.crop import cropped
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.source import SourceKind
 from flockmq_agent.optional.cameras.detection.formats import ImageFit
-from flockmq_agent.optional.cameras.detection.letterbox import fitted, resized
+from flockmq_agent.optional.cameras.detection.letterbox import fitted
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop

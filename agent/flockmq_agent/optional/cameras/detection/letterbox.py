@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.inference.engine.tensors.detection_outputs import BOX
+from flockmq_agent.inference.engine.tensors.picture_tensor import resized
 from flockmq_agent.optional.cameras.detection.formats import ImageFit
 from flockmq_agent.optional.cameras.geometry.polygons import pixels_inside
 
@@ -46,16 +47,6 @@ def fitted(size: Size, input_size: Size, placing: ImageFit) -> Size:
     else:
         height, width = (round(length) for length in exact)
     return min(max(1, height), input_size[0]), min(max(1, width), input_size[1])
-
-
-def resized(picture: Picture, size: Size) -> Picture:
-    """Resize an image by nearest neighbour. Sources deliver the right size, unless two models differ in size."""
-    if picture.shape[:2] == size:
-        return picture
-    height, width = size
-    rows = np.arange(height) * picture.shape[0] // height
-    columns = np.arange(width) * picture.shape[1] // width
-    return picture[np.ix_(rows, columns)]
 
 
 def refitted(frame: Frame, size: FrameSize | None) -> Frame:

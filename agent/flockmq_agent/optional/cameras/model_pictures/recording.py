@@ -7,7 +7,6 @@ picture keeps its place among the readings.
 
 from __future__ import annotations
 
-import struct
 import time
 import zlib
 from contextlib import suppress
@@ -23,6 +22,7 @@ from flockmq_agent.contract.recording import (
     REQUEST_S,
     PictureRequest,
 )
+from flockmq_agent.inference.engine.tensors.picture_files import PNG_RGB, png_file
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
@@ -62,10 +62,5 @@ class PictureRecording:
 def _as_png(picture: Array) -> bytes:
     """Encode a picture without OpenCV, which a Pi's camera module does not need."""
     height, width = picture.shape[:2]
-    header = struct.pack(">IIBBBBB", width, height, 8, 2, 0, 0, 0)  # 8 bits of RGB
     rows = np.pad(picture.reshape(height, -1), ((0, 0), (1, 0)))  # each begins with the filter 0
-    chunks = b"IHDR" + header, b"IDAT" + zlib.compress(rows.tobytes(), 0), b"IEND"
-    return b"\x89PNG\r\n\x1a\n" + b"".join(
-        struct.pack(">I", len(chunk) - 4) + chunk + struct.pack(">I", zlib.crc32(chunk))
-        for chunk in chunks
-    )
+    return png_file(width, height, PNG_RGB, zlib.compress(rows.tobytes(), 0))

@@ -5,13 +5,13 @@ Files on a topic take the same steps as on a device. The pictures of a device's 
 
 from __future__ import annotations
 
-import struct
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.recording import PICTURE_TOPIC
 from flockmq_agent.core.config.tables.inputs import PicturesInput, SceneInput
 from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.picture_files import png_size
 from flockmq_agent.optional.cameras.capture.arrivals import Arrivals
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.source import SourceKind
@@ -52,10 +52,8 @@ class RecordedPictures:
 
     def recorded_size(self, message: Delivered) -> tuple[int, int] | None:
         """Return the height and the width that the device has given a picture; None for a file on a topic."""
-        if not self._is_prepared or len(message.payload) < 24:
-            return None
-        width, height = struct.unpack_from(">II", message.payload, 16)
-        return height, width
+        size = png_size(message.payload) if self._is_prepared else None
+        return size and (size[1], size[0])
 
     def take(self, message: Delivered, size: tuple[int, int], now_ns: int) -> None:
         """Give the input a message's picture, in a height and a width. Raises InputRefused."""
