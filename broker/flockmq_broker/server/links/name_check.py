@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_broker.base.bounded_dicts import store_newest
@@ -58,20 +59,18 @@ class LinkTable(Protocol):
         """End this turn with a flush."""
 
 
+@dataclass(slots=True, eq=False)
 class _Pending:
     """A connection that is being checked."""
 
-    __slots__ = ("attach", "boot", "first_frame", "peer", "pipe", "timer")
-
-    def __init__(self, peer: str, pipe: Pipe, attach: Callable[[], None]) -> None:
-        self.peer = peer
-        self.pipe = pipe
-        self.attach = attach
-        """Makes the connection a link, or closes it if there is a better one."""
-        self.boot = 0
-        self.first_frame = b""
-        """The frame with the boot number; the mesh gets it as well."""
-        self.timer: asyncio.TimerHandle | None = None
+    peer: str
+    pipe: Pipe
+    attach: Callable[[], None]
+    """Makes the connection a link, or closes it if there is a better one."""
+    boot: int = 0
+    first_frame: bytes = b""
+    """The frame with the boot number; the mesh gets it as well."""
+    timer: asyncio.TimerHandle | None = None
 
 
 class NameCheck:

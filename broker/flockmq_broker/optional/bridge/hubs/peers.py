@@ -11,6 +11,7 @@ Times are monotonic. This module does no I/O.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.server.links.topology import Candidate, Topology
@@ -32,16 +33,14 @@ AWAY_FORGET_S: Final = 60.0
 """How long until a device that left offers unanswered is tried again. The value is an estimate."""
 
 
+@dataclass(slots=True, eq=False)
 class _PeerRecord:
     """A device that has announced itself."""
 
-    __slots__ = ("asked_s", "away_until_s", "seen_s")
-
-    def __init__(self, seen_s: float) -> None:
-        self.seen_s = seen_s
-        self.asked_s: float | None = None
-        """Since when offers to the peer are unanswered; None if no offer is outstanding."""
-        self.away_until_s = 0.0
+    seen_s: float
+    asked_s: float | None = None
+    """Since when offers to the peer are unanswered; None if no offer is outstanding."""
+    away_until_s: float = 0.0
 
 
 class HubPeers:

@@ -15,6 +15,7 @@ a member that may read it.
 from __future__ import annotations
 
 from collections import OrderedDict
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -37,23 +38,21 @@ DROPPED_MAX: Final = 50_000
 """Maximum ids of dropped messages that are remembered (10 MB). The value is that of `subscription.EARLY_MAX`."""
 
 
+@dataclass(slots=True, eq=False)
 class _Refused:
     """What the devices have reported about one refused message."""
 
-    __slots__ = ("is_reviewed", "is_unreported", "keepers", "message", "refusers", "reported_s")
-
-    def __init__(self, message: SharedMessage, reported_s: float) -> None:
-        self.message = message
-        self.refusers: frozenset[int] = frozenset()
-        """The hashes of the persistent members that may not read the message."""
-        self.keepers: frozenset[str] = frozenset()
-        """The devices that keep the message for an absent member."""
-        self.is_reviewed = False
-        """Whether this device has looked for a member. Until then, the message may be waiting for late reports."""
-        self.is_unreported = False
-        """Whether this device must report the message even if nothing about it has changed."""
-        self.reported_s = reported_s
-        """The monotonic time of the last report of any device."""
+    message: SharedMessage
+    reported_s: float
+    """The monotonic time of the last report of any device."""
+    refusers: frozenset[int] = frozenset()
+    """The hashes of the persistent members that may not read the message."""
+    keepers: frozenset[str] = frozenset()
+    """The devices that keep the message for an absent member."""
+    is_reviewed: bool = False
+    """Whether this device has looked for a member. Until then, the message may be waiting for late reports."""
+    is_unreported: bool = False
+    """Whether this device must report the message even if nothing about it has changed."""
 
     def note_waiting(self, now_s: float) -> None:
         """Mark the message as accepted if it has waited for an absent member for longer than the reports take."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mqtt.properties import take_block, with_length
@@ -23,58 +24,34 @@ ANYBODY: Final = "*"
 _CLOCK_BYTES: Final = 8
 
 
+@dataclass(slots=True, eq=False)
 class SharedMessage:
     """One message of a shared subscription, with the device that is responsible for handing it out."""
 
-    __slots__ = (
-        "arrived",
-        "attempt",
-        "check_s",
-        "claimed",
-        "flags",
-        "forwarded_properties",
-        "is_local",
-        "is_offered",
-        "message_id",
-        "payload",
-        "received_s",
-        "reported",
-        "responsible",
-        "serial",
-        "topic_field",
-        "was_accepted",
-        "was_copied",
-    )
+    message_id: MessageId
+    flags: int  # as in `queues/queued_message.py`, without HAS_PROPERTIES
+    topic_field: bytes
+    payload: bytes
+    forwarded_properties: bytes  # MQTT 5 properties
+    # Whether only local members may get it: it has no origin in the mesh, or its topic stays on this device.
+    is_local: bool = field(init=False)
+    responsible: str = UNASSIGNED  # the device that hands it out; empty if no member is connected
+    claimed: int = 0  # the hybrid clock at which that device claimed it; 0: unclaimed
+    is_offered: bool = False  # whether that device was given it, and has not claimed it yet
+    reported: int = 0  # the hybrid clock at which this device last claimed it
+    attempt: int = 0  # the number of devices that were chosen and failed to hand it out
+    was_accepted: bool = False  # whether it has waited for a member, or was sent to one
+    was_copied: bool = False  # whether this device has sent a copy without claiming it
+    received_s: float = 0.0  # the monotonic time since which this device holds it
+    check_s: float = 0.0  # when to check it again; 0: not planned
+    serial: int = 0  # journal serial; 0: not stored
+    # The arrival time by this device's hybrid clock, which may differ from the origin's; 0: before the last start.
+    arrived: int = 0
 
-    def __init__(
-        self,
-        message_id: MessageId,
-        flags: int,
-        topic_field: bytes,
-        payload: bytes,
-        forwarded_properties: bytes,
-    ) -> None:
-        self.message_id = message_id
-        self.flags = flags  # as in `queues/queued_message.py`, without HAS_PROPERTIES
-        self.topic_field = topic_field
-        # Whether only local members may get it: it has no origin in the mesh, or its topic stays on this device.
-        self.is_local = not message_id[0] or classify(topic_field[2:].decode()).route is Route.LOCAL
-        self.payload = payload
-        self.forwarded_properties = forwarded_properties  # MQTT 5 properties
-        self.responsible = (
-            UNASSIGNED  # the device that hands it out; empty if no member is connected
+    def __post_init__(self) -> None:
+        self.is_local = (
+            not self.message_id[0] or classify(self.topic_field[2:].decode()).route is Route.LOCAL
         )
-        self.claimed = 0  # the hybrid clock at which that device claimed it; 0: unclaimed
-        self.is_offered = False  # whether that device was given it, and has not claimed it yet
-        self.reported = 0  # the hybrid clock at which this device last claimed it
-        self.attempt = 0  # the number of devices that were chosen and failed to hand it out
-        self.was_accepted = False  # whether it has waited for a member, or was sent to one
-        self.was_copied = False  # whether this device has sent a copy without claiming it
-        self.received_s = 0.0  # the monotonic time since which this device holds it
-        self.check_s = 0.0  # when to check it again; 0: not planned
-        self.serial = 0  # journal serial; 0: not stored
-        # The arrival time by this device's hybrid clock, which may differ from the origin's; 0: before the last start.
-        self.arrived = 0
 
     @property
     def qos(self) -> int:
