@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
+from flockmq_agent.optional.sites.gateway.importer import DeviceDelivery
 from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
 from flockmq_agent.optional.sites.gateway.protocol import (
     Command,
-    DeviceDelivery,
     Gateway,
     Publish,
     PublishAnnouncement,

@@ -21,7 +21,7 @@ from bench.shift.surges import Surges
 from flockmq.testing import LocalFleet
 from flockmq.testing.network import LATENCY_S
 from flockmq.testing.virtual_time import virtual_clocks
-from flockmq_agent.contract.local_topics import RELEASE_TOPIC
+from flockmq_broker.api.topics import RELEASE_TOPIC
 from sim.driving.checker import DrivingChecker
 from sim.driving.facts import Detection, Scan
 from sim.driving.geometry import relative

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from flockmq.testing.virtual_time import virtual_clocks
-from flockmq_agent.contract.local_topics import RELEASE_TOPIC
+from flockmq_broker.api.topics import RELEASE_TOPIC
 from sim.checkers.checker import Violation
 from sim.faults.plants import planted
 from sim.loop.clock import ThreadlessLoop, call_at, now_s

@@ -2,36 +2,6 @@
 
 from typing import Final
 
-from flockmq_broker.api.topics import RELEASE_TOPIC, SCAN_TOPIC
-
-__all__ = [
-    "AGENTS_TOPIC",
-    "CATCH_UP_TOPIC",
-    "EXPLAINED_TOPIC",
-    "EXPLAIN_TOPIC",
-    "FLOOR_TOPIC",
-    "LABELS_TOPIC",
-    "LABEL_TOPIC",
-    "MODEL_CAUSE",
-    "NODE_TOPIC",
-    "OBSTACLES_TOPIC",
-    "OPERATOR_CAUSE",
-    "READERS_TOPIC",
-    "RELEASED_TOPIC",
-    "RELEASE_TOPIC",
-    "REMOVED_TOPIC",
-    "REMOVE_TOPIC",
-    "SCAN_TOPIC",
-    "SETTINGS_TOPIC",
-    "SETTING_TOPIC",
-    "STATUS_TOPIC",
-    "STOP_TOPIC",
-    "TAUGHT_TOPIC",
-    "TEACH_TOPIC",
-    "VERSIONS_TOPIC",
-    "WORLD_TOPIC",
-]
-
 STATUS_TOPIC: Final = "local/flockmq/status"
 """The device's status report, retained."""
 NODE_TOPIC: Final = "local/flockmq/node"

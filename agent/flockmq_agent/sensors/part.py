@@ -22,7 +22,6 @@ from flockmq_agent.contract.limits import (
     SENSOR_STATE_CHARACTERS_MAX,
     SENSORS_MAX,
 )
-from flockmq_agent.contract.local_topics import SCAN_TOPIC
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
 from flockmq_agent.contract.text.names import UNNAMED
@@ -60,7 +59,7 @@ from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
 from flockmq_agent.sensors.program_readings import ProgramReadings
 from flockmq_agent.sensors.publisher import PublishingSensor
 from flockmq_broker.api.node import ReadingsLog
-from flockmq_broker.api.topics import contract, observer_of
+from flockmq_broker.api.topics import SCAN_TOPIC, contract, observer_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

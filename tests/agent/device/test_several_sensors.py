@@ -7,8 +7,8 @@ import msgspec
 from rich.console import Console
 
 from flockmq_agent.cli.commands.status.summary import render
-from flockmq_agent.cli.commands.status.world import WorldView
 from flockmq_agent.cli.commands.status.world import render as show_world
+from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, SensorConfig
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device

@@ -9,8 +9,9 @@ import pytest
 from rich.console import Console
 
 from flockmq_agent.cli.commands.status import world_fields
-from flockmq_agent.cli.commands.status.world import WorldView, render
+from flockmq_agent.cli.commands.status.world import render
 from flockmq_agent.cli.commands.status.world import world as show_world
+from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.messages import CLASSES

@@ -61,7 +61,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["SETTINGS_MAX", "SettingStore"]
 
 logger = get_logger(__name__)
 

@@ -21,13 +21,13 @@ import msgspec
 
 from flockmq_agent.core.signed_documents.conflicts import are_concurrent, superseded_topic_of
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
+from flockmq_agent.optional.sites.gateway.importer import DeviceDelivery
 from flockmq_agent.optional.sites.gateway.mesh_view import MeshView
 from flockmq_agent.optional.sites.gateway.model_rollout import VersionImporter
 from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
 from flockmq_agent.optional.sites.gateway.protocol import (
     AdmitSigned,
     Command,
-    DeviceDelivery,
     Gateway,
     Publish,
     PublishAnnouncement,

@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey
     from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 
-__all__ = ["PlacementError", "PoseHistory", "PoseReader"]
 
 LATE_SCAN: Final = (
     f"the scan is older than the {HISTORY_NS / 1e9:g} s for which poses are kept; use a faster detector, or free the "

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 
     from zeroconf.asyncio import AsyncZeroconf
 
-__all__ = ["ClientEndpoints", "ClientNames"]
 
 logger = get_logger(__name__)
 

@@ -18,8 +18,6 @@ from zeroconf import (  # type: ignore[attr-defined]  # documented, but missing 
     Zeroconf,
 )
 
-__all__ = ["InterfaceZeroconf"]
-
 _MDNS_PORT: Final = 5353
 
 

@@ -7,10 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.tables.floor import BodyConfig, FloorConfig
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
-from flockmq_agent.sensors.floor.poses import PlacementError, PoseHistory
+from flockmq_agent.sensors.floor.poses import PoseHistory
 from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.world_inputs import S
 

@@ -7,8 +7,8 @@ import re
 
 import pytest
 
+from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.config.tables.floor import FloorConfig
-from flockmq_agent.sensors.floor.poses import PlacementError
 from flockmq_agent.sensors.floor.scans import SCAN_BYTES_MAX, read_scan
 from tests.agent.sensors.floor.devices import thing
 

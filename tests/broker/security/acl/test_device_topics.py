@@ -4,10 +4,11 @@ import pytest
 
 from flockmq_agent.contract import local_topics
 from flockmq_agent.contract.typed_readings import typed_reading
+from flockmq_broker.api.topics import RELEASE_TOPIC, SCAN_TOPIC
 from flockmq_broker.security.acl.permissions import right_for
 from flockmq_broker.security.acl.topic_rules import Access, Acl
 
-SCAN = local_topics.SCAN_TOPIC
+SCAN = SCAN_TOPIC
 
 
 def may_write(acl, topic):
@@ -28,7 +29,8 @@ def test_spelling_that_alone_is_allowed_keeps_working():
 
 
 def test_clients_write_only_the_requests_among_the_local_topics():
-    topics = [getattr(local_topics, name) for name in local_topics.__all__ if "_CAUSE" not in name]
+    topics = [topic for name, topic in vars(local_topics).items() if name.endswith("_TOPIC")]
+    topics += [RELEASE_TOPIC, SCAN]
     topics = [f"{each}x" if each.endswith("/") else each for each in topics]
     writable = {each.split("/")[2] for each in topics if right_for(each, "a")}
     assert writable == {"scan", "release", "remove", "teach", "explain"}

@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.package import Package
     from flockmq_agent.inference.models.publishing.signing import SignedVersion
 
-__all__ = ["PublishResult", "PublishSettings", "fetch_lineage", "publish", "rollback"]
 
 UNSIGNED: Final = "not signed, since there is no --identity; only devices with unsigned = true in [model] accept it"
 

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = ["WorldView", "read_world", "render", "world"]
 
 VALUES_CHARACTERS_MAX: Final = 200
 """Maximum characters shown of a reading or result; `--json` shows everything."""

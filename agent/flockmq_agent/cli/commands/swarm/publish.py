@@ -25,8 +25,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.apps.swarm.models import FolderModels, Version
-    from flockmq_agent.cli.commands.model.publish import PublishResult, PublishSettings
+    from flockmq_agent.cli.commands.model.publish import PublishSettings
     from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.inference.models.publishing.signing import PublishResult
 
 
 def publish_from_folder(

@@ -14,11 +14,11 @@ from flockmq_agent.cli.connection.os_user import os_user_name
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line, printable
 from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
-from flockmq_agent.contract.local_topics import RELEASE_TOPIC, RELEASED_TOPIC
+from flockmq_agent.contract.local_topics import RELEASED_TOPIC
 from flockmq_agent.contract.payloads.release import ReleaseAnswer
 from flockmq_broker.api.mqtt import FAILURE
 from flockmq_broker.api.runtime import cancel_and_wait, time_limit
-from flockmq_broker.api.topics import as_id, is_id
+from flockmq_broker.api.topics import RELEASE_TOPIC, as_id, is_id
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from flockmq_agent.contract.local_topics import RELEASE_TOPIC, RELEASED_TOPIC
+from flockmq_agent.contract.local_topics import RELEASED_TOPIC
 from flockmq_agent.contract.payloads.release import LISTED_OBJECTS_MAX, ReleaseAnswer
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
@@ -26,7 +26,7 @@ from flockmq_agent.world.floor.cautious import detected_place
 from flockmq_broker.api.errors import CallError, CallFailed, CallTimeout, Refused
 from flockmq_broker.api.mqtt import read_sender
 from flockmq_broker.api.runtime import get_logger
-from flockmq_broker.api.topics import RELEASE_SERVICE, robot_to_release
+from flockmq_broker.api.topics import RELEASE_SERVICE, RELEASE_TOPIC, robot_to_release
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks

@@ -52,18 +52,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.optional.sites.messages import SubscriptionInterest
 
-__all__ = [
-    "AdmitSigned",
-    "Command",
-    "DeviceDelivery",
-    "Gateway",
-    "Publish",
-    "PublishAnnouncement",
-    "SiteView",
-    "Subscribe",
-    "Synchronise",
-    "Unsubscribe",
-]
 
 SUMMARY_EVERY_MS: Final = 60_000
 SUMMARY_PAUSE_MS: Final = 10_000

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.contract.local_topics import RELEASE_TOPIC
+from flockmq_broker.api.topics import RELEASE_TOPIC
 
 pytestmark = pytest.mark.virtual_time
 
