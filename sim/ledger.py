@@ -6,51 +6,21 @@ stamp. A message is acknowledged when its bundle is on its device's disk at the 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.bundle import decode_body, decode_header
 from flockmq_broker.mesh.wire.pieces import PIECES_TOPIC, join, read_piece
-from sim.watcher import CrashKind, Watcher
+from sim.watcher import CrashKind, PublishedMessage, Watcher
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent, MeshChanges
     from flockmq_broker.mesh.wire.bundle import Message, Position
     from flockmq_broker.mesh.wire.pieces import Piece
 
-__all__ = ["Ledger", "PublishedMessage"]
+__all__ = ["Ledger"]
 
 SERIAL_BYTES_MAX: Final = 20
 """Length of the payload prefix that is searched for the serial number. Payloads are up to 200,000 bytes long."""
-
-
-@dataclass(slots=True)
-class PublishedMessage:
-    """A message that a device has accepted for publishing."""
-
-    serial: int
-    """The number of the message in this simulation, from 1."""
-    origin: str
-    at_ns: int
-    topic: str
-    qos: int
-    retained: bool
-    priority: int
-    lifetime_ms: int
-    clock: int
-    rank: int = 0
-    deletes: bool = False
-    to: str = ""
-    """The destination of a unicast message; empty for all others."""
-    acknowledged: bool = False
-    forgotten: bool = False
-    """Whether the origin has lost the stored message, with its disk or in a power cut."""
-    positions: list[tuple[int, Position]] = field(default_factory=list)
-    """The (lane, position) pairs under which its origin stored it. There are more after its incarnation was raised."""
-
-    def expired(self, now_ns: int) -> bool:
-        """Return whether the message may have expired on some device."""
-        return self.lifetime_ms > 0 and now_ns >= self.at_ns + self.lifetime_ms * 1_000_000
 
 
 class Ledger(Watcher):

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent, Gap, MeshChanges
-    from sim.ledger import PublishedMessage
+    from flockmq_broker.mesh.wire.bundle import Position
 
-__all__ = ["CrashKind", "Watcher"]
+__all__ = ["CrashKind", "PublishedMessage", "Watcher"]
 
 
 class CrashKind(StrEnum):
@@ -21,6 +22,35 @@ class CrashKind(StrEnum):
     """The power failed. Commits since the last checkpoint are lost."""
     DISK = "disk"
     """The disk is lost."""
+
+
+@dataclass(slots=True)
+class PublishedMessage:
+    """A message that a device has accepted for publishing."""
+
+    serial: int
+    """The number of the message in this simulation, from 1."""
+    origin: str
+    at_ns: int
+    topic: str
+    qos: int
+    retained: bool
+    priority: int
+    lifetime_ms: int
+    clock: int
+    rank: int = 0
+    deletes: bool = False
+    to: str = ""
+    """The destination of a unicast message; empty for all others."""
+    acknowledged: bool = False
+    forgotten: bool = False
+    """Whether the origin has lost the stored message, with its disk or in a power cut."""
+    positions: list[tuple[int, Position]] = field(default_factory=list)
+    """The (lane, position) pairs under which its origin stored it. There are more after its incarnation was raised."""
+
+    def expired(self, now_ns: int) -> bool:
+        """Return whether the message may have expired on some device."""
+        return self.lifetime_ms > 0 and now_ns >= self.at_ns + self.lifetime_ms * 1_000_000
 
 
 class Watcher:

@@ -8,10 +8,7 @@ Plain speed is guarded only as a ratio to a peer. `--against` shows whether a ch
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from bench.common.result import Figure
+from typing import Final, NamedTuple
 
 __all__ = ["TARGETS", "RatioTarget", "verdict"]
 
@@ -23,7 +20,7 @@ class RatioTarget(NamedTuple):
     bound: float
     at_least: bool = False
 
-    def judge(self, value: Figure) -> str:
+    def judge(self, value: object) -> str:
         """Return the bound, and whether a value meets it."""
         bound = f"{'at least' if self.at_least else 'at most'} {self.bound:,g}"
         if not isinstance(value, int | float):
@@ -233,7 +230,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
 """The targets by benchmark and ratio."""
 
 
-def verdict(benchmark: str, ratio: str, value: Figure) -> str:
+def verdict(benchmark: str, ratio: str, value: object) -> str:
     """Return the target of a ratio and whether a value meets it; empty if the ratio has none."""
     target = TARGETS.get(benchmark, {}).get(ratio)
     return target.judge(value) if target else ""

@@ -20,8 +20,9 @@ from sim.watcher import CrashKind
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges
     from flockmq_broker.mesh.wire.bundle import Position, Stream
-    from sim.ledger import Ledger, PublishedMessage
+    from sim.ledger import Ledger
     from sim.network import Network
+    from sim.watcher import PublishedMessage
 
 __all__ = ["CountChecker"]
 

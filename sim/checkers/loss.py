@@ -23,8 +23,9 @@ from sim.reach import connected_devices
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent, Gap
     from sim.checkers.delivery import DeliveryChecker
-    from sim.ledger import Ledger, PublishedMessage
+    from sim.ledger import Ledger
     from sim.network import Network
+    from sim.watcher import PublishedMessage
 
 __all__ = ["LossChecker"]
 

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent, MeshChanges
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from sim.checkers.evictions import EvictionWatcher
-    from sim.ledger import PublishedMessage
     from sim.network import Network
+    from sim.watcher import PublishedMessage
 
 __all__ = ["RetainedChecker"]
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import MS
-from sim.ledger import PublishedMessage
 from sim.randomness import stream
+from sim.watcher import PublishedMessage
 
 if TYPE_CHECKING:
     from sim.ledger import Ledger

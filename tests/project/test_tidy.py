@@ -89,7 +89,7 @@ def test_top_level_has_what_users_expect_there():
 @pytest.mark.slow
 def test_there_are_no_import_cycles():
     """Imports for type checkers and those inside functions count: such modules can only be understood together."""
-    modules = {_module(path): path for path in SHIPPED}
+    modules = {_module(path): path for path in SOURCE}
     imports = {name: _facts(path).imports & modules.keys() for name, path in modules.items()}
     try:
         TopologicalSorter(imports).prepare()
