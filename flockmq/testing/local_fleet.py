@@ -31,7 +31,7 @@ from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.program_api.arguments import check_name
 from flockmq_broker.api.errors import NotStarted, StoreFailed
 from flockmq_broker.api.node import LINKS_MAX, START, Durability
-from flockmq_broker.api.runtime import Startable, start_task
+from flockmq_broker.api.runtime import Startable, get_logger, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import node as broker_node
 
 __all__ = ["LocalFleet"]
+
+logger = get_logger(__name__)
 
 REDIAL_S: Final = 0.4
 """Interval at which closed links are redialled, as on a real device (`flockmq_broker/server/links/dialler.py`)."""
@@ -149,7 +151,8 @@ class LocalFleet(Startable):
         Args:
             config: As for `Device`. The fleet chooses the state folder and port, and drops all settings that reach
                 other machines' brokers: identity, neighbours, discovery, hubs and bridges. A device that thus loses its
-                identity accepts unsigned models, and moves a public page to a free port of 127.0.0.1.
+                identity accepts unsigned models, and moves a public page to a free port of 127.0.0.1. Of `[topology]`,
+                `wireless` applies. The fleet's `links` replace its other keys, with a warning in the log.
             sensor: As for `Device`.
         """
         from flockmq_agent.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
@@ -348,6 +351,12 @@ def _pair(link: Sequence[str]) -> tuple[str, str]:
 
 def _local(config: Config, state: Path) -> Config:
     """Return a configuration whose broker has only the fleet's links."""
+    topology = TopologyConfig(wireless=config.topology.wireless)
+    if topology != config.topology:
+        logger.warning(
+            "%s: a test fleet replaces kind, near and far in [topology]; it links all devices with each other, or the "
+            "pairs in LocalFleet(links=...)", config.device,
+        )  # fmt: skip
     if config.tls is not None:
         config = _without_identity(config)
     return replace(
@@ -355,7 +364,7 @@ def _local(config: Config, state: Path) -> Config:
         state=str(state),
         broker=replace(config.broker, host="127.0.0.1", port=0, websocket_port=None),
         store=replace(config.store, durability="process"),
-        topology=TopologyConfig(),
+        topology=topology,
         discovery=DiscoveryConfig(),
         neighbour=(),
         hub=(),

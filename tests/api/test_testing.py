@@ -207,3 +207,32 @@ async def test_clock_does_not_jump_while_the_executor_shuts_down():
     executor.submit(time.sleep, 0.05)
     async with asyncio.timeout(300):
         await loop.shutdown_default_executor()
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_wireless_device_is_a_leaf_and_outlives_its_uplink(caplog):
+    async with LocalFleet() as fleet:
+        for name in "abr":
+            await fleet.add_device({"device": name, "topology": {"wireless": name == "r"}})
+
+        def uses():
+            return {link["use"]: link["name"] for link in fleet.device("r").report()["links"]}
+
+        await until(lambda: uses().keys() == {"uplink", "spare"}, "an uplink and a spare")
+        uplink, spare = uses()["uplink"], uses()["spare"]
+        fleet.cut(uplink)
+        await fleet.device("r").publish("door", "open", qos=1, retain=True)
+        await fleet.agreed()
+        assert fleet.device(spare).node.retained_entry("door").payload == b"open"
+    assert "[topology]" not in caplog.text
+
+
+@pytest.mark.slow_cases
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("table", [{"kind": "ring"}, {"near": 1}, {"far": 0, "wireless": True}])
+async def test_fleet_says_that_it_replaces_the_choice_of_links(table, caplog):
+    async with LocalFleet(*"abc") as fleet:
+        device = await fleet.add_device({"device": "r", "topology": table})
+        assert len(device.report()["links"]) == 3
+    assert "r: a test fleet replaces kind, near and far in [topology]" in caplog.text
