@@ -123,7 +123,7 @@ class FleetClient:
         self._records = RecordFeed(inner, self.world)
         inner.subscribe(self._apply_batch, takes_previews=True)
         self.world.newest_event = inner.newest_event
-        inner.migration.accepts_replicas = False
+        inner.disable_replicas()
         inner.limit_history()
 
     @cached_property

@@ -49,11 +49,13 @@ class OptionalFeature(NamedTuple):
     """The factories of sensors and model inputs, each with those of its options that are paths."""
     sensor_keys: Mapping[str, str] = {}
     """The keys of `[sensor]` that select one of these factories, with its released name, which stored hashes cover."""
+    package: str = "flockmq_agent"
+    """The package whose `optional/` has the folder."""
 
     @property
     def path(self) -> Path:
         """The feature's folder."""
-        return Path(__file__).parent / "optional" / self.folder
+        return Path(import_module(self.package).__path__[0], "optional", self.folder)
 
     @property
     def is_installed(self) -> bool:
@@ -62,13 +64,13 @@ class OptionalFeature(NamedTuple):
 
     def full_name(self, name: str) -> str:
         """Return the absolute form of `module` or `module:name`."""
-        return f"flockmq_agent.optional.{self.folder}.{name}"
+        return f"{self.package}.optional.{self.folder}.{name}"
 
     def require(self, asked_by: str) -> None:
         """Raise a `ConfigError` that begins with `asked_by` if the feature is not installed."""
         if not self.is_installed:
             raise ConfigError(
-                f"{asked_by} needs the optional feature flockmq_agent/optional/{self.folder}, which is missing from "
+                f"{asked_by} needs the optional feature {self.package}/optional/{self.folder}, which is missing from "
                 "this installation; install the complete flockmq package to use it"
             )
 

@@ -264,6 +264,12 @@ FEATURES: Final = (
             "flockmq fleet keep --backbone": "cli.backbone:keep",
         },
     ),
+    # Connects to third-party brokers. The node attaches it (`flockmq_broker/node/node.py`).
+    OptionalFeature(
+        "bridge",
+        keys={"[[bridge]]": lambda config: config.bridge, "[[hub]]": lambda config: config.hub},
+        package="flockmq_broker",
+    ),
 )
 
 

@@ -5,8 +5,8 @@ Each entry imports only those below it:
     api/       the names that the agent and the package `flockmq` may import
     services/  remote procedure calls, discovery, credentials and tracing
     node/      connects all that follows, and runs it turn by turn
-    bridge/    bridges and hubs: connections to third-party brokers
-    server/    MQTT clients and their sessions, links to neighbours, and session migration
+    optional/  features that a swarm does not need: bridges, hubs and session migration
+    server/    MQTT clients and their sessions, and links to neighbours
     storage/   the state store and the delivery log
     security/  identities, the certificate authority, users, access control and signatures
     mqtt/      the MQTT packet codec

@@ -1,14 +1,16 @@
-"""An installation of flockmq from which `flockmq_agent/optional/` has been deleted."""
+"""An installation of flockmq from which the `optional/` of the agent and of the broker have been deleted."""
 
 import os
 import shutil
 
-from tests.support.paths import AGENT
+from tests.support.paths import AGENT, BROKER, ROOT
 
 
 def delete_optional_features(folder, monkeypatch):
-    """Let all processes that the test starts from now on import a copy of the agent without `optional/`."""
+    """Let all processes that the test starts from now on import copies of both packages without `optional/`."""
     clone = folder / "core-alone"
-    shutil.copytree(AGENT, clone / "agent" / AGENT.name, ignore=shutil.ignore_patterns("optional"))
-    (clone / "deploy").symlink_to(AGENT.parents[1] / "deploy")
-    monkeypatch.setenv("PYTHONPATH", str(clone / "agent"), prepend=os.pathsep)
+    for package in AGENT, BROKER:
+        copy = clone / package.relative_to(ROOT)
+        shutil.copytree(package, copy, ignore=shutil.ignore_patterns("optional"))
+        monkeypatch.setenv("PYTHONPATH", str(copy.parent), prepend=os.pathsep)
+    (clone / "deploy").symlink_to(ROOT / "deploy")

@@ -1,13 +1,7 @@
 """Backward-compatible aliases for members of `Node` that were moved or renamed. flockmq itself does not use them."""
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import attrgetter
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from flockmq_broker.optional.migration.coordinator import SessionMigration
 
 
 def _moved(path: str) -> property:
@@ -26,8 +20,6 @@ def _moved(path: str) -> property:
 class MovedMembers:
     """Aliases for moved members of `Node`, which keep programs written for releases up to 0.11.0 working."""
 
-    migration: SessionMigration
-
     border = _moved("site_filter")
     wishes = _moved("interests")
     recall = _moved("read_back")
@@ -41,7 +33,3 @@ class MovedMembers:
     other_writers = _moved("leased_topics.other_writers")
     lease_end_ns = _moved("leased_topics.end_ns")
     subscribed_leases = _moved("leased_topics.subscribed")
-
-    def disable_replicas(self) -> None:
-        """Stop holding replicas of neighbours' sessions."""
-        self.migration.accepts_replicas = False

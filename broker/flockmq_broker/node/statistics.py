@@ -11,9 +11,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import QuotaUsage
     from flockmq_broker.mesh.statistics import MeshStatistics
     from flockmq_broker.mesh.wire.bundle import Position, Stream
-    from flockmq_broker.optional.bridge.connection import BridgeStatistics
-    from flockmq_broker.optional.bridge.hubs.hub import HubStatistics
-    from flockmq_broker.server.statistics import BrokerStatistics
+    from flockmq_broker.server.statistics import BridgeStatistics, BrokerStatistics, HubStatistics
 
 _NAMED: Final = 5
 """The maximum number of subscribers named in a description of missed messages. More do not fit on a line."""

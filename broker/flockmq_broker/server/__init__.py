@@ -1,1 +1,1 @@
-"""The MQTT server: listeners, clients and their sessions, links to neighbours, and session migration."""
+"""The MQTT server: listeners, clients and their sessions, and links to neighbours."""

@@ -1,6 +1,7 @@
-"""Counters of the embedded broker. They start at zero with the process and only increase."""
+"""Statistics of the embedded broker, its bridges and its hubs. Counters start at zero with the process."""
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from flockmq_broker.storage.delivery_log.losses import LogStatistics
 
@@ -60,3 +61,38 @@ class BrokerStatistics:
     crowd: str = ""  # the common prefix of the sessions that fill all slots; empty: some are free
     filter_crowd: str = ""  # who has the most subscriptions, while no more fit; else empty
     log: LogStatistics = field(default_factory=LogStatistics)  # backlogs and losses
+
+
+class BridgeStatistics(NamedTuple):
+    """The state of a bridge, for `flockmq status`."""
+
+    name: str
+    address: str
+    state: str
+    """`active`; `standby` if another device is active, or none is yet; `away` if disconnected."""
+    last_failure: str
+    """Why the bridge is disconnected. Otherwise a warning, or what the broker refuses."""
+    knows_bridges: bool
+    """Whether the broker suppresses echoes of this device's messages, through MQTT 5 or the bridge bit."""
+    waiting: int
+    """Messages that the broker has not acknowledged."""
+    counters: dict[str, int]
+    mqtt: str = ""
+    """The version of MQTT in use; empty while disconnected."""
+
+
+class HubStatistics(NamedTuple):
+    """The state of a hub, for `flockmq status`."""
+
+    name: str
+    """The hub's address."""
+    connected: bool
+    last_failure: str
+    integrity: str
+    """`tag` if there is a key, else `none`."""
+    peers: dict[str, bool]
+    """Whether there is a session, by peer."""
+    counters: dict[str, int]
+    """Envelopes with a wrong tag (`refused`; `of_strangers` if the sender has no session), of an older session
+    (`stale`), `repeated`, `early`, `lost`, `too_large` for an older peer, or dropped because the hub does not read
+    (`unsent`); and devices beyond PEERS_MAX or KNOWN_MAX (`no_room`)."""

@@ -1,6 +1,6 @@
-"""With `optional/` deleted, the essential code works, and whatever asks for a feature is refused in one sentence.
+"""Without both `optional/` folders, the essential code works, and whatever asks for a feature gets one sentence.
 
-The tests of the swarm's demo and of the harbour, in tests/project/docs/guide/, also run without that folder.
+The tests of the swarm's demo, of a new swarm and of the harbour, in tests/project/docs/, also run without them.
 """
 
 import subprocess
@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 
 MODEL = '[model]\nname = "m"\ninputs.x = "count/x"\n'
 TABLES = {
+    "bridge": '[[bridge]]\nname = "plant"\nhost = "127.0.0.1"\nout = [{ filter = "plant/#" }]',
     "cameras": '[sensor]\nsource = "door.mp4"',
     "hall": f'{MODEL}[[command]]\ntopic = "motor"\nfallback = 0',
     "home_assistant": "[home_assistant]",
@@ -22,6 +23,7 @@ TABLES = {
     "inference_server": "[http]\nport = 0\ngrpc_port = 0",
     "junctions": "[sensor]",
     "learning": f"{MODEL}[learn]",
+    "mappings": '[sensor]\npose = { topics = ["odometry"], jq = "." }',
     "offloading": "[ask]",
     "sites": '[[bridge]]\nname = "backbone"\nhost = "127.0.0.1"\nsites = true',
 }
@@ -30,6 +32,9 @@ COMMANDS = {
     "demo hall": "hall",
     "fleet backbone": "sites",
     "hall": "hall",
+    "messages map": "mappings",
+    "model cuts model.tflite": "offloading",
+    "model pack model.tflite --name m --version 1 --task classify --cut x --stage a": "offloading",
     "stops": "hall",
     "teach": "learning",
 }
@@ -44,12 +49,14 @@ async def observations():
     yield
 """
 IMPORTS_EVERYTHING = """
-import importlib, pkgutil, flockmq_agent
+import importlib.util, pkgutil, flockmq_agent, flockmq_broker
 from flockmq import *
 
-for module in pkgutil.walk_packages(flockmq_agent.__path__, "flockmq_agent."):
-    if not module.name.endswith("__main__"):
-        importlib.import_module(module.name)
+for package in flockmq_agent, flockmq_broker:
+    assert not importlib.util.find_spec(f"{package.__name__}.optional")
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        if not module.name.endswith("__main__"):
+            importlib.import_module(module.name)
 """
 
 
@@ -64,6 +71,14 @@ def core_alone(tmp_path_factory):
 def test_file_that_asks_for_a_feature_is_refused(tmp_path, feature):
     result = flockmq("run", "--config", device_toml(tmp_path, TABLES[feature]))
     assert_one_line(result, f"optional/{feature}, which is missing from this installation")
+
+
+def test_hub_is_refused(tmp_path):
+    config = device_toml(tmp_path, '[[hub]]\nhost = "127.0.0.1"')
+    sentence = (
+        r"\[\[hub]] needs the optional feature flockmq_broker/optional/bridge, which is missing"
+    )
+    assert_one_line(flockmq("run", "--config", config), sentence)
 
 
 def test_own_sensor_with_pictures_is_refused(tmp_path):

@@ -6,12 +6,15 @@ from typer.main import get_command
 from flockmq_agent.cli.program import program
 from flockmq_agent.optional_table import FEATURES, in_order
 from flockmq_agent.part_table import PARTS
-from tests.support.paths import AGENT
+from tests.support.paths import AGENT, BROKER
 
 
 def test_each_folder_has_one_row():
-    folders = [path.parent.name for path in AGENT.glob("optional/*/__init__.py")]
+    """Session migration has none, since no key or command asks for it."""
+    files = [*AGENT.glob("optional/*/__init__.py"), *BROKER.glob("optional/*/__init__.py")]
+    folders = [path.parent.name for path in files if path.parent.name != "migration"]
     assert sorted(each.folder for each in FEATURES) == sorted(folders)
+    assert all(each.is_installed for each in FEATURES)
 
 
 @pytest.mark.parametrize("feature", FEATURES, ids=lambda feature: feature.folder)

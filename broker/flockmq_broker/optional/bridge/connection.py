@@ -67,6 +67,7 @@ from flockmq_broker.optional.bridge.state_files import pending_retained, respons
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.extension import Extension
+from flockmq_broker.server.statistics import BridgeStatistics
 from flockmq_broker.storage.delivery_log.continuity import RunTracker
 from flockmq_broker.storage.delivery_log.readings_call import SERVICE
 
@@ -113,24 +114,6 @@ class BridgeAt(NamedTuple):
     prefixes: TopicPrefixes = NO_PREFIXES
     """The filters are written without these prefixes."""
     client_id: str = "flockmq-{device}-{name}"
-
-
-class BridgeStatistics(NamedTuple):
-    """The state of a bridge, for `flockmq status`."""
-
-    name: str
-    address: str
-    state: str
-    """`active`; `standby` if another device is active, or none is yet; `away` if disconnected."""
-    last_failure: str
-    """Why the bridge is disconnected. Otherwise a warning, or what the broker refuses."""
-    knows_bridges: bool
-    """Whether the broker suppresses echoes of this device's messages, through MQTT 5 or the bridge bit."""
-    waiting: int
-    """Messages that the broker has not acknowledged."""
-    counters: dict[str, int]
-    mqtt: str = ""
-    """The version of MQTT in use; empty while disconnected."""
 
 
 class BridgeOwner(InwardOwner, OutwardOwner, Protocol):

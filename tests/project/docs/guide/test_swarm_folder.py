@@ -15,6 +15,7 @@ from sim.devices.releases import COMMITS
 from tests.agent.apps.swarm.live import RunningAgent, own_swarm
 from tests.project.docs.guide.real_hardware import MOCK_PINS, WATCH_PINS, add_real_hardware
 from tests.project.docs.pages import append, blocks, commands, edit
+from tests.support.core_alone import delete_optional_features
 from tests.support.paths import ROOT
 from tests.support.program import output_of
 from tests.support.releases import environment
@@ -44,6 +45,11 @@ def test_models_are_those_that_the_tool_writes(version):
 
 
 @pytest.fixture
+def core_alone(tmp_path, monkeypatch):
+    delete_optional_features(tmp_path, monkeypatch)
+
+
+@pytest.fixture
 def my_swarm(tmp_path):
     """A new folder with the page's motors, which fail on this machine unless their pins are mocked."""
     (create,) = commands(PAGE, "Create it")
@@ -54,7 +60,7 @@ def my_swarm(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("mosquitto_sub") is None, reason="no mosquitto-clients")
-def test_new_swarm_runs_as_printed(my_swarm):
+def test_new_swarm_runs_as_printed_without_optional_features(core_alone, my_swarm):
     run, *subscriptions = commands(PAGE, "Run it")
     assert run == f"flockmq swarm run {my_swarm.name}"
     with own_swarm(my_swarm) as swarm:

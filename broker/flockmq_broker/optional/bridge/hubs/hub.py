@@ -38,6 +38,7 @@ from flockmq_broker.optional.bridge.hubs.session import (
 )
 from flockmq_broker.server.extension import Extension
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES
+from flockmq_broker.server.statistics import HubStatistics
 from flockmq_broker.topics.topic_names import announcement_topic, frame_topic, is_id
 
 if TYPE_CHECKING:
@@ -74,23 +75,6 @@ class HubAt(NamedTuple):
     """Ids of the peers; empty: devices that announce themselves."""
     old_key: bytes = b""
     """The key that earlier versions read from the same file, if it differs: with a byte-order mark, for example."""
-
-
-class HubStatistics(NamedTuple):
-    """The state of a hub, for `flockmq status`."""
-
-    name: str
-    """The hub's address."""
-    connected: bool
-    last_failure: str
-    integrity: str
-    """`tag` if there is a key, else `none`."""
-    peers: dict[str, bool]
-    """Whether there is a session, by peer."""
-    counters: dict[str, int]
-    """Envelopes with a wrong tag (`refused`; `of_strangers` if the sender has no session), of an older session
-    (`stale`), `repeated`, `early`, `lost`, `too_large` for an older peer, or dropped because the hub does not read
-    (`unsent`); and devices beyond PEERS_MAX or KNOWN_MAX (`no_room`)."""
 
 
 class HubPipe:
