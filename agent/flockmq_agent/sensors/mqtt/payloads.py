@@ -117,33 +117,23 @@ class FieldNotations:
         return ambiguity
 
 
-def _read_alone(path: str, text: str) -> Any:
-    """Parse a text without evidence from the other values of its field."""
-    del path
-    return value_of(text)
-
-
-def values_of(payload: bytes, fields: Mapping[str, str], field: str = "") -> dict[str, Any]:
+def values_in(
+    content: Any,
+    fields: Mapping[str, str],
+    field: str,
+    read: Callable[[str, str], Any],
+) -> dict[str, Any]:
     """Return the fields of a reading.
 
     Args:
-        payload: The payload as published.
+        content: The payload, from `parsed`.
         fields: Maps names in the reading to paths in the payload, such as `ENERGY.Power`. Empty: take all fields.
         field: The name for a plain value, or the only field to take from an object.
+        read: Parses a field's text, given its path and the text.
 
     Raises:
         ForeignPayloadError: The payload contains no value.
     """
-    return values_in(parsed(payload, has_name=bool(field)), fields, field)
-
-
-def values_in(
-    content: Any,
-    fields: Mapping[str, str],
-    field: str = "",
-    read: Callable[[str, str], Any] = _read_alone,
-) -> dict[str, Any]:
-    """Return the fields of a reading from a parsed payload; see `values_of`. `read` parses each field's text."""
     if not isinstance(content, dict):
         if fields:
             raise ForeignPayloadError(

@@ -4,10 +4,16 @@ import json
 
 import pytest
 
-from flockmq_agent.sensors.mqtt.payloads import ForeignPayloadError, values_of
+from flockmq_agent.contract.text.written_values import value_of
+from flockmq_agent.sensors.mqtt.payloads import ForeignPayloadError, parsed, values_in
 from tests.agent.sensors.mqtt.documented import SHOWN
 
 DEEP = 40
+
+
+def values_of(payload, fields, field=""):
+    content = parsed(payload, has_name=bool(field))
+    return values_in(content, fields, field, lambda _, text: value_of(text))
 
 
 @pytest.mark.parametrize(("topic", "payload", "place", "value"), SHOWN)
