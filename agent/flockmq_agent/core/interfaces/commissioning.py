@@ -8,19 +8,6 @@ from typing import Any, Final, TypeAlias
 from flockmq_agent.contract.payloads.hall import HALL_PREFIX
 from flockmq_agent.contract.text.names import UNNAMED
 
-__all__ = [
-    "CAMERA_PREFIX",
-    "OWN_SETTINGS",
-    "STOP_SETTING",
-    "ZONES_SETTING",
-    "ApplyOverride",
-    "camera_setting",
-    "is_hall",
-    "is_override",
-    "is_saved_work",
-    "is_unknown",
-]
-
 STOP_SETTING: Final = "flockmq-stop"
 ZONES_SETTING: Final = "flockmq-zones"
 CAMERA_PREFIX: Final = "flockmq-camera-"

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
     Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-__all__ = ["HttpRoutes", "RouteAccess", "RoutePolicy"]
-
 
 class RouteAccess(Enum):
     """The right (`flockmq_broker/security/acl/rights.py`) that a client needs to use a route, if any."""

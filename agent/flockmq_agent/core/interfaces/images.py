@@ -22,18 +22,6 @@ if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
 
-__all__ = [
-    "BestImage",
-    "Geometry",
-    "ImageAccess",
-    "ImageProvider",
-    "Intrinsics",
-    "Renderer",
-    "SeenObject",
-    "SensorImages",
-    "SensorView",
-    "images_of",
-]
 
 ImageAccess: TypeAlias = Literal["device", "fleet"]
 """The audience that may see images: only this device, or the whole fleet."""
