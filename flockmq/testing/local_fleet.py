@@ -31,7 +31,7 @@ from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.program_api.arguments import check_name
 from flockmq_broker.api.errors import NotStarted, StoreFailed
 from flockmq_broker.api.node import LINKS_MAX, START, Durability
-from flockmq_broker.api.runtime import Startable, get_logger, start_task
+from flockmq_broker.api.runtime import Startable, cancel_and_wait, get_logger, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -419,10 +419,7 @@ def _has_all(own: NodeProgress, other: NodeProgress, earlier: NodeProgress | Non
 
 
 async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
-    others = [task for task in tasks if task is not asyncio.current_task()]
-    for task in others:
-        task.cancel()
-    await asyncio.gather(*others, return_exceptions=True)
+    await cancel_and_wait(*(task for task in tasks if task is not asyncio.current_task()))
 
 
 def _copy_consistently(folder: Path, to: Path) -> None:
