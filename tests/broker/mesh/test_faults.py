@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.peer.frame_builder import FrameBuilder
+from flockmq_broker.mesh.peer.peer import Peer
 from flockmq_broker.mesh.wire.control import IHave
 from flockmq_broker.mesh.wire.frame import RESENT
 from sim import graphs
@@ -457,8 +458,10 @@ def test_neighbour_that_announces_but_never_answers_does_not_hold_a_gap(monkeypa
     network = Network("abcd", graphs.line("abdca"))
     network.run(2_000)
     publish_all(network, "a", [b"0"], 1_500)
-    state = network.devices["b"].running._state
-    monkeypatch.setattr(state.peers["d"], "queue_resends", lambda *_: None)
+    state, queue = network.devices["b"].running._state, Peer.queue_resends
+    monkeypatch.setattr(
+        Peer, "queue_resends", lambda peer, *rest: peer is state.peers["d"] or queue(peer, *rest)
+    )
     for relay in "bc":
         network.path(relay, "d").conditions = PathConditions(loss=1.0)
     publish_all(network, "a", [b"1"], 20)
