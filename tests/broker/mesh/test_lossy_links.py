@@ -4,8 +4,9 @@ from itertools import combinations
 
 import pytest
 
-from flockmq_broker.mesh.limits import MS, TICK_MS
+from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.peer.link_loss import LOSS_REMEMBERED_MS, LinkLoss
+from flockmq_broker.mesh.spread.tree import COPY_DELAY_MS
 from sim.network import Network
 from sim.rovers import Rovers
 
@@ -35,13 +36,23 @@ def gets_a_copy(network):
     """Return whether an update reaches `c` without a request, although the link from its origin is silent."""
     network.block("a", "c", blocked=True)
     network.publish("a", "rock", b"moved", **UPDATE)
-    network.run(TICK_MS + 5)
+    network.run(COPY_DELAY_MS + 5)
     return b"moved" in network.payloads("c")
 
 
 @pytest.mark.parametrize(("lossy", "expected"), [("", False), ("ba", True), ("bc", True)])
 def test_relay_sends_a_copy_if_either_of_its_two_links_is_lossy(lossy, expected):
     assert gets_a_copy(triangle(lossy)) == expected
+
+
+def test_two_relays_do_not_both_send_a_copy():
+    network = triangle("bc")
+    network.devices["c"].running.neighbours.count_losses("b", 1, network.now_ns)
+    network.publish("a", "rock", b"moved", **UPDATE)
+    meshes = [network.devices[name].running for name in "bc"]
+    before = [mesh._state.counters["duplicates"] for mesh in meshes]
+    network.run(300)
+    assert [mesh._state.counters["duplicates"] for mesh in meshes] == [before[0], before[1] + 1]
 
 
 def test_copies_end_after_the_last_loss():

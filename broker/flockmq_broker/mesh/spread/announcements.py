@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_broker.mesh.leaves.withheld import Withheld
 from flockmq_broker.mesh.limits import STREAMS_MAX
 
 if TYPE_CHECKING:
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
 class Announcements:
     """The Plumtree messages that wait for a frame to one neighbour."""
 
-    __slots__ = ("_ihaves", "_ready_ns", "are_due", "due_ns", "tree_changes")
+    __slots__ = ("_ihaves", "_ready_ns", "are_due", "copies", "due_ns", "tree_changes")
 
     def __init__(self) -> None:
         self.due_ns: int | None = None
@@ -23,6 +24,8 @@ class Announcements:
         self.are_due = False
         """Whether the announcements are due, and wait only for space in a frame."""
         self._ihaves: dict[Stream, tuple[Header, int]] = {}
+        self.copies = Withheld()
+        """The updates that are sent whole when their announcements are due, because packets are being lost."""
         self.tree_changes: dict[str, bool] = {}
         """By origin: True to send GRAFT, False to send PRUNE."""
 
