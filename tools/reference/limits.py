@@ -26,13 +26,6 @@ UNITS: Final = {
     "days": (86_400_000, MILLISECONDS),
 }
 """By the unit in a constant's name: its size, and the units in which to show it."""
-DEFINITION: Final = re.compile(
-    r"(?:The )?(?:maximum|most|longest|largest|limit on|limits for) [^.:,;]*(?:[.:] |\.$)",
-    re.IGNORECASE,
-)
-"""The opening of a docstring that only says what is limited, as the first column does."""
-CONSEQUENCE: Final = re.compile(r"(?<=\. )Beyond (?:it|this)\b[^.]*\. ?")
-"""A sentence of a docstring that says what happens beyond the limit, as the third column does."""
 
 
 def _amount(name: str, value: float) -> str:
@@ -47,23 +40,13 @@ def _amount(name: str, value: float) -> str:
     )
 
 
-def _reason(text: str) -> str:
-    """Return a constant's description without what the other columns say."""
-    text = CONSEQUENCE.sub("", text).strip()
-    if definition := DEFINITION.match(text):
-        text = text[definition.end() :]
-        if definition[0].endswith(": "):
-            text = text[0].upper() + text[1:]
-    return text
-
-
 def _row(what: str, constants: str, beyond: str) -> tuple[str, ...]:
     path, *names = constants.split()
     owner = resolve_name(f"flockmq_{path}")
     values = owner() if isinstance(owner, type) else owner
     amounts = " and ".join(_amount(name, getattr(values, name)) for name in names)
     declared = [declarations(owner)[name] for name in names]
-    reason = " ".join(_reason(each.docstring or each.comment) for each in declared).strip()
+    reason = " ".join(each.docstring or each.comment for each in declared).strip()
     return what, amounts, beyond, described(constants, reason)
 
 
