@@ -52,7 +52,7 @@ SECONDS: Final = 10.0
 WARM_S: Final = 8.0
 """The time in which trees form, devices mute what they do not read, and links are measured."""
 ROWS: Final = (
-    *("flockmq-5", "virtual-5", "mosquitto-5", "zenoh-5", "limit-5", "virtual-8", "virtual-9"),
+    *("flockmq-5", "virtual-5", "mosquitto-5", "zenoh-5", "limit-5", "virtual-8", "flockmq-9"),
     *("flockmq-10", "flockmq-10-relays", "virtual-10", "virtual-10-relays"),
     *("mosquitto-10", "zenoh-10", "limit-10", "virtual-11", "virtual-12", "virtual-17-relays"),
     *("virtual-20", "virtual-20-relays", "mosquitto-20", "zenoh-20", "limit-20"),
