@@ -34,8 +34,8 @@ print("%d.%d" % sys.version_info[:2], os.confstr("CS_GNU_LIBC_VERSION").split(".
   .venv/bin/pip wheel -qq --disable-pip-version-check --no-deps -w "$scratch" .
   .venv/bin/pip install -qq --disable-pip-version-check --no-compile --python-version "$version" --only-binary :all: \
     "${platforms[@]}" -c constraints.txt --target "$root/opt/flockmq" "$scratch"/flockmq-*.whl
-  # The emulator would take minutes.
-  "$PYTHON" -m compileall -q -j 0 "$root/opt/flockmq" "$root/usr/lib/python$version" >/dev/null || true
+  # The emulator would take minutes. The packages' own tests are never imported.
+  "$PYTHON" -m compileall -q -j 0 -x '/tests?/' "$root/opt/flockmq" "$root/usr/lib/python$version" >/dev/null || true
 }
 
 describe_processor() {  # The runtimes choose their kernels, and so their rounding, by files that the emulator lacks.

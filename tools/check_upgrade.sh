@@ -4,8 +4,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 environment=$PWD/.venv-upgrade
-releases=$(.venv/bin/python -c 'from sim.devices.releases import COMMITS; print(*map("=".join, COMMITS.items()))')
-if ! grep -qsxF "$releases" "$environment/ready"; then
+if ! [ -e "$environment/ready" ]; then
     .venv/bin/python -m venv --clear --without-pip "$environment"
     grep -v '^onnxruntime==' constraints.txt >"$environment/constraints.txt"  # earlier releases need an earlier one
     install() {
@@ -13,14 +12,13 @@ if ! grep -qsxF "$releases" "$environment/ready"; then
             -c "$environment/constraints.txt" "$@"
     }
     install hatchling pip
-    for release in $releases; do
-        mkdir "$environment/source"
-        git archive "${release#*=}" | tar -x -C "$environment/source"
-        (cd "$environment/source" && "$environment/bin/hatchling" build -t wheel -d "$environment/${release%=*}")
-        rm -r "$environment/source"
-    done
-    install "$environment"/0.2.0/*.whl
-    echo "$releases" >"$environment/ready"
+    # The dependencies of release 0.2.0 suit all earlier releases.
+    mkdir "$environment/source"
+    git archive "$(.venv/bin/python -c 'from sim.devices.releases import COMMITS; print(COMMITS["0.2.0"])')" |
+        tar -x -C "$environment/source"
+    install --no-build-isolation "$environment/source"
+    rm -r "$environment/source"
+    touch "$environment/ready"
 fi
 rm -rf "$environment/today"
 "$environment/bin/hatchling" build -t sdist -d "$environment/today"

@@ -1,6 +1,6 @@
 """A device is upgraded from each release to this version and back, and keeps its state and all waiting messages.
 
-`tools/check_upgrade.sh` makes the environment and the wheels, and calls this.
+`tools/check_upgrade.sh` makes the environment and this version's wheel, and calls this.
 """
 
 import os
@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from bench.common.archives import unpack
 from sim.devices.releases import COMMITS
+from tests.support.paths import ROOT
 from tests.support.program import device, member_toml
 from tests.support.releases import LAST, long_except
 from tests.support.waiting import DEADLINE_S
@@ -35,9 +37,16 @@ def run(*command, **options):
     return done.stdout
 
 
-def install(version, *options):
-    """Install a version as docs/upgrading.md says."""
-    (wheel,) = (ENVIRONMENT / version).glob("*.whl")
+def build_wheel(release, folder):
+    """Build the wheel of a release from the history, and return the folder that holds it."""
+    unpack(subprocess.check_output(["git", "archive", COMMITS[release]], cwd=ROOT), folder)
+    run(ENVIRONMENT / "bin" / "hatchling", "build", "-t", "wheel", cwd=folder)
+    return folder / "dist"
+
+
+def install(folder, *options):
+    """Install the wheel in a folder as docs/upgrading.md says."""
+    (wheel,) = folder.glob("*.whl")
     quick = "--disable-pip-version-check", "--no-compile"
     run(ENVIRONMENT / "bin" / "pip", "install", *quick, *options, wheel)
 
@@ -64,7 +73,8 @@ def test_nothing_is_lost_by_an_upgrade_and_on_the_way_back(tmp_path, release):
         shown = run(FLOCKMQ, "model", "status", "-p", port)
         assert shown.splitlines()[1].split()[:5] == ["lot-1", "forecaster", "1", "1", "active"]
 
-    install(release, "--force-reinstall", "--no-deps")
+    earlier = build_wheel(release, tmp_path / "source")
+    install(earlier, "--force-reinstall", "--no-deps")
     run(FLOCKMQ, "ca", "init", "town", cwd=tmp_path)
     run(FLOCKMQ, "ca", "issue", "lot-1", cwd=tmp_path)
     run(FLOCKMQ, "ca", "issue", "desk", "--role", "operator", cwd=tmp_path)
@@ -86,13 +96,13 @@ def test_nothing_is_lost_by_an_upgrade_and_on_the_way_back(tmp_path, release):
         publish(port, "-t", "home/x", "-m", 2)
         check(port)
         process.kill()
-    install("today", "--upgrade")
+    install(ENVIRONMENT / "today", "--upgrade")
     with running() as (process, port, _):
         assert reader(port, "home-after-upgrade", 2) == ["1", "2"]
         publish(port, "-t", "home/x", "-m", 3)
         check(port)
         process.kill()
-    install(release, "--force-reinstall", "--no-deps")
+    install(earlier, "--force-reinstall", "--no-deps")
     with running() as (_, port, _):
         publish(port, "-t", "home/x", "-m", 4)
         assert reader(port, "home-after-return", 4) == ["1", "2", "3", "4"]

@@ -15,6 +15,7 @@ from tests.support.program import started
 NAMES = "deploy/earlier_names"
 """With this folder, releases 0.3.0 and 0.4.0 have the names of the earlier ones. Later ones use its installed copy."""
 LAST = [*COMMITS][-1]
+BYTECODE = ROOT / "build" / "bytecode"
 
 
 def long_except(releases, *usual):
@@ -37,9 +38,23 @@ def environment(release, folder):
     if packed.returncode:
         pytest.skip("needs the history of the repository")
     unpack(packed.stdout, folder)
+    for name in folders:
+        share_bytecode(folder / name, BYTECODE / COMMITS[release] / name)
     paths = [folder / NAMES, folder]
     paths += [package.parent for package in folder.glob("*/flockmq_*")]  # from 0.5.0 on
     return os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths)), "RELEASE": release}
+
+
+def share_bytecode(source, shared):
+    """Let all copies of a release use the same bytecode, since compiling it takes longer than most of its tests.
+
+    Python accepts it for each copy, because `git archive` gives every file the time of the commit.
+    """
+    for package in {path.parent for path in source.rglob("*.py")}:
+        cache, link = shared / package.relative_to(source), package / "__pycache__"
+        cache.mkdir(parents=True, exist_ok=True)
+        if not link.exists():
+            link.symlink_to(cache)
 
 
 @contextlib.contextmanager
