@@ -33,11 +33,11 @@ help:
 	@echo "make bench     runs every benchmark and updates the manual's figures; five need root, and four need recordings in DATA"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick"
-	@echo "make test-quick only those tests"
+	@echo "make test-quick only those tests; TESTS may name folders"
 	@echo "make test-slow the slow tests"
 	@echo "make test-demos the tests of the real-time demos, one at a time"
 	@echo "make test-all  all of these"
-	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
+	@echo "make test-long the remaining seeds, rounds and cases, Python 3.13, and others' tools; before a release"
 	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
 	@echo "make sweep     simulated meshes, devices, lives and robots under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
@@ -138,15 +138,16 @@ test: develop
 # The first command only loads conftest.py. In a new clone that compiles what all shards import, or each of them would.
 test-quick: develop
 	@$(BIN)/pytest --quiet --markers >/dev/null
-	$(BIN)/python -m tests.support.shards --quiet --hypothesis-profile quick -m "not slow and not long and $(HERE)"
+	$(BIN)/python -m tests.support.shards --quiet --hypothesis-profile quick -m "not slow and not long and $(HERE)" $(TESTS)
 
 # Hypothesis's tests are among them, since `make test` draws only a fifth of their examples.
 test-slow: develop
 	$(BIN)/pytest $(PARALLEL) -m "(slow or hypothesis) and not long and not demo and $(HERE)"
 
 # A demo runs up to a dozen processes in real time. Beside other tests, they would miss their deadlines.
+# Only their files are named, since loading all tests takes seconds.
 test-demos: develop
-	$(BIN)/pytest -m "demo and not long"
+	$(BIN)/pytest -m "demo and not long" $$(grep -rl --include 'test_*.py' 'mark\.demo' tests | sort)
 
 test-all: test
 	$(MAKE) test-slow
@@ -156,6 +157,7 @@ test-long: develop
 	$(BIN)/pytest $(PARALLEL) -m "long and not docker and not demo"
 	$(BIN)/pytest -m "long and (docker or demo)"
 	tools/check_upgrade.sh -q -m long
+	tools/check_newer_python.sh
 	tools/check_sklearn.sh -q
 	tools/check_tritonclient.sh -q
 

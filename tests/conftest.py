@@ -4,9 +4,11 @@ import asyncio
 import gc
 import itertools
 import logging
+import math
 import os
 import signal
 import tempfile
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
@@ -96,8 +98,8 @@ def pytest_collection():
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
 def pytest_collection_modifyitems(items):
-    """Mark further seeds slow or long, whichever test draws them, and further cases of `slow_cases` slow."""
-    places, first_cases = {}, {}
+    """Mark further seeds slow or long, whichever test draws them, and the cases of `slow_cases` and `long_cases`."""
+    places, first_cases, case_numbers = {}, {}, defaultdict(itertools.count)
     for item in items:
         if item.get_closest_marker("slow_cases"):
             first = first_cases.setdefault(item.function, item)
@@ -109,6 +111,12 @@ def pytest_collection_modifyitems(items):
             if place >= QUICK_SEEDS:
                 item.add_marker("slow")
             if place >= USUAL_SEEDS:
+                item.add_marker("long")
+        if (marker := item.get_closest_marker("long_cases")) and not item.get_closest_marker(
+            "long"
+        ):
+            number = next(case_numbers[item.function])
+            if number % marker.kwargs.get("keep_every", math.inf):
                 item.add_marker("long")
 
 
