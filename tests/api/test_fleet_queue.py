@@ -183,6 +183,7 @@ async def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=5)
 @pytest.mark.parametrize("returns_s", [None, 5, 7])
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.virtual_time

@@ -50,6 +50,7 @@ async def test_release_gets_every_message_of_a_sampled_topic(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
 @pytest.mark.interpreted
 async def test_leaf_relays_for_a_release_that_has_no_other_link(tmp_path, release, monkeypatch):

@@ -18,6 +18,7 @@ from tests.support.small_disk import small_disk
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("how", "reason"),
     [

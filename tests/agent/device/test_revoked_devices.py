@@ -95,6 +95,7 @@ def assert_one_world(fleet):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("is_replaced", [False, True])
@@ -185,6 +186,7 @@ def test_report_made_after_the_revocation_is_never_deleted():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("end", ["kill", "stop"])

@@ -144,6 +144,7 @@ def test_rover_resumes_the_fleets_time_alone_and_its_status_shows_it():
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("tags", ["", "mac", "signed"])
 def test_mistyped_year_is_cured_by_the_steps_in_operate(tags):
     """A clock that is set by hand is some seconds off, and does not count as synchronised."""

@@ -213,6 +213,7 @@ async def over_http(device, inputs):
     }
 
 
+@pytest.mark.long_cases(keep_every=2)
 async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
     kind = KINDS[name]
     draft, printed = workbench.pack(kind.model, kind.options, kind.labels)
@@ -259,6 +260,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
         kind.check([each["outputs"] for each in results])
 
 
+@pytest.mark.long_cases(keep_every=2)
 async def test_stages(workbench, name):
     kind = KINDS[name]
     draft, printed = workbench.pack(

@@ -83,6 +83,7 @@ async def agreed_state(fleet):
     return first
 
 
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize("tags", ["", "signed"])
 @pytest.mark.parametrize("error_s", [0, -HOUR_S])
 def test_missed_writes_are_undone_and_later_ones_stay(error_s, tags):
@@ -109,6 +110,7 @@ def test_lagging_clock_spares_no_earlier_write(restarts):
     run(story)
 
 
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize("error_s", [0, -HOUR_S])
 @pytest.mark.parametrize("end", ["no link", "stop", "kill", "power"])
 def test_later_writes_stay_however_the_wait_ends(end, error_s):
@@ -173,6 +175,7 @@ def test_rover_that_alone_has_the_time_tells_earlier_writes_from_later_ones(late
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
 def test_operations_that_the_previous_release_has_stored_are_dated_by_their_wall_clock(
     later, expected

@@ -38,6 +38,7 @@ async def warnings(board):
     ]
 
 
+@pytest.mark.long_cases(keep_every=7)
 @pytest.mark.parametrize("has_contributed", [False, True])
 @pytest.mark.parametrize("remedy", ["start", "replace", "remove", "revoke"])
 def test_stopped_spare_is_named_in_time_and_the_remedy_works(remedy, has_contributed):

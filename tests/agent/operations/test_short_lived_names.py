@@ -17,6 +17,7 @@ def few_counters(monkeypatch):
     monkeypatch.setattr(counters, "CONTRIBUTIONS_MAX", 25)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "steps",
     [
@@ -75,6 +76,7 @@ async def test_giving_up_a_counter_loses_nothing_from_beyond_a_partition(verb, d
         assert [await merged(fleet, each, "count/stock") for each in "abc"] == [30] * 3
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("other", "verb", "amount", "total"),
     [("a", "add", -1, -1), ("b", "add", -1, -1), ("b", "set", 30, 29)],
@@ -97,6 +99,7 @@ async def test_counter_that_is_zero_only_within_a_partition_is_not_reset(
         assert [await merged(fleet, each, "count/stock") for each in "abc"] == [total] * 3
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("remover", "ab")
 async def test_finished_sets_give_up_their_places_at_once(remover):
     async with swarm("a", "b") as fleet:

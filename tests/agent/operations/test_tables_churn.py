@@ -94,6 +94,7 @@ async def return_after_churn(fleet, expiries, writer, witness, neighbour, spare)
     await fleet.wait(40)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("neighbour", "spare", "expiries"), [(PRESENT, PRESENT, 60), (PRESENT, OLD, 60), (OLD, OLD, 20)]
 )

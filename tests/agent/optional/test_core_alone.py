@@ -67,6 +67,7 @@ def core_alone(tmp_path_factory):
         yield
 
 
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize("feature", TABLES)
 def test_file_that_asks_for_a_feature_is_refused(tmp_path, feature):
     result = flockmq("run", "--config", device_toml(tmp_path, TABLES[feature]))

@@ -368,7 +368,7 @@ def test_alert_that_was_begun_is_finished_without_repeating_a_command(sent):
     assert fleet.states() == [("b", "pump", "air", "on")]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_many_alerts_while_the_acting_device_dies_again_and_again():
     """Each value passes the limit once; every command must be published exactly once."""
     random = Random(1)

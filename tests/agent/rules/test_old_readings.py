@@ -63,6 +63,7 @@ async def site(request):
         yield made
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("site", "condition"),
     [("gateway", HIGH), ("gateway", SILENT), ("cellar", HIGH)],

@@ -77,6 +77,7 @@ def taking(bytes_max):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("extra", COSTLY)
 def test_one_device_takes_at_most_16_mb_with_all_its_messages(extra):
     subject = World(SITE, "j-1")

@@ -125,6 +125,7 @@ def throttle(size, slow, share, seed=1):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("share", "p99_ms"), [(1 / 2, 1_000), (1 / 3, 1_500)])
 def test_nine_slow_rovers_send_less_and_recover_within_five_seconds(share, p99_ms):
     _, before, short, after = throttle(9, slice(None), share)

@@ -201,6 +201,7 @@ def test_count_is_a_lower_bound_while_no_neighbour_answers(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.interpreted
 @pytest.mark.parametrize("seed", range(2))
 def test_counts_are_true_under_long_outages_with_small_logs(seed):

@@ -129,6 +129,7 @@ def test_count_that_an_earlier_release_has_dropped_returns_to_its_world():
     run_line(story, PRESENT, OLD, OLD)
 
 
+@pytest.mark.long
 def test_thousands_of_values_each_wait_for_their_compacted_tombstone():
     topics = [f"x/{number}" for number in range(3_000)]
 

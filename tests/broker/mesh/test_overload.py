@@ -17,7 +17,7 @@ def total(swarm, counter):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_cpu_starved_rovers_send_less_than_50_percent_more():
     quick, starved = (LoadedSwarm(10, load, 1) for load in (Load(), Load((2, 40), (100, 600))))
     quick.run(4_000)

@@ -192,7 +192,7 @@ def test_maps_that_cannot_agree_cause_little_traffic(monkeypatch):
     assert network.frame_bytes - before < 64 * 2 * 200
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_constantly_changing_values_start_few_reconciliations():
     network = Network("abcdef", [*zip("abcde", "bcdef", strict=True), ("a", "f"), ("b", "e")])
     network.run(4_000)

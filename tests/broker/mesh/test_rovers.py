@@ -82,6 +82,7 @@ def worst_gaps_ms(graph, seed, links):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=7)
 @pytest.mark.parametrize("graph", GRAPHS)
 @pytest.mark.parametrize("seed", [0, 2, 3])
 def test_silent_link_delays_a_move_briefly_and_a_new_obstacle_not_at_all(graph, seed):

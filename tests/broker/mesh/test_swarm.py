@@ -6,12 +6,13 @@ from sim.faults.plants import planted
 from sim.swarm import FLEETS, PLANTS, Comparison
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_distant_office_changes_nothing_in_a_swarm():
     assert list(Comparison(FLEETS["swarm and office"], 0).violations()) == []
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("name", "seed"), [("small hall", 0), ("small hall", 6), ("hall", 2)])
 def test_leaves_save_frames_at_no_cost(name, seed):
     runs = Comparison(FLEETS[name], seed)

@@ -52,6 +52,7 @@ def publish_rounds(network, rounds, options, prefix="m"):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "options",
     [pytest.param(RELIABLE, marks=pytest.mark.slow), BEST_EFFORT],

@@ -79,6 +79,7 @@ async def test_jobs_reach_the_members_that_may_read_them_among_several_devices(s
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=5)
 @pytest.mark.parametrize(("left_at", "returns_to"), ["aa", "ad", "ba", "bb", "bc", "bd"])
 async def test_jobs_wait_for_an_absent_member_that_may_read_them(shop, left_at, returns_to):
     await shop.boot("abcd")

@@ -9,6 +9,7 @@ FAILED_BEFORE = (2, 13, 17, 27, 114, 164)
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize("number", FAILED_BEFORE)
 def test_client_status_is_correct_and_each_will_arrives_once_across_partitions(tmp_path, number):
     assert run_story(number, tmp_path) == []

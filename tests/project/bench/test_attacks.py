@@ -27,6 +27,7 @@ BY_DEVICES = [attack.name for attack in attacks.ATTACKS if attack.device]
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize(
     "names",
     [

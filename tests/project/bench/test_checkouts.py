@@ -45,6 +45,7 @@ def bench(folder, *arguments):
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.long
 def test_second_checkout_measures_itself_and_another_with_its_own_benchmarks(tmp_path):
     second, other = checkout(tmp_path / "second", 2), checkout(tmp_path / "other", 8)
     shutil.rmtree(other / "bench")

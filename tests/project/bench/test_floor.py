@@ -81,7 +81,7 @@ async def test_missing_recording_is_named(tmp_path):
         await run(data=tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_seed_decides_the_result(tmp_path):
     record_cameras(tmp_path)
     written = []

@@ -6,6 +6,7 @@ from bench.benchmarks import loop
 from bench.common.processes import program
 
 
+@pytest.mark.long
 @pytest.mark.slow  # starts three devices and three brokers
 @pytest.mark.skipif(program("mosquitto") is None, reason="needs mosquitto")
 async def test_sightings_cause_commands_in_flockmq_and_in_the_hand_written_program():

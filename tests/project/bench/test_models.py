@@ -13,7 +13,7 @@ async def measured(*stories):
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_version_reaches_every_device_without_loss():
     found = await measured("rollout")
     assert set(found["ratios"]) == {

@@ -15,6 +15,7 @@ async def test_missing_broker_is_reported(monkeypatch):
     assert found["systems"] == {"mosquitto": {"missing": "mosquitto is not installed"}}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "suite",
     [

@@ -43,6 +43,7 @@ async def test_benchmark_says_what_it_needs(monkeypatch):
         await radio.run(quick=True)
 
 
+@pytest.mark.long
 @pytest.mark.slow  # starts two devices and a broker
 @pytest.mark.skipif(program("mosquitto") is None, reason="needs mosquitto")
 async def test_roam_stops_the_robots_of_flockmq_and_of_the_hand_written_program():

@@ -38,6 +38,7 @@ def test_every_module_can_be_imported(python, tmp_path):
     assert python("-c", PROGRAM).startswith(str(tmp_path))
 
 
+@pytest.mark.long
 def test_simulated_city_runs(python):
     output = python("-m", "bench", "backbone", "--quick", "--only", "city", "--json")
     assert json.loads(output)["ratios"]["reading_p99_ms"] > 0

@@ -105,7 +105,7 @@ async def test_unknown_row_is_refused(row):
         await rovers.run(only=[row])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_virtual_swarm_knows_all_obstacles_and_sends_more_than_the_limit():
     found = await rovers.run(quick=True)
     assert found.problems == []

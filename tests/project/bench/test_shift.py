@@ -40,7 +40,7 @@ async def test_a_robot_with_a_narrow_sensor_drives_among_recorded_paths(tmp_path
     assert 0.3 < result.systems["forum"]["distance_over_twin"] < 1.1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_robots_wait_for_somebody_in_a_camera_s_boxes(tmp_path):
     (folder := tmp_path / "floor" / "cmc1").mkdir(parents=True)
     camera, times = Pinhole(-3, 1.7, 0), [step / 5 for step in range(31)]

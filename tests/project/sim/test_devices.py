@@ -96,7 +96,7 @@ def test_a_hundred_seeds_have_no_violations(first):
     assert report("--sweep", 0, "--seed", first, "--seeds", 20)["failed"] == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_seed_gives_the_same_run_in_every_process():
     arguments = "--seed", 2, "--seconds", 12, "--faults", WITHOUT_HISTORY
     one, other = report(*arguments, hash_seed="1"), report(*arguments, hash_seed="2")

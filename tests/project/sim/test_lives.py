@@ -206,6 +206,7 @@ def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_repli
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=5)
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
@@ -225,6 +226,7 @@ def test_pinned_lives_have_every_episode_and_every_field_day():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", SEEDS)
 def test_all_agree_after_a_life(seed):
     run("sim", "--lives", "--seed", seed, "--no-shrink")

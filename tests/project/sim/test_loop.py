@@ -67,6 +67,7 @@ def test_each_question_has_a_bug():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=7)
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_bug_is_found_and_its_story_told(name):
     """A bug's seed only shortens the search. What a seed draws changes with the simulator, so no seed is a regression
@@ -107,7 +108,7 @@ def test_a_shorter_run_has_the_same_beginning():
     assert all(long.faults[key][: len(faults)] == faults for key, faults in short.faults.items())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_seed_gives_the_same_run_in_another_process():
     done = subprocess.run(
         [sys.executable, "-m", "sim", "--loop", "--seed=9", "--seconds=40", "--faults=ghosts,loss,kill", "--json"],

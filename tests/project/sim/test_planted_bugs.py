@@ -58,7 +58,7 @@ FOUND_BY = {
     "resting-obstacle-not-stored": "obstacle-lost",
 }
 """By each bug of lives: a check that fails with it."""
-SLOW = {"compacted-not-loaded", "no-superseded-counts", "no-will-replicas", "no-document-repair"}
+SLOW = {"compacted-not-loaded"}
 """The others are `long`, since each bug takes several seconds."""
 
 
@@ -133,7 +133,7 @@ def test_crash_or_failure_without_the_bug_is_no_find(failures, reason, monkeypat
     assert [each.startswith(reason) for each in finder.rejected] == [True]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_command_names_the_seed_and_the_check_that_find_a_bug():
     done = run("--find", "deaf-migration", "--seed", 1)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -66,6 +66,7 @@ def test_every_option_of_model_pack_is_a_key_with_the_same_default():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize(
     ("model", "options"),
     [

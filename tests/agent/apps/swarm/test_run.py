@@ -47,6 +47,7 @@ def test_rovers_are_those_of_compose(folder):
 
 
 @pytest.mark.slow_cases
+@pytest.mark.long_cases(keep_every=4)
 @pytest.mark.parametrize(
     ("file", "text", "reason"),
     [
@@ -168,6 +169,7 @@ async def test_agent_that_is_stopped_while_python_starts_prints_nothing(tmp_path
     assert ((await agent.wait()).status, lines) == (0, [])
 
 
+@pytest.mark.long
 @slow
 def test_each_model_is_published_and_reported_under_its_own_name(folder):
     append(folder / "rover.toml", '[share]\nmodels = ["other"]')
@@ -232,6 +234,7 @@ def test_swarm_follows_edits_and_survives_broken_ones(folder):
         swarm.read("r2 | this is r2 of site grove", "r2 | device: runs version 1 of drive")
 
 
+@pytest.mark.long
 @slow
 def test_model_without_a_file_is_published_once_that_is_saved(folder):
     with own_swarm(folder) as swarm:

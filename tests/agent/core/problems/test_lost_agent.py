@@ -76,6 +76,7 @@ async def test_problem_from_before_the_loss_stays():
         assert {"agent", "pose"} <= kinds_of_problems(fleet)
 
 
+@pytest.mark.long
 async def test_agents_old_name_does_not_explain_a_later_problem():
     async with orchard("a") as fleet:
         await work(fleet, "a", agent="renamed")

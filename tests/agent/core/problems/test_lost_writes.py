@@ -34,6 +34,7 @@ def plans(fleet):
     return {board.device.records("jobs")["plan"]["number"] for board in fleet.running}
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("gets_time_first", [True, False])
 def test_yesterdays_writes_do_not_beat_this_mornings_in_silence(gets_time_first):
     async def story(fleet):
@@ -82,6 +83,7 @@ async def morning_without_the_base(fleet, work_of_yesterday):
     return r1, r2, base
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("verb", ["plan/remove", "clear"])
 def test_lost_removal_is_reported_until_it_is_repeated(verb):
     async def story(fleet):

@@ -298,6 +298,7 @@ def test_new_controller_gets_each_command_and_a_fallback_only_if_none_comes(in_h
     ],
 )
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 def test_subscription_is_a_reader_also_while_its_client_is_away(in_hall, topic_filter, lag):
     async def script(hall):
         async with aiomqtt.Client(
@@ -320,6 +321,7 @@ def test_subscription_is_a_reader_also_while_its_client_is_away(in_hall, topic_f
     ],
 )
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 def test_parts_get_every_message_that_they_read(in_hall, tables, topic):
     async def script(hall):
         assert (await hall.scan())[topic] >= 9  # a link may hold the last reading back

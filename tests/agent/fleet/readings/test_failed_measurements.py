@@ -62,6 +62,7 @@ def notes(device):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize(("name", "failure", "reader"), CASES)
 async def test_alert_lasts_until_the_last_value_is_too_old(name, failure, reader):
     async with LocalFleet() as fleet:

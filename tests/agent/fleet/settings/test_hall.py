@@ -172,7 +172,7 @@ def await_zone(port):
         poll_until(lambda: program.snapshot().floor("map").zones, bool)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_hall_of_2000_shelves_reaches_devices_and_programs(call, tmp_path):
     places = [(x + 0.25, y + 0.75) for x in range(0, 400, 4) for y in range(0, 100, 5)]
     solids = [f"{{ outline = {box(x, y, x + 2.7, y + 1.1)}, height_m = 2.5 }}" for x, y in places]

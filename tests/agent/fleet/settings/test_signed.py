@@ -104,6 +104,7 @@ def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, cal
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "kind",
     [pytest.param("mosquitto", marks=needs_mosquitto), pytest.param("nats", marks=needs_nats)],

@@ -112,6 +112,7 @@ def test_what_is_drawn_with_the_mouse_loads_as_device_toml(in_browser, tmp_path)
     in_browser(story)
 
 
+@pytest.mark.long
 def test_shapes_of_the_camera_are_changed_and_mistakes_are_named(in_browser, tmp_path):
     till = [[0.5, 0.2], [0.9, 0.2], [0.9, 0.6], [0.5, 0.6]]
 
@@ -144,6 +145,7 @@ def test_shapes_of_the_camera_are_changed_and_mistakes_are_named(in_browser, tmp
     in_browser(story)
 
 
+@pytest.mark.long
 def test_proposal_of_a_self_calibration_is_shown_and_saved_only_on_request(
     in_browser, tmp_path, monkeypatch
 ):
@@ -161,6 +163,7 @@ def test_proposal_of_a_self_calibration_is_shown_and_saved_only_on_request(
     in_browser(story)
 
 
+@pytest.mark.long
 def test_camera_that_moves_asks_for_marks_from_its_robot_and_offers_no_self_calibration(
     in_browser, tmp_path
 ):
@@ -178,6 +181,7 @@ def test_camera_that_moves_asks_for_marks_from_its_robot_and_offers_no_self_cali
     in_browser(story)
 
 
+@pytest.mark.long
 def test_drawing_is_saved_for_another_device_and_taken_back(in_browser, tmp_path, monkeypatch):
     monkeypatch.setattr(device_pictures, "POLL_S", 0.05)
     monkeypatch.setattr(device_pictures, "SEND_S", 0.5)

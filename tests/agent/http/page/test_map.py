@@ -40,6 +40,7 @@ HALL = (
 )
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("width", "height"), [(1440, 900), (390, 844)])
 def test_map_is_on_the_first_screen_and_a_click_says_who_sees_an_object(
     run, tmp_path, width, height
@@ -228,6 +229,7 @@ def test_stop_of_another_device_is_shown_on_a_map_of_nav2(in_browser, tmp_path):
     in_browser(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("width", "height"), [(1366, 768), (1440, 900), (390, 844)])
 def test_problems_above_the_map_are_shown_whole(run, tmp_path, width, height):
     problems = [

@@ -115,6 +115,7 @@ def fleet(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("settings", [FROM_MAP, COMMAND], ids=["map", "command"])
 async def test_dropping_needs_consent_but_adding_and_rolling_back_do_not(fleet, settings):
     async with fleet:

@@ -55,6 +55,7 @@ def counted(fleet, what):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize(
     ("edges", "options"),
     [

@@ -242,6 +242,7 @@ async def seen_with(workbench, source, keys, packed=()):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=5)
 @pytest.mark.parametrize(
     ("source", "is_packed"),
     [*((source, False) for source in SOURCES), ("published", True), ("helper", True)],

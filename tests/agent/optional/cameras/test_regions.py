@@ -112,6 +112,7 @@ def test_person_who_walks_past_at_five_frames_a_second_is_one(size):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "places",
     [

@@ -37,7 +37,7 @@ async def traffic(folder, ports):
                 await device.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @needs_nats
 async def test_all_have_the_right_state_after_a_node_of_a_nats_cluster_was_killed(folder):
     """The two gateways of a site are at different nodes."""

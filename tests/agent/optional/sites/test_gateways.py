@@ -229,7 +229,7 @@ def test_part_of_a_split_mesh_with_the_smaller_id_writes_the_summary():
     assert (summary.devices, summary.problems) == ({}, ())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_site_that_nobody_asks_about_sends_little():
     clock, broker, _, south = sites(1)
     south.interests.clear()

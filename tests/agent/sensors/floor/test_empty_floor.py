@@ -118,6 +118,7 @@ async def test_heartbeats_do_not_hide_a_failed_camera(floor, starts):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=2)
 @pytest.mark.parametrize(
     ("frame", "others", "is_named"),
     [

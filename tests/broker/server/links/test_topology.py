@@ -283,7 +283,7 @@ def test_two_distant_racks_form_one_graph(seed):
     assert fleet.connected()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_degrees_stay_within_their_limits(seed):
     fleet = TopologySimulation(seed, "nearest", 40)

@@ -14,8 +14,7 @@ from flockmq_broker.storage.delivery_log import entry as log_entry
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
-from sim.devices.releases import COMMITS
-from tests.support.releases import environment
+from tests.support.releases import RELEASES, environment
 
 READ = """
 import json, pathlib, sys
@@ -53,7 +52,7 @@ def kill_after_a_commit(directory):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", COMMITS)
+@pytest.mark.parametrize("release", RELEASES)
 def test_earlier_release_has_everything_after_a_kill(tmp_path, release):
     env = environment(release, tmp_path / release)
     kill_after_a_commit(tmp_path / "state")

@@ -17,7 +17,7 @@ from tests.support.waiting import until
 PAGE = "docs/features/junctions.md"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @needs_mosquitto
 @pytest.mark.demo
 def test_looking_inside_the_demo(tmp_path, monkeypatch):

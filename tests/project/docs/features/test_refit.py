@@ -33,7 +33,7 @@ def device(folder, text, near=None):
     return Device(msgspec.structs.replace(config, state=str(folder / config.device)))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_camera_learns_from_its_teacher(tmp_path, monkeypatch):
     cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
     monkeypatch.setattr(

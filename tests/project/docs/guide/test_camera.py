@@ -45,6 +45,7 @@ def stands(pose):
     return pose["speed_mps"] == 0
 
 
+@pytest.mark.long
 def test_folders_own_test_passes(my_swarm):
     command = [sys.executable, "-m", "pytest", my_swarm.name]
     done = subprocess.run(command, cwd=my_swarm.parent, capture_output=True, text=True, check=False)

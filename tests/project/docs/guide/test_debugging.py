@@ -52,7 +52,7 @@ def test_index_quotes_messages_of_the_code():
     assert [each for each in quoted if not is_said([one.strip() for one in each.split("…")])] == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("mosquitto_sub") is None, reason="no mosquitto-clients")
 def test_commands_work_as_printed(tmp_path):

@@ -46,7 +46,7 @@ def first_line(arguments):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("installed", ["all", "core"])
+@pytest.mark.parametrize("installed", [pytest.param("all", marks=pytest.mark.long), "core"])
 def test_every_step_of_the_swarm_happens_and_each_printed_command_shows_messages(
     tmp_path, monkeypatch, installed
 ):
@@ -73,8 +73,9 @@ def test_every_step_of_the_swarm_happens_and_each_printed_command_shows_messages
     assert not list(tmp_path.glob("flockmq-demo-*"))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(600)
+@pytest.mark.demo
 def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_ports(10, beside=TLS_PORT_OFFSET)

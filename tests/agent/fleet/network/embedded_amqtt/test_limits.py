@@ -66,6 +66,7 @@ async def test_silent_client_is_closed_with_its_will_and_a_pinging_one_stays(tmp
         assert watcher.payloads("will") == [device.node.retained_value("will")] == [b"silent"]
 
 
+@pytest.mark.long_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     "seconds", [pytest.param(20, marks=pytest.mark.slow), pytest.param(600, marks=pytest.mark.long)]

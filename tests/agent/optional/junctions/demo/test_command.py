@@ -154,7 +154,7 @@ def test_headless_run_with_all_faults_passes_and_cleans_up(start, port, tmp_path
     assert all(free(port + i) for i in range(5))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_signal_stops_all_processes_and_removes_the_files(start, port, tmp_path):
     process = start("headless=True", "calm=True", "speed=1.0", "seconds=600")
     wait_for_line(process, "5 devices")

@@ -73,6 +73,7 @@ def test_seven_devices_improve_the_model_and_work_in_parallel(tmp_path, small):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("name", SATURATING_FILES)
 @pytest.mark.parametrize("devices", [1, 4])
 def test_classes_do_not_tie_where_quantised_logits_saturate(tmp_path, name, devices):
@@ -85,6 +86,7 @@ def test_classes_do_not_tie_where_quantised_logits_saturate(tmp_path, name, devi
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=7)
 @pytest.mark.parametrize("name", FILES)
 @pytest.mark.parametrize("source", ["answers", "lessons"])
 def test_one_device_improves_each_kind_of_file_and_is_unprotected(tmp_path, name, source):
@@ -101,6 +103,7 @@ def test_one_device_improves_each_kind_of_file_and_is_unprotected(tmp_path, name
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("factor", [-10, 1e20])
 @pytest.mark.parametrize("devices", [4, 7])
 def test_huge_update_is_trimmed(tmp_path, small, devices, factor):
@@ -129,6 +132,7 @@ def test_liar_among_three_spoils_the_refit_but_gets_no_package(tmp_path, small, 
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases(keep_every=3)
 @pytest.mark.parametrize(
     ("tamper", "sentence"),
     [
@@ -208,6 +212,7 @@ def test_outage_does_not_make_a_minority_decide(tmp_path, small):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("devices", [1, 5])
 def test_teacher_that_guesses_gives_no_package(tmp_path, small, devices):
     guesses = {"relabel": lambda shown: np.random.default_rng(shown).integers(4, size=len(shown))}

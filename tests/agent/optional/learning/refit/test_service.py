@@ -148,6 +148,7 @@ async def test_operator_refits_publishes_and_rolls_back(fleet, usual_priority):
     )
 
 
+@pytest.mark.long
 async def test_largest_change_crosses_a_link(fleet, usual_priority):
     fleet.small = package(fleet.folder, onnx("wide"))
     await fleet.start(a=None, b=110)
