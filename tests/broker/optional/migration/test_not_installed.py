@@ -27,3 +27,26 @@ async def test_stored_session_gets_all_its_messages(site, monkeypatch, deleted_a
     await asyncio.sleep(1)
     assert client.got == numbers(0, 10)
     await site.stop(deleted_at)
+
+
+@pytest.mark.parametrize("waiting", [0, 5])
+async def test_replica_that_missed_messages_is_not_resumed(site, monkeypatch, caplog, waiting):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", numbers(0, waiting))
+    await asyncio.sleep(2)
+
+    await site.stop("b")
+    with monkeypatch.context() as deleted:
+        deleted.setattr("flockmq_broker.node.node._HAS_MIGRATION", False)
+        await site.boot("b", wait_s=2)
+    await site.publish("a", numbers(waiting, 10))
+    await site.stop("b")
+
+    await site.boot("b", wait_s=30)
+    await site.kill("a")
+    assert await client.connect("b")
+    await asyncio.sleep(1)
+    assert client.got == numbers(0, 10)
+    assert "dropping the copy of c at a, since session migration is not installed" in caplog.text

@@ -16,6 +16,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mqtt.client_packets import QOS_MASK
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
+
+logger = get_logger(__name__)
 
 MESSAGES_AT_ONCE: Final = 500
 """Messages moved to a queue per turn, which takes an estimated 2 ms: as many as one read from a client brings."""
@@ -98,6 +101,18 @@ class Backlogs:
                     self.cursor_of(sessions[cursor.name])
                 else:
                     self._log.close(cursor)
+
+    def drop_replicas(self) -> None:
+        """Drop the stored replicas of neighbours' sessions, on a device without session migration.
+
+        Nothing adds to them there, so they would have gaps but count as complete once migration is installed again.
+        """
+        for (kind, name), cursor in list(self._log.cursors.items()):
+            if kind is CursorKind.COPY:
+                logger.warning(
+                    "dropping the copy %s, since session migration is not installed", name
+                )
+                self._log.close(cursor)
 
     def cursor_of(self, session: Session) -> LogCursor:
         """Return the cursor of a session, whose messages go to the log from now on."""

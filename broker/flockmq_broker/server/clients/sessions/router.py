@@ -188,9 +188,11 @@ class Router:
         self.backlogs.hides = topic_bridge.hides
 
     def start(self) -> None:
-        """Start the timers of wills and sessions, and close a stored `$past/` cursor that is no longer configured."""
+        """Start the timers of wills and sessions, and close the stored cursors that nothing fills any more."""
         if (past := self.log.cursors.get((CursorKind.PAST, ""))) is not None and not past.is_used:
             self.log.close(past)
+        if self.migration is None:
+            self.backlogs.drop_replicas()
         self.wills.start(self.sessions)
         self.shared_subscriptions.start()
         self.expiry.start(self.sessions.values())
