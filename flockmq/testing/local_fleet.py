@@ -11,6 +11,7 @@ import contextlib
 import json
 import shutil
 import tempfile
+import warnings
 from dataclasses import dataclass, field
 from itertools import combinations, permutations
 from pathlib import Path
@@ -152,7 +153,7 @@ class LocalFleet(Startable):
             config: As for `Device`. The fleet chooses the state folder and port, and drops all settings that reach
                 other machines' brokers: identity, neighbours, discovery, hubs and bridges. A device that thus loses its
                 identity accepts unsigned models, and moves a public page to a free port of 127.0.0.1. Of `[topology]`,
-                `wireless` applies. The fleet's `links` replace its other keys, with a warning in the log.
+                `wireless` applies. The fleet's `links` replace its other keys, with a warning if it was given none.
             sensor: As for `Device`.
         """
         from flockmq_agent.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
@@ -163,6 +164,8 @@ class LocalFleet(Startable):
             raise ConfigError("a model runs in another process, on real time; use asyncio.run")
         name = loaded_config.device
         local = _local(loaded_config, self._state(name))
+        if local.topology != loaded_config.topology and self._links is None:
+            _warn_of_replaced_topology(name)
         await self._join(name, self._add(name, lambda: Device(local, sensor=sensor)))
         return self.device(name)
 
@@ -349,14 +352,20 @@ def _pair(link: Sequence[str]) -> tuple[str, str]:
     return link[0], link[1]
 
 
+def _warn_of_replaced_topology(name: str) -> None:
+    """Warn the caller of `add_device`. A log line would not do, since pytest hides the log of a test that passes."""
+    text = (
+        f"{name}: a test fleet replaces kind, near and far in [topology]; it links all devices with each other, or the "
+        "pairs in LocalFleet(links=...)"
+    )
+    try:
+        warnings.warn(text, RuntimeWarning, stacklevel=3)
+    except RuntimeWarning:  # a test that turns warnings into errors passed with earlier releases
+        logger.warning(text)
+
+
 def _local(config: Config, state: Path) -> Config:
     """Return a configuration whose broker has only the fleet's links."""
-    topology = TopologyConfig(wireless=config.topology.wireless)
-    if topology != config.topology:
-        logger.warning(
-            "%s: a test fleet replaces kind, near and far in [topology]; it links all devices with each other, or the "
-            "pairs in LocalFleet(links=...)", config.device,
-        )  # fmt: skip
     if config.tls is not None:
         config = _without_identity(config)
     return replace(
@@ -364,7 +373,7 @@ def _local(config: Config, state: Path) -> Config:
         state=str(state),
         broker=replace(config.broker, host="127.0.0.1", port=0, websocket_port=None),
         store=replace(config.store, durability="process"),
-        topology=topology,
+        topology=TopologyConfig(wireless=config.topology.wireless),
         discovery=DiscoveryConfig(),
         neighbour=(),
         hub=(),

@@ -231,8 +231,20 @@ async def test_wireless_device_is_a_leaf_and_outlives_its_uplink(caplog):
 @pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("table", [{"kind": "ring"}, {"near": 1}, {"far": 0, "wireless": True}])
-async def test_fleet_says_that_it_replaces_the_choice_of_links(table, caplog):
+async def test_fleet_says_that_it_replaces_the_choice_of_links(table):
+    """Pytest shows the warnings of a test that passes, but not its log."""
     async with LocalFleet(*"abc") as fleet:
-        device = await fleet.add_device({"device": "r", "topology": table})
+        with pytest.warns(RuntimeWarning, match="r: a test fleet replaces kind, near and far") as w:
+            device = await fleet.add_device({"device": "r", "topology": table})
         assert len(device.report()["links"]) == 3
-    assert "r: a test fleet replaces kind, near and far in [topology]" in caplog.text
+    assert [warning.filename for warning in w] == [__file__]
+
+
+@pytest.mark.slow_cases
+@pytest.mark.virtual_time
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("links", [None, [("a", "r")]])
+async def test_replaced_topology_fails_no_strict_test_and_links_silence_it(links, caplog):
+    async with LocalFleet("a", links=links) as fleet:
+        await fleet.add_device({"device": "r", "topology": {"kind": "ring"}})
+    assert ("replaces kind, near and far in [topology]" in caplog.text) == (links is None)
