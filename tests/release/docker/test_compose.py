@@ -370,7 +370,6 @@ def test_subscriptions_at_amqtt_print_short_lines(fleet, topic):
     assert re.fullmatch(r"flock/v1/city/.{20,500}\n", printed)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(600)  # it starts the pump three times
 def test_own_sensor_model_and_agent_join_the_fleet(fleet, tmp_path):
     def until_verdict(ending):

@@ -38,7 +38,7 @@ AGE_MAX_MS = 3000
 """In place of the file's 500, which seven devices on the cores of one busy machine do not meet."""
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.long,
     pytest.mark.timeout(600),
     pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2"),
     pytest.mark.skipif(shutil.which("mosquitto_sub") is None, reason="no mosquitto-clients"),

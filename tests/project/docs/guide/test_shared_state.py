@@ -39,7 +39,7 @@ def type_in(machine, line):
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2")
-@pytest.mark.parametrize("installed", ["all", "core"])
+@pytest.mark.parametrize("installed", [pytest.param("all", marks=pytest.mark.long), "core"])
 def test_page_works_as_printed(tmp_path, monkeypatch, installed):
     if installed == "core":
         delete_optional_features(tmp_path, monkeypatch)
