@@ -97,6 +97,18 @@ async def test_subscriber_hears_when_the_last_report_expires(floor, query, is_ov
 
 
 @pytest.mark.virtual_time
+async def test_subscriber_hears_when_the_last_obstacle_expires():
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device({"device": "post", "floor": {"frame": "hall"}})
+        report = json.dumps(thing("rock", 1, 1) | {"ttl_s": 2})
+        await device.publish("local/flockmq/obstacle/rock/report", report)
+        await asyncio.sleep(2 * ANSWER_S)
+        async with subscription(device, "objects") as answer:
+            assert await answer()
+            assert await answer() == []
+
+
+@pytest.mark.virtual_time
 async def test_floor_is_served_only_while_a_client_subscribes(monkeypatch):
     passes, answer_for = [], FloorPart._answer_for
     monkeypatch.setattr(FloorPart, "_answer_for", lambda *it: passes.append(1) or answer_for(*it))
