@@ -1,12 +1,14 @@
 """In a large fleet, lazy links carry obstacle updates while packets are being lost, and only then."""
 
 from itertools import combinations
+from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.leaves.withheld import WITHHELD_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.peer.link_loss import LOSS_REMEMBERED_MS, LinkLoss
-from flockmq_broker.mesh.spread.tree import COPY_DELAY_MS
+from flockmq_broker.mesh.spread.tree import COPIED_BYTES_MAX, COPY_DELAY_MS
 from sim.network import Network
 from sim.rovers import Rovers
 
@@ -59,6 +61,19 @@ def test_copies_end_after_the_last_loss():
     network = triangle("bc")
     network.run(LOSS_REMEMBERED_MS)
     assert not gets_a_copy(network)
+
+
+def test_origin_with_many_moves_gets_no_copies_until_it_is_calm():
+    network = triangle("bc")
+    for _ in range(4):
+        network.publish("a", "rocks", Random(0).randbytes(COPIED_BYTES_MAX // 4), **UPDATE)
+        network.run(100)
+    assert not gets_a_copy(network)
+
+    network = triangle("bc")
+    network.publish("a", "rocks", Random(0).randbytes(COPIED_BYTES_MAX), **UPDATE)
+    network.run(WITHHELD_MS + 100)
+    assert gets_a_copy(network)
 
 
 def test_lagging_device_gets_no_copies():

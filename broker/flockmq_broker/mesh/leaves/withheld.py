@@ -19,20 +19,20 @@ robot in a fleet of twelve receives within WITHHELD_MS."""
 class Withheld:
     """Buffers the recent bundles that were not pushed over a standby link, to send them if that link takes over."""
 
-    __slots__ = ("_bundles", "_size_bytes")
+    __slots__ = ("_bundles", "size_bytes")
 
     def __init__(self) -> None:
         self._bundles: deque[tuple[int, EncodedBundle]] = deque()
         """Each bundle with the time until which it is worth repeating, oldest first."""
-        self._size_bytes = 0
+        self.size_bytes = 0
 
     def add(self, stored: EncodedBundle, now_ns: int) -> None:
         """Buffer a bundle, and drop the oldest ones that exceed the age or size limit."""
         bundles = self._bundles
         bundles.append((now_ns + WITHHELD_MS * MS, stored))
-        self._size_bytes += stored.weight_bytes
-        while bundles and (bundles[0][0] < now_ns or self._size_bytes > WITHHELD_BYTES_MAX):
-            self._size_bytes -= bundles.popleft()[1].weight_bytes
+        self.size_bytes += stored.weight_bytes
+        while bundles and (bundles[0][0] < now_ns or self.size_bytes > WITHHELD_BYTES_MAX):
+            self.size_bytes -= bundles.popleft()[1].weight_bytes
 
     def take(self, origin: str | None, now_ns: int) -> list[EncodedBundle]:
         """Remove the buffered bundles of one origin, or all if it is None. Return the recent ones, in order."""
@@ -42,7 +42,7 @@ class Withheld:
             if origin is not None and stored.header.origin != origin:
                 self._bundles.append((until_ns, stored))
                 continue
-            self._size_bytes -= stored.weight_bytes
+            self.size_bytes -= stored.weight_bytes
             if until_ns >= now_ns:
                 recent.append(stored)
         return recent
