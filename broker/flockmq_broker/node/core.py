@@ -84,7 +84,8 @@ class NodeCore:
         self.interests = mesh.interests
         """This device's subscriptions to the latest-value topics of other devices."""
         self.read_back = mesh.read_back
-        self.fleet_size = mesh.fleet_size
+        self.fleet_size = 1
+        """The number of devices in the mesh, as last passed to `set_fleet_size`."""
         self.add_reader(self.has_subscribers)
 
     # Start and stop.
@@ -175,6 +176,7 @@ class NodeCore:
 
     def set_fleet_size(self, devices: int) -> None:
         """Set the number of devices in the mesh. A small mesh floods all obstacles, and announces on all links."""
+        self.fleet_size = devices
         self._mesh.neighbours.set_fleet_size(devices)
 
     def limit_history(self) -> None:

@@ -25,6 +25,7 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.events import DeliveryEvent, Event
+from flockmq_broker.mesh.fleet_size import FleetSize
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
@@ -262,8 +263,7 @@ class Neighbourhood:
             self._look_at_interfaces()
         if self._mdns is not None:
             self._mdns.set_medium(self._medium)
-        size = self._node.fleet_size
-        is_large = size.is_large or size.will_be_large(len(self._book) + 1)
+        is_large = FleetSize.will_be_large(max(self._node.fleet_size, len(self._book) + 1))
         self._topology.medium = self._medium if is_large or stated else NEUTRAL
         # A wired device also serves the leaves of a small fleet, whose files have asked for it.
         medium = WIRED if self._medium == WIRED else self._topology.medium
