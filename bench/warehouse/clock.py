@@ -22,6 +22,7 @@ from unittest.mock import patch
 from bench.common.processes import BenchFailed
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
 from flockmq_agent.core.reports.process_usage import CpuMeter, LoopMeter
+from flockmq_agent.fleet.status import part as status
 from flockmq_agent.fleet.telemetry import part as telemetry
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.worker import process as worker
@@ -130,6 +131,7 @@ class HallLoop(VirtualLoop):
             patch.object(LoopMeter, "_counters_ns", lambda _: (0, 0)),
             patch.object(CpuMeter, "percent", lambda _: 20.0),
             patch.multiple(telemetry, rss_mb=lambda: 80.0, temperature_c=lambda: 55.0),
+            patch.object(status, "free_fraction", lambda _: 0.5),
             patch.object(random, "_urandom", chance.randbytes),
             patch.object(
                 random.Random,
