@@ -9,6 +9,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError
+from flockmq_broker.mesh.fleet_size import FleetSize
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mqtt import packets
@@ -35,6 +36,7 @@ class Mesh:
     def __init__(self):
         self.retained = SimpleNamespace(has_room=lambda *_: True)
         self.muting = SimpleNamespace(is_unread=lambda *_: False)
+        self.fleet_size = FleetSize()
         self.clock = 0
 
     def has_room_for_clients(self, *, reliable):
