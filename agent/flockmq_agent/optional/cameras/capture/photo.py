@@ -24,7 +24,7 @@ PHOTO_BYTES_MAX: Final = 64 * 1024 * 1024
 JPEG, PNG = b"\xff\xd8\xff", b"\x89PNG"
 HEIC: Final = (b"ftypheic", b"ftypheix", b"ftypmif1")
 """Follows the first four bytes of an iPhone's photo. FFmpeg would give only one of its tiles."""
-REDUCTIONS: Final = {
+REDUCTIONS: Final[dict[int, int]] = {
     1: cv2.IMREAD_COLOR,
     2: cv2.IMREAD_REDUCED_COLOR_2,
     4: cv2.IMREAD_REDUCED_COLOR_4,
