@@ -5,8 +5,11 @@ PYTHON ?= $(shell /usr/bin/python3 $(SUITS) 2>/dev/null && echo /usr/bin/python3
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
-DEVELOPED := $(VENV)/.developed
 EXTRAS ?= dev
+COMMA := ,
+EXTRA_NAMES := $(subst $(COMMA), ,$(EXTRAS))
+# One file for each installed extra, so that an existing environment gets those that it lacks.
+DEVELOPED := $(EXTRA_NAMES:%=$(VENV)/.extra-%)
 SWEEP_SECONDS ?= 0
 FUZZ_SECONDS ?= 300
 CPUS := $(shell getconf _NPROCESSORS_ONLN)
@@ -48,7 +51,7 @@ help:
 	@echo "make wheels    into dist, with machine code, for this machine's architecture and each Python from 3.11 to 3.14 here"
 	@echo "make release   set the version, date the changelog, build the wheels, commit and tag; see CONTRIBUTING.md"
 	@echo "make install   prepare $(VENV) with what runs; make demo calls it"
-	@echo "make develop   the same with what tests and checks need; the others call it"
+	@echo "make develop   the same with what tests and checks need; the others call it. EXTRAS=dev,camera adds OpenCV"
 	@echo "make clean     remove $(VENV) and caches"
 
 install: $(INSTALLED)
@@ -74,10 +77,14 @@ $(INSTALLED): pyproject.toml constraints.txt
 
 # Without bytecode, since tests import a small part of these packages, and compile that themselves.
 $(DEVELOPED): pyproject.toml constraints.txt
+	@for name in $(EXTRA_NAMES); do \
+	  sed -n '/^\[project.optional-dependencies\]/,/^\[/p' pyproject.toml | grep -q "^$$name = " \
+	    || { echo "pyproject.toml has no extra \"$$name\""; exit 1; }; \
+	done
 	$(PREPARE_ENVIRONMENT)
 	$(BIN)/pip install --disable-pip-version-check -c constraints.txt --no-compile \
-	  --only-binary opencv-python-headless -e '.[$(EXTRAS)]'
-	@touch $(INSTALLED) $@
+	  --only-binary opencv-python-headless -e '.[$(subst $() ,$(COMMA),$(strip $(EXTRA_NAMES)))]'
+	@touch $(INSTALLED) $(DEVELOPED)
 
 demo: $(INSTALLED)
 	$(BIN)/flockmq demo swarm $(OPTIONS)
