@@ -21,6 +21,8 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - { check: readme, python: "3.11" }
+          - { check: readme, python: "3.13" }
           - { check: test, python: "3.11" }
           - { check: test, python: "3.12" }
           - { check: test, python: "3.13" }
@@ -49,7 +51,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        check: [imports, compose, upgrades, machine-code, tflite-runtime, oldest-opencv]
+        check: [compose, upgrades, machine-code, tflite-runtime, oldest-opencv]
     steps:
       - uses: actions/checkout@v5
         with:
