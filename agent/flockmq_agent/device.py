@@ -43,12 +43,12 @@ from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.operations.tables import SharedTables
 from flockmq_agent.part_table import add_parts, has_inference
 from flockmq_agent.sensors.factory import make_sensors
-from flockmq_agent.world.current_values import current_values
-from flockmq_agent.world.earlier_messages import earlier_messages
 from flockmq_agent.world.kinds.obstacles import report_payload
 from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.kinds.tables import record_payload
 from flockmq_agent.world.reducer import World
+from flockmq_agent.world.summaries.current_values import current_values
+from flockmq_agent.world.summaries.earlier_messages import earlier_messages
 from flockmq_agent.world.values.newest_readings import NewestReadings
 from flockmq_broker.api.errors import CannotListen, StoreFailed
 from flockmq_broker.api.node import RpcEndpoint, Store

@@ -28,7 +28,7 @@ from flockmq.testing import LocalFleet, until
 from flockmq.testing import run as run_on_virtual_time
 from flockmq_agent.contract.payloads.floor import Track, TrackReport
 from flockmq_agent.world.floor.state import FloorState
-from flockmq_agent.world.view import View
+from flockmq_agent.world.views.view import View
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

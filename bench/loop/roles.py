@@ -26,7 +26,7 @@ from flockmq_agent.core.config.tables.floor import ObserverConfig
 from flockmq_agent.sensors.floor.placement import detection_of
 from flockmq_agent.sensors.floor.tracker import FloorTracker, TrackerSettings
 from flockmq_agent.world.floor.state import FloorState
-from flockmq_agent.world.view import View
+from flockmq_agent.world.views.view import View
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping

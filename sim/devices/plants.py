@@ -9,7 +9,7 @@ from flockmq_broker.optional.migration.coordinator import SessionMigration
 from flockmq_broker.optional.migration.merging.history import SessionHistory
 from flockmq_broker.optional.migration.merging.selection import MergeSelection
 from flockmq_broker.server.clients.queues.in_flight import InFlightWindow
-from flockmq_broker.server.clients.sessions.router import Router
+from flockmq_broker.server.clients.routing.router import Router
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
 from flockmq_broker.server.clients.wills.registry import Wills

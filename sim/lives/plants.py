@@ -22,7 +22,7 @@ from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.operations.sets import SharedSets
 from flockmq_agent.operations.tables import SharedTables
 from flockmq_agent.operations.waiting import WaitingOperations
-from flockmq_agent.world import shared_obstacles
+from flockmq_agent.world.floor import shared_obstacles
 from flockmq_agent.world.kinds import counters
 from flockmq_broker.mesh.clock import HybridClock
 from flockmq_broker.mesh.limits import CLOCK_SAVED_MS

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
 
 from flockmq_agent.fleet.readings import replica
-from flockmq_agent.world import view
+from flockmq_agent.world.views import view
 from flockmq_broker.mesh.retained import retained_map
 
 if TYPE_CHECKING:

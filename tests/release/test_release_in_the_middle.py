@@ -7,7 +7,7 @@ import paho.mqtt.client as mqtt
 import pytest
 
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.server.links.padding import ConstantRatePacer
+from flockmq_broker.server.transport.padding import ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, start
 from tests.broker.server.links.histories import OBSTACLE, ROCK
 from tests.support.releases import RELEASES, environment, old_broker

@@ -60,7 +60,7 @@ from flockmq_agent.world.kinds.counters import (
     to_superseded_count,
     total_of,
 )
-from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
+from flockmq_agent.world.state.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, topic_names

@@ -14,7 +14,7 @@ from flockmq_agent.contract.operations import InputWarning
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.kinds.registry import KINDS, PREFIX, topics_of_verb
-from flockmq_agent.world.retained_values import decode_value
+from flockmq_agent.world.views.retained_values import decode_value
 from flockmq_broker.api.node import expiry_ms, is_record_topic
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import is_answer_topic, is_operation, observer_of

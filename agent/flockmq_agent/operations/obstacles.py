@@ -46,7 +46,7 @@ from flockmq_agent.operations.overdue_obstacles import OverdueObstacles, lifetim
 from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
 from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
-from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
+from flockmq_agent.world.state.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import is_large_step
 from flockmq_broker.api.topics import TTL_MS_MAX

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.contract.typed_names import normal_text
-from flockmq_agent.world.retained_values import decode_value
+from flockmq_agent.world.views.retained_values import decode_value
 from flockmq_broker.api.node import RecordsEnded, is_record_topic
 
 if TYPE_CHECKING:

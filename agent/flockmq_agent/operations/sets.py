@@ -31,7 +31,7 @@ from flockmq_agent.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.operations.writer import StateWriter
 from flockmq_agent.world.crdt.orset import Dot, OrSet
 from flockmq_agent.world.kinds.sets import KIND, Sets, prune_context, to_task_set
-from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
+from flockmq_agent.world.state.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import get_logger
 

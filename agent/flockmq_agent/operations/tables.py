@@ -24,8 +24,8 @@ from flockmq_agent.core.parts.events import RecordsChangedEvent
 from flockmq_agent.operations.acceptance import Acceptance, SeenWrites
 from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.operations.writer import StateWriter
-from flockmq_agent.world.failed_records import last_measured_property
 from flockmq_agent.world.kinds.tables import KIND, RecordToPut
+from flockmq_agent.world.views.failed_records import last_measured_property
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import (
     LOGICAL_BITS,
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.world.tables import StoredRecord
+    from flockmq_agent.world.views.tables import StoredRecord
     from flockmq_broker.api.topics import Delivered
 
 SLICE_RECORDS: Final = 8

@@ -16,15 +16,15 @@ import msgspec
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.values.floor_values import FAR_M, FloorMoment
 from flockmq_agent.world.values.paths import entry
-from flockmq_agent.world.view import last_measured
+from flockmq_agent.world.views.view import last_measured
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.rules.rule import Rule
     from flockmq_agent.world.snapshot import Snapshot
-    from flockmq_agent.world.tables import TableQuery
     from flockmq_agent.world.values.floor_values import FloorField
+    from flockmq_agent.world.views.tables import TableQuery
 
 Sources: TypeAlias = tuple[tuple[str, str], ...]
 """Device and name of each reading or observer behind a value. The name is empty for a reported obstacle."""

@@ -28,8 +28,8 @@ from flockmq_agent.rules.endings import last_measured_query, rests_on_failed_rec
 from flockmq_agent.rules.engine import RuleEngine
 from flockmq_agent.rules.rule import Rule
 from flockmq_agent.rules.state_file import RuleStateFile
+from flockmq_agent.world.evidence.floor_changes import FloorChanges
 from flockmq_agent.world.values.fleet_values import FLEET_PATHS
-from flockmq_agent.world.values.floor_changes import FloorChanges
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import PublishForbidden, Refused

@@ -20,10 +20,10 @@ from flockmq_agent.contract.text.written_values import (
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
 from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
-from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.fleet_values import CATCH_UP_PATHS
 from flockmq_agent.world.values.floor_values import FAR_M
 from flockmq_agent.world.values.paths import DEVICE, FLEET, parse_path
+from flockmq_agent.world.views.fields import value_at
 from flockmq_broker.api.mqtt import AlertMark
 from flockmq_broker.api.topics import as_id, is_id
 

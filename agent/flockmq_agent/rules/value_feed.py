@@ -19,7 +19,7 @@ from flockmq_agent.rules.endings import Endings, sources_of
 from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entry, mapping_of_kind
-from flockmq_agent.world.view import last_measured
+from flockmq_agent.world.views.view import last_measured
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping

@@ -7,9 +7,9 @@ from typing import Protocol, cast
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.kinds.sets import Sets
-from flockmq_agent.world.remote_readings import RemoteReadings
-from flockmq_agent.world.revocation import Revocation
-from flockmq_agent.world.store import WorldStore, expiry_clock
+from flockmq_agent.world.state.remote_readings import RemoteReadings
+from flockmq_agent.world.state.revocation import Revocation
+from flockmq_agent.world.state.store import WorldStore, expiry_clock
 from flockmq_broker.api.topics import Delivered
 
 

@@ -17,7 +17,7 @@ from flockmq_agent.contract.messages import (
     decode_reading,
 )
 from flockmq_agent.contract.payloads.floor import Landmark, is_object_id
-from flockmq_agent.world.store import view_key
+from flockmq_agent.world.state.store import view_key
 from flockmq_broker.api.topics import TABLE
 
 _DELETABLE_CLASSES: Final = {row.name for row in TABLE if row.retained} | {"sensor"}

@@ -27,7 +27,7 @@ from array import array
 from typing import Final, NamedTuple
 
 from flockmq_agent.contract.limits import HEALTH_MAX, LAG_TOLERATED_NS, PEERS_MAX
-from flockmq_agent.world.view import View
+from flockmq_agent.world.views.view import View
 from flockmq_broker.api.runtime import store_newest
 
 THRESHOLD: Final = 8.0

@@ -9,16 +9,16 @@ from flockmq_agent.contract.messages import CLASSES, Inference, Obstacle, Resour
 from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.crdt.counters import PnCounter
-from flockmq_agent.world.earlier_views import earlier_fields
 from flockmq_agent.world.floor.view import Floor
 from flockmq_agent.world.kinds.base import Merge
 from flockmq_agent.world.kinds.counters import Counts
-from flockmq_agent.world.retained_values import RetainedValues
-from flockmq_agent.world.revocation import Revocation
 from flockmq_agent.world.snapshot import Snapshot
-from flockmq_agent.world.store import WorldStore, expiry_clock, view_key
-from flockmq_agent.world.tables import Tables
-from flockmq_agent.world.view import Heard, View
+from flockmq_agent.world.state.revocation import Revocation
+from flockmq_agent.world.state.store import WorldStore, expiry_clock, view_key
+from flockmq_agent.world.views.earlier_views import earlier_fields
+from flockmq_agent.world.views.retained_values import RetainedValues
+from flockmq_agent.world.views.tables import Tables
+from flockmq_agent.world.views.view import Heard, View
 from flockmq_broker.api.topics import RESULT_MS, classify, parse
 
 MergeT = TypeVar("MergeT", bound=Merge)

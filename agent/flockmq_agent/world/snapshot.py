@@ -26,12 +26,12 @@ from flockmq_agent.contract.messages import (
 from flockmq_agent.contract.payloads.floor import FloorLayout
 from flockmq_agent.contract.typed_names import name_behind
 from flockmq_agent.world.floor.objects import FloorObject
+from flockmq_agent.world.floor.shared_obstacles import newest_report
 from flockmq_agent.world.floor.state import is_on_floor
 from flockmq_agent.world.floor.view import Floor
 from flockmq_agent.world.liveness import PeerLiveness
-from flockmq_agent.world.shared_obstacles import newest_report
-from flockmq_agent.world.tables import TableQuery, TableSummary
-from flockmq_agent.world.view import Heard, Seen
+from flockmq_agent.world.views.tables import TableQuery, TableSummary
+from flockmq_agent.world.views.view import Heard, Seen
 
 __all__ = ["Heard", "Seen", "Snapshot"]
 

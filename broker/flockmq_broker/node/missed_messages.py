@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.events import Loss
     from flockmq_broker.mesh.state_machine import Mesh
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
 
 logger = get_logger(__name__)

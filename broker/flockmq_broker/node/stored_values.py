@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.mesh.state_machine import Mesh
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
 
 _PREFIX: Final = "device "
 """The key prefix that separates the agent's stored values from the delivery log's other metadata."""

@@ -12,7 +12,7 @@ from flockmq.testing import LocalFleet, until
 from flockmq_agent.cli.commands.status.world import render
 from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.contract.messages import Inference, Obstacle, decode, encode
-from flockmq_agent.world.current_values import world_report
+from flockmq_agent.world.summaries.current_values import world_report
 
 AT_MS = 1_800_000_000_000
 

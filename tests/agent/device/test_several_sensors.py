@@ -13,7 +13,7 @@ from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpCo
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
 from flockmq_agent.http.part import HttpPart
-from flockmq_agent.world.current_values import world_report
+from flockmq_agent.world.summaries.current_values import world_report
 from tests.agent.http.servers import ask
 from tests.support.waiting import until
 

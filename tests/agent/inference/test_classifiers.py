@@ -15,7 +15,7 @@ from flockmq_agent.inference.models.cases import Case, Expectation
 from flockmq_agent.inference.models.manifest import Detection, Draft
 from flockmq_agent.inference.models.packing.builder import check_sample
 from flockmq_agent.inference.models.rollout.trial import sample_features
-from flockmq_agent.world.values.fields import value_at
+from flockmq_agent.world.views.fields import value_at
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
 from tests.support.waiting import until

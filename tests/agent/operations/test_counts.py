@@ -11,7 +11,7 @@ from flockmq_agent.operations.counters import STARTS_LISTED_ALONE
 from flockmq_agent.optional.hourly_counts.part import HourlyCountsPart
 from flockmq_agent.world.crdt.contributions import Contribution
 from flockmq_agent.world.kinds.counters import to_count
-from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
+from flockmq_agent.world.state.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.base.errors import Refused
 from tests.agent.fleet.disks import quiet, replace_disk
 from tests.agent.operations.swarm import merged, problems, send, swarm

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_agent.operations import counters
-from flockmq_agent.world import store
+from flockmq_agent.world.state import store
 from tests.agent.operations.swarm import LOCAL, merged, send, swarm
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]

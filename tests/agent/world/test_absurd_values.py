@@ -12,8 +12,8 @@ from flockmq_agent.core.problems.problem_list import ProblemList
 from flockmq_agent.optional.sites.gateway.mesh_view import summarise
 from flockmq_agent.optional.sites.messages import decode_summary
 from flockmq_agent.rules.rule import shown_value
-from flockmq_agent.world.current_values import current_values
 from flockmq_agent.world.reducer import World
+from flockmq_agent.world.summaries.current_values import current_values
 from tests.agent.world.world_inputs import SITE, WALL_MS, clock, delivered, heartbeat, status
 
 MOST = 2**53 - 1

@@ -7,13 +7,13 @@ from msgspec.structs import replace
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
-from flockmq_agent.world import store
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.kinds import sets
 from flockmq_agent.world.kinds.sets import Sets, task_set_of
 from flockmq_agent.world.reducer import Outcome, World
+from flockmq_agent.world.state import store
 from flockmq_broker.mesh import limits
 from flockmq_broker.topics import contract, topic_names
 from tests.agent.world.floor_messages import layout, scan, thing

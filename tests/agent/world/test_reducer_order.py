@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from flockmq_agent.contract.messages import decode, encode
-from flockmq_agent.world import store
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.kinds.sets import task_set_of
 from flockmq_agent.world.reducer import World
+from flockmq_agent.world.state import store
 from flockmq_broker.topics import contract, topic_names
 from tests.agent.world.world_inputs import (
     SITE,

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from flockmq_agent.world import store
 from flockmq_agent.world.reducer import World
+from flockmq_agent.world.state import store
 from tests.agent.world.floor_messages import scan, thing
 from tests.agent.world.world_inputs import (
     SITE,

@@ -16,7 +16,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
     left_ms,
     postpone_expiries,
 )
-from flockmq_broker.server.clients.sessions import persistence
+from flockmq_broker.server.clients.routing import persistence
 from flockmq_broker.server.clients.wills.will import RegisteredWill
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.losses import CursorKind

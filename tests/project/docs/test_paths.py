@@ -12,9 +12,9 @@ from flockmq_agent.contract.messages import CLASSES
 from flockmq_agent.core.config.tables.rules import RuleConfig, rules_problem
 from flockmq_agent.inference.local import field_inputs
 from flockmq_agent.world.reducer import World
-from flockmq_agent.world.values.aggregates import FUNCTIONS
 from flockmq_agent.world.values.fleet_values import FLEET_PATHS
 from flockmq_agent.world.values.paths import parse_path
+from flockmq_agent.world.views.aggregates import FUNCTIONS
 from tests.agent.world.world_inputs import SITE, S, count, measurement
 from tests.project.docs.pages import blocks, section
 

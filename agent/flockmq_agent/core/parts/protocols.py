@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.agent_watch import AgentWatch
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.interfaces.commissioning import ApplyOverride
+    from flockmq_agent.world.evidence.floor_basis import FloorBasis
     from flockmq_agent.world.floor.ground import Need
-    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath
 
 

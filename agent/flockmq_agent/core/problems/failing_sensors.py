@@ -11,7 +11,7 @@ from flockmq_agent.core.problems.problem_list import RECENT_S
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq_agent.world.failure_log import FailingSensor
+    from flockmq_agent.world.views.failure_log import FailingSensor
 
 FAILING_S: Final = 5.0
 """How long a sensor must fail before it is named: half the default age at which functions leave its last value out."""

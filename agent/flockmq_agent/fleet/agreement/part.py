@@ -21,7 +21,7 @@ import msgspec
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.disagreement import disagreement
 from flockmq_agent.fleet.settings.part import SettingsPart
-from flockmq_agent.world.agreement import shared_values
+from flockmq_agent.world.summaries.agreement import shared_values
 from flockmq_broker.api.errors import CallError, Refused
 from flockmq_broker.api.node import seconds_to_tick
 

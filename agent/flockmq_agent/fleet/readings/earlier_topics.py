@@ -13,8 +13,8 @@ from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ProgramReadingEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.paths import parse_path
+from flockmq_agent.world.views.fields import value_at
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

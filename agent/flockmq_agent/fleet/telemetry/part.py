@@ -26,7 +26,7 @@ from flockmq_agent.fleet.telemetry.removal import (
     remove_device,
 )
 from flockmq_agent.operations.counters import FleetCounters
-from flockmq_agent.world.agreement import shared_digest
+from flockmq_agent.world.summaries.agreement import shared_digest
 from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.topics import topic_names
 

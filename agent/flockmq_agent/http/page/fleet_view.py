@@ -17,8 +17,8 @@ from flockmq_agent.http.page.commands import command_records
 from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S, SHARED_MAX
 from flockmq_agent.http.page.results import result_record
 from flockmq_agent.http.page.shared_state import shared_record
-from flockmq_agent.world.agreement import AgreementCheck
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
+from flockmq_agent.world.summaries.agreement import AgreementCheck
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
     from flockmq_agent.http.page.steps import Steps
     from flockmq_agent.world.floor.view import Floor
-    from flockmq_agent.world.view import Seen
+    from flockmq_agent.world.views.view import Seen
 
 Objects = dict[tuple[str, str], FloorObject]
 """By frame and id."""

@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.local.picture_input import PictureSource
+    from flockmq_agent.world.evidence.floor_basis import FloorBasis
     from flockmq_agent.world.reducer import World
-    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 

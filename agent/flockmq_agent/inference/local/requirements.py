@@ -15,8 +15,8 @@ from flockmq_agent.contract.local_topics import MODEL_CAUSE
 from flockmq_agent.core.config.tables.requires import required_names
 from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.world.values.floor_basis import FloorBasis
-from flockmq_agent.world.values.required_sources import Requires
+from flockmq_agent.world.evidence.floor_basis import FloorBasis
+from flockmq_agent.world.evidence.required_sources import Requires
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

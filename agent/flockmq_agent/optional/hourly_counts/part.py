@@ -31,8 +31,8 @@ from flockmq_agent.optional.hourly_counts.increments import (
     total_increase,
 )
 from flockmq_agent.optional.hourly_counts.ledger import FILE, HourlyLedger
-from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.paths import missing_field_text, parse_path
+from flockmq_agent.world.views.fields import value_at
 from flockmq_broker.api.node import CLOCK_SET_MS
 from flockmq_broker.api.topics import topic_names
 

@@ -7,7 +7,7 @@ Earlier releases tie the scenario to these modules outside this folder:
 
 - `apps/traffic/`: the data files, which are `recordings/`, `models/` and `city.png`.
 - `contract/payloads/junction.py`: the reading's fields, which every device validates.
-- `world/earlier_views.py`: `Snapshot.readings`, the junctions' readings as typed messages.
+- `world/views/earlier_views.py`: `Snapshot.readings`, the junctions' readings as typed messages.
 - `optional/cameras/junction_reading.py`: a camera's reading in the same format.
 - `core/optional_names/`: the defaults of device.toml, and a reading's summary in `flockmq world`.
 """

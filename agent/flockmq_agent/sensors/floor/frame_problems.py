@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.problem_list import RECENT_S
-from flockmq_agent.world.fleet_frames import configured_frames
+from flockmq_agent.world.summaries.fleet_frames import configured_frames
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -29,8 +29,8 @@ from flockmq_agent.contract.text.written_values import (
     is_placeholder,
     value_of,
 )
-from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.paths import fields_in
+from flockmq_agent.world.views.fields import value_at
 from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:

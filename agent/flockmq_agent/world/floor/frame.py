@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.world.floor.index import Patch, SpatialIndex
 from flockmq_agent.world.floor.objects import FusionCache
 from flockmq_agent.world.floor.view import FloorInputs
-from flockmq_agent.world.view import View
+from flockmq_agent.world.views.view import View
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark

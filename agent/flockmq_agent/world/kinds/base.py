@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from flockmq_agent.contract.operations import Form
 from flockmq_agent.contract.typed_names import name_behind
 from flockmq_agent.world.snapshot import Snapshot
-from flockmq_agent.world.view import View
+from flockmq_agent.world.views.view import View
 
 
 class Merge(ABC):

@@ -42,7 +42,7 @@ from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap
 from flockmq_agent.world.crdt.resets import Mark, Reset, replaced_by
 from flockmq_agent.world.kinds.base import Merge, SharedKind
-from flockmq_agent.world.view import Key, View
+from flockmq_agent.world.views.view import Key, View
 
 OBSTACLES_COUNT: Final = "obstacles"
 """Name of the counter of obstacles that devices have reported."""

@@ -17,7 +17,7 @@ from flockmq_agent.contract.typed_names import id_for, normal_text, read_name, u
 from flockmq_agent.world.crdt.maps import JoinMap
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.kinds.base import Merge, Paths, SharedKind
-from flockmq_agent.world.view import View
+from flockmq_agent.world.views.view import View
 
 HAS: Final = "has."
 

@@ -3,7 +3,7 @@
     table/targets/t7/priority      a field of a record; `table/targets/t7` is the whole record
 
 This kind has no `Merge` and no merged value. The mesh merges retained values itself, clients subscribe to the records,
-and `world/tables.py` only indexes them.
+and `world/views/tables.py` only indexes them.
 """
 
 import re
@@ -27,10 +27,10 @@ from flockmq_agent.contract.operations import (
 from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_agent.contract.typed_names import read_name
 from flockmq_agent.world.kinds.base import Paths, SharedKind
-from flockmq_agent.world.retained_values import decode_value
 from flockmq_agent.world.snapshot import Snapshot
-from flockmq_agent.world.tables import TableQuery
-from flockmq_agent.world.values.fields import split_field
+from flockmq_agent.world.views.fields import split_field
+from flockmq_agent.world.views.retained_values import decode_value
+from flockmq_agent.world.views.tables import TableQuery
 
 _LIKE_JSON: Final = re.compile(
     r"""b?['`\u2018]\s*([{\[].*|-?[\d.]+.)  # within the quotes that a Windows shell passes on

@@ -13,7 +13,7 @@ from typing import Final
 from flockmq_agent.contract.catch_up import CATCH_UP_STATES
 from flockmq_agent.world.kinds.base import Paths
 from flockmq_agent.world.kinds.registry import KINDS
-from flockmq_agent.world.values.fields import split_field, value_at
+from flockmq_agent.world.views.fields import split_field, value_at
 from flockmq_broker.api.topics import is_id, is_publishable
 
 

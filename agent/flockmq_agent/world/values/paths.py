@@ -21,17 +21,17 @@ from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.contract.messages import CLASSES, Inference
 from flockmq_agent.contract.typed_names import NAME_WORDS, id_for, read_name
 from flockmq_agent.world.kinds.registry import KINDS
-from flockmq_agent.world.tables import TableQuery
-from flockmq_agent.world.values.aggregates import (
+from flockmq_agent.world.values.fleet_values import FLEET_PATHS
+from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
+from flockmq_agent.world.views.aggregates import (
     FUNCTIONS,
     AggregateValues,
     RunningStatistics,
     number_in,
 )
-from flockmq_agent.world.values.fields import value_at
-from flockmq_agent.world.values.fleet_values import FLEET_PATHS
-from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
-from flockmq_agent.world.view import last_measured
+from flockmq_agent.world.views.fields import value_at
+from flockmq_agent.world.views.tables import TableQuery
+from flockmq_agent.world.views.view import last_measured
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.optional.migration.checkpoints import VersionVector
     from flockmq_broker.optional.migration.merging.history import StreamGap
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
 
 logger = get_logger(__name__)

@@ -11,7 +11,7 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
 from flockmq_broker.optional.migration.host import MigrationError
 from flockmq_broker.optional.migration.wire import NUMBER_MAX
-from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX, matched_filter
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.optional.migration.wire import Filters
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
 

@@ -12,7 +12,7 @@ the node, which hands back the messages of the whole fleet. A message at QoS 1 t
 A neighbouring device connects like any client. Its connection then becomes a link, whose frames go to
 `links/manager.py` instead of the router.
 
-This server also serves the clients of amqtt's listeners (`amqtt_port/`). `connection.py`, `sessions/router.py` and
+This server also serves the clients of amqtt's listeners (`amqtt_port/`). `connection.py`, `routing/router.py` and
 `sessions/session.py` explain why amqtt's own code does not, and `tests/broker/server/clients/test_against_amqtt.py`
 shows each defect.
 
@@ -36,9 +36,9 @@ from flockmq_broker.server.admission.password_logins import PasswordLogins
 from flockmq_broker.server.clients.client_list import count_connected
 from flockmq_broker.server.clients.connection import Connection
 from flockmq_broker.server.clients.listeners import ServerListeners
-from flockmq_broker.server.clients.sessions import persistence, subscriptions
-from flockmq_broker.server.clients.sessions.rights import SessionRights
-from flockmq_broker.server.clients.sessions.router import Router
+from flockmq_broker.server.clients.routing import persistence, subscriptions
+from flockmq_broker.server.clients.routing.rights import SessionRights
+from flockmq_broker.server.clients.routing.router import Router
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.users_watcher import UsersWatcher
 from flockmq_broker.server.clients.wills.replicas import WillReplicator

@@ -12,8 +12,8 @@ from flockmq.testing import LocalFleet, run
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
 from flockmq_agent.http.page.topics import TopicTree
-from flockmq_agent.world.agreement import shared_digest
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need
+from flockmq_agent.world.summaries.agreement import shared_digest
 from tests.agent.optional.hall.commands.robots import controller, curve_settings
 from tests.agent.world.floor_messages import thing
 

@@ -7,7 +7,7 @@ import pytest
 from flockmq_agent.http.page.limits import ELEMENTS_SHOWN, SHARED_MAX
 from flockmq_agent.http.page.shared_state import shared_record
 from flockmq_agent.operations.record_feed import RecordFeed
-from flockmq_agent.world.tables import RECORDS_SHOWN
+from flockmq_agent.world.views.tables import RECORDS_SHOWN
 from flockmq_broker.topics.topic_names import count_topic
 from tests.agent.http.page.pages import SITE
 

@@ -16,11 +16,11 @@ from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.world.evidence.floor_basis import oldest_scan
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import World
-from flockmq_agent.world.values.floor_basis import oldest_scan
 from tests.agent.world.floor_messages import HALL, layout, pose, scan, thing
 from tests.agent.world.world_inputs import SITE, WALL_MS, S, clock, delivered, measurement
 

@@ -8,7 +8,7 @@ from flockmq_agent.sensors.floor.continued_tracks import continued_tracks
 from flockmq_agent.sensors.floor.tracker import FloorTracker, TrackerSettings
 from flockmq_agent.world.floor.state import FloorState
 from flockmq_agent.world.floor.view import Floor
-from flockmq_agent.world.view import View
+from flockmq_agent.world.views.view import View
 
 MS = 1_000_000
 EMPTY = Floor("map")

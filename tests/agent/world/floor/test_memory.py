@@ -4,8 +4,8 @@ import pytest
 
 from flockmq_agent.optional.hall.decision.decide import Memory, Result, decide
 from flockmq_agent.optional.hall.decision.settings import Settings
-from flockmq_agent.world.values.deadline import NamedSources
-from flockmq_agent.world.values.floor_basis import FloorBasis
+from flockmq_agent.world.evidence.deadline import NamedSources
+from flockmq_agent.world.evidence.floor_basis import FloorBasis
 
 SETTINGS = Settings(fallback=0.2, age_ns=500_000_000, safe="low", low=0, high=1.5)
 

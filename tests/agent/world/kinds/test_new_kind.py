@@ -8,11 +8,11 @@ from rich.console import Console
 
 from flockmq_agent.cli.commands.status.world import read_world, render
 from flockmq_agent.http.page.fleet_view import FleetView
-from flockmq_agent.world.current_values import world_report
 from flockmq_agent.world.kinds.base import SharedKind
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.snapshot import Snapshot
+from flockmq_agent.world.summaries.current_values import world_report
 
 
 class WithMaxima(Snapshot, frozen=True):

@@ -4,7 +4,7 @@ from itertools import count
 from types import SimpleNamespace
 
 from flockmq_broker.node.tracing import clients
-from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.routing import subscriptions
 from tests.broker.server.clients.harness import client, running
 
 

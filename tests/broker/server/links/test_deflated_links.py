@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_broker.api.node import LINK_AHEAD_BYTES
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.server.links.padding import ConstantRatePacer
+from flockmq_broker.server.transport.padding import ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, graph, start
 from tests.broker.server.links.histories import OBSTACLE, ROCK, topics_in_history
 from tests.support.waiting import until

@@ -13,7 +13,7 @@ from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mqtt.packets import PacketParser, parse_publish, publish_frames, string_field
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.server.links.padding import BEAT_S, BEATS_MAX, ConstantRatePacer
+from flockmq_broker.server.transport.padding import BEAT_S, BEATS_MAX, ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, start
 from tests.broker.node.virtual import run
 from tests.broker.security.identity.fleet import FleetIdentities

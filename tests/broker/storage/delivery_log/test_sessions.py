@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from flockmq_broker.mqtt import packets
-from flockmq_broker.server.clients.sessions import persistence, subscriptions
-from flockmq_broker.server.clients.sessions.router import Router
+from flockmq_broker.server.clients.routing import persistence, subscriptions
+from flockmq_broker.server.clients.routing.router import Router
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log.retention import LogCompactor

@@ -33,10 +33,10 @@ from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, match
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
 from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.sensors.floor.poses import PoseHistory
-from flockmq_agent.world.fleet_frames import frames_with_agents
+from flockmq_agent.world.evidence.floor_trigger import FLOOR_PERIOD_NS
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_agent.world.reducer import World
-from flockmq_agent.world.values.floor_trigger import FLOOR_PERIOD_NS
+from flockmq_agent.world.summaries.fleet_frames import frames_with_agents
 from flockmq_broker.api.node import LOGICAL_BITS, is_record_topic
 from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import Delivered, classify, parse, topic_names

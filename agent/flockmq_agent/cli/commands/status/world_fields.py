@@ -1,4 +1,4 @@
-"""Lenient types for the fields of a world (`world/current_values.py`) that `status --world` and `top` show.
+"""Lenient types for the fields of a world (`world/summaries/current_values.py`) that `status --world` and `top` show.
 
 Missing fields are treated as empty, and ranges are not checked, so the world of any release can be shown. The strict
 payload types would reject the whole world because of a single field.

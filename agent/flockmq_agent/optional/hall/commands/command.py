@@ -21,8 +21,8 @@ from flockmq_agent.optional.hall.commands.lapses import Lapses
 from flockmq_agent.optional.hall.commands.settings import settings_of
 from flockmq_agent.optional.hall.decision.deadlines import OfGround, of_ground
 from flockmq_agent.optional.hall.decision.decide import CommandDecision, Memory, Result, decide
-from flockmq_agent.world.values.floor_basis import FloorBasis
-from flockmq_agent.world.values.required_sources import Requires
+from flockmq_agent.world.evidence.floor_basis import FloorBasis
+from flockmq_agent.world.evidence.required_sources import Requires
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from flockmq_agent.core.parts.events import Origin
 from flockmq_agent.optional.hall.commands.settings import curve_of
 from flockmq_agent.optional.hall.decision.curve import interpolate
-from flockmq_agent.world.values.floor_basis import FloorBasis
-from flockmq_agent.world.values.floor_trigger import FloorTrigger
+from flockmq_agent.world.evidence.floor_basis import FloorBasis
+from flockmq_agent.world.evidence.floor_trigger import FloorTrigger
 
 if TYPE_CHECKING:
     from flockmq_agent.optional.hall.commands.command import Command

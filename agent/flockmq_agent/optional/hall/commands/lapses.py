@@ -9,7 +9,7 @@ from statistics import median_high, mode
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from flockmq_agent.world.values.deadline import Deadline
+    from flockmq_agent.world.evidence.deadline import Deadline
 
 _S: Final = 1_000_000_000
 FREQUENT: Final = 5

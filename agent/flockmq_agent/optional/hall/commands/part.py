@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.optional.hall.commands.outputs import OutputPosition
     from flockmq_agent.optional.hall.commands.pauser import Pauser
-    from flockmq_agent.world.values.floor_basis import FloorBasis
+    from flockmq_agent.world.evidence.floor_basis import FloorBasis
     from flockmq_broker.api.node import RegisteredWill
 
 logger = get_logger(__name__)

@@ -16,7 +16,7 @@ import msgspec
 from flockmq_agent.core.optional_names.commands import fill_payload
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.optional.hall.commands.pause_latch import ANSWER_S, PauseLatch
-from flockmq_agent.world.values.fields import value_at
+from flockmq_agent.world.views.fields import value_at
 from flockmq_broker.api.errors import PublishForbidden, Refused
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.runtime import StoredValue

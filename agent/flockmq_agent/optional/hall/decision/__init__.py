@@ -7,7 +7,7 @@ Read it in this order:
     deadlines.py       until when each thing that a command needs is recent enough
     curve.py           the result of a curve
 
-It reads the floor through `world/values/floor_basis.py`, and relies on these modules of `world/floor/`:
+It reads the floor through `world/evidence/floor_basis.py`, and relies on these modules of `world/floor/`:
 
     coverage.py        the one function that says which ground is watched
     walking.py         the way on foot, around walls and shelves

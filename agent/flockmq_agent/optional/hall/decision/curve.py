@@ -9,8 +9,8 @@ from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.values.floor_values import FAR_M
 
 if TYPE_CHECKING:
+    from flockmq_agent.world.evidence.floor_basis import FloorBasis
     from flockmq_agent.world.floor.ground import Need
-    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.floor_values import FloorField
 
 Points: TypeAlias = tuple[tuple[float, float], ...]

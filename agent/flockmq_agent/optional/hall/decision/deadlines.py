@@ -11,21 +11,21 @@ import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.optional.hall.decision.curve import interpolate
+from flockmq_agent.world.evidence.deadline import LEASE_NS_MIN, Deadline
+from flockmq_agent.world.evidence.floor_basis import NEAR_M, oldest_scan
 from flockmq_agent.world.floor.coverage import may_hide, may_see
 from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.walking import ways_from
-from flockmq_agent.world.values.deadline import LEASE_NS_MIN, Deadline
-from flockmq_agent.world.values.floor_basis import NEAR_M, oldest_scan
 from flockmq_agent.world.values.floor_values import NO_POSE
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
 
     from flockmq_agent.optional.hall.decision.settings import Settings, Watched
+    from flockmq_agent.world.evidence.deadline import NamedSources
+    from flockmq_agent.world.evidence.floor_basis import FloorBasis
     from flockmq_agent.world.floor.ground import Ground, Need
-    from flockmq_agent.world.values.deadline import NamedSources
-    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.floor_values import FloorMoment
 
 BESIDE: Final = Sector(1.0, 180)

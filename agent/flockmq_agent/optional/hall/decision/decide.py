@@ -14,13 +14,13 @@ import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.optional.hall.decision.deadlines import NEVER, of_ground, of_pose
-from flockmq_agent.world.values.deadline import Deadline
+from flockmq_agent.world.evidence.deadline import Deadline
 
 if TYPE_CHECKING:
     from flockmq_agent.optional.hall.decision.deadlines import OfGround
     from flockmq_agent.optional.hall.decision.settings import Settings
-    from flockmq_agent.world.values.deadline import NamedSources
-    from flockmq_agent.world.values.floor_basis import FloorBasis
+    from flockmq_agent.world.evidence.deadline import NamedSources
+    from flockmq_agent.world.evidence.floor_basis import FloorBasis
 
 START_NS_MAX: Final = 5_000_000_000
 """Longest wait for observers after a start, however long evidence holds: twice the usual lifetime of a report."""

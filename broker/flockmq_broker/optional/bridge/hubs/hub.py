@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from flockmq_broker.optional.bridge.client.mqtt_client import BrokerAddress
     from flockmq_broker.optional.bridge.hubs.owner import HubOwner
     from flockmq_broker.optional.bridge.hubs.session import SessionOutcome
-    from flockmq_broker.server.links.padding import ConstantRatePacer
+    from flockmq_broker.server.transport.padding import ConstantRatePacer
 
 logger = get_logger(__name__)
 

@@ -22,7 +22,7 @@ from flockmq_broker.optional.migration.merging.filter_offers import add_filters
 from flockmq_broker.optional.migration.merging.selection import MergeSelection
 from flockmq_broker.optional.migration.tap import collected_filters
 from flockmq_broker.optional.migration.transfer.fetch import check_room
-from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 

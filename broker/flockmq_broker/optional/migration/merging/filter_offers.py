@@ -12,7 +12,7 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_HANDLING_SHIFT
 from flockmq_broker.mqtt.packets import SUBACK_REFUSED
 from flockmq_broker.optional.migration.host import MigrationError
 from flockmq_broker.optional.migration.tap import check_filters
-from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:

@@ -8,9 +8,9 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.optional.migration.wire import RowKind
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
-from flockmq_broker.server.clients.queues.routed_message import with_properties
-from flockmq_broker.server.clients.sessions import persistence
+from flockmq_broker.server.clients.routing import persistence
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
+from flockmq_broker.server.clients.sessions.routed_message import with_properties
 from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 

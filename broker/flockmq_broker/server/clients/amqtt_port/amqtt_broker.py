@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.amqtt_port.listeners import Listeners
     from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
 
 T = TypeVar("T")
 

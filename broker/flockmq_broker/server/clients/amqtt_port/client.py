@@ -40,7 +40,7 @@ from flockmq_broker.server.admission.topic_access import (
 )
 from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, server_id
 from flockmq_broker.server.clients.amqtt_port.rules import DECISION_S
-from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.links.link import claimed_device, is_link_request
 from flockmq_broker.server.links.port_notice import PORT_QUERY_PREFIX, port_query_id
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored
     from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
     from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.links.port_notice import PortNotice
 

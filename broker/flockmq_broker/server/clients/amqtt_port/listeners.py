@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.connection import Connection
     from flockmq_broker.server.clients.listeners import Listener
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.transport.proxies import Peer
 
 _NODE_FILES: Final = 768

@@ -16,7 +16,7 @@ from flockmq_broker.mqtt.client_packets import RETAIN_HANDLING_SHIFT, SEND_NO_RE
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.server.clients.amqtt_port.plugin_session import server_id
-from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.topics.topic_names import is_publishable
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
     from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
     from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
 
 Restored: TypeAlias = list[tuple[str, bytes, int]]
 """Topic, payload and QoS of the messages that a plugin has put into a session's queue."""

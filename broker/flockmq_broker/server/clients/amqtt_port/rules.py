@@ -28,8 +28,8 @@ from flockmq_broker.server.admission.topic_access import (
     AccessUndecidedError,
     PluginFailedError,
 )
+from flockmq_broker.server.clients.routing.sys_topics import ROOT as STATISTICS
 from flockmq_broker.server.clients.sessions.trie import LINKS
-from flockmq_broker.server.clients.sys_topics import ROOT as STATISTICS
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:

@@ -41,14 +41,14 @@ from flockmq_broker.server.clients.amqtt_interface import InitialValue
 from flockmq_broker.server.clients.amqtt_port.backlog import read_forever
 from flockmq_broker.server.clients.amqtt_port.private_values import Value
 from flockmq_broker.server.clients.amqtt_port.value_table import ValueTable
-from flockmq_broker.server.clients.sessions.client_publisher import BRIDGE_STATES
+from flockmq_broker.server.clients.routing.client_publisher import BRIDGE_STATES
+from flockmq_broker.server.clients.routing.sys_topics import ROOT as STATISTICS
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
-from flockmq_broker.server.clients.sys_topics import ROOT as STATISTICS
 from flockmq_broker.storage.delivery_log.losses import CursorKind
 from flockmq_broker.topics.device_records import has_records, is_record
 from flockmq_broker.topics.device_topics import is_operation
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
     from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
     from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules, Rule
-    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.clients.sessions.trie import Targets
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.server.clients.wills.will import RegisteredWill

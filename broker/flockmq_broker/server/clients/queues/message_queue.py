@@ -1,7 +1,7 @@
 """The queue of a session's QoS 1 and 2 messages that wait for its in-flight window.
 
 The queue holds only the head of the backlog: when it is full, later messages go to the delivery log
-(`sessions/backlogs.py`). A client's lag is the growth of its queue beyond its shortest length since it connected.
+(`routing/backlogs.py`). A client's lag is the growth of its queue beyond its shortest length since it connected.
 """
 
 import time

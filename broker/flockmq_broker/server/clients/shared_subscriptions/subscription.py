@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_AS_PUBLISHED
 from flockmq_broker.mqtt.packets import FLAG_RETAIN
 from flockmq_broker.server.clients.queues.queued_message import encode_queued
-from flockmq_broker.server.clients.queues.routed_message import with_properties
+from flockmq_broker.server.clients.sessions.routed_message import with_properties
 from flockmq_broker.server.clients.shared_subscriptions.backlog import ReplicationQueue
 from flockmq_broker.server.clients.shared_subscriptions.members import (
     LEAD,

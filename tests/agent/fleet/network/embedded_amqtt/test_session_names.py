@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from flockmq_broker.server.clients import arrival
+from flockmq_broker.server.clients.packet_handlers import arrival
 from tests.agent.fleet.network.embedded_amqtt.devices import client_at, device_with
 
 pytestmark = pytest.mark.virtual_time

@@ -5,9 +5,9 @@ import pytest
 from flockmq_agent.contract.payloads.floor import Unplaced
 from flockmq_agent.optional.hall.decision.deadlines import of_ground
 from flockmq_agent.optional.hall.decision.settings import Settings
+from flockmq_agent.world.evidence.deadline import Deadline, NamedSources
+from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.floor.ground import Need, Sector
-from flockmq_agent.world.values.deadline import Deadline, NamedSources
-from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.floor_values import NO_POSE
 from tests.agent.optional.hall.commands.drives import CRAWL, FULL, NEAR, Drive, area
 from tests.agent.sensors.floor.simulation import box
