@@ -82,6 +82,7 @@ _ALIASES: Final = {
     "broker.links.link": "flockmq_broker.server.links.link",
     "broker.payload": "flockmq_broker.base.values.payload",
     "flockmq.messages": "flockmq_agent.core.program_api.messages",
+    "flockmq_agent.world.view": "flockmq_agent.world.views.view",
     # A module that was renamed after its package had moved.
     "agent.payloads.counted": "flockmq_agent.contract.payloads.counters",
     # A module that did not move with its package.

@@ -1,6 +1,6 @@
 """`Snapshot`: an immutable view of the world.
 
-A snapshot consists of the frozen mappings of `view.py`, so creating one copies only the mappings that have
+A snapshot consists of the frozen mappings of `views/`, so creating one copies only the mappings that have
 changed since the last snapshot.
 """
 

@@ -15,6 +15,9 @@ from flockmq_broker.mesh.write_barrier import WriteBarrier
 from flockmq_broker.server.transport.padding import ConstantRatePacer
 from flockmq_broker.storage.delivery_log.early_expiry import Correction
 
+MessageSource = tuple[str, int, bool]
+"""A message's origin, its hybrid clock, and whether it arrived by repair and so may be late."""
+
 
 class TurnResult(NamedTuple):
     """The outcome of a turn of the node's event loop, which determines the acknowledgements that may be written."""

@@ -1,0 +1,1 @@
+"""The state that the reducer writes: registers and views, with the rules that evict or hide their entries."""

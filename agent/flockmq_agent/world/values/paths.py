@@ -2,7 +2,7 @@
 
 A path is the topic below `flock/v1/{site}/`, then a field, as in `sensor/pump/motor/rms`.
 docs/reference/paths.md describes the language. `floor_values.py` derives the values of a floor, `fleet_values.py` has
-shared state, settings and retained values, and `aggregates.py` has the functions.
+shared state, settings and retained values, and `views/aggregates.py` has the functions.
 
 Missing and null values do not match. An invalid path raises `ValuePathError`, whose message is one sentence with the
 remedy. This module does no I/O and keeps no state.

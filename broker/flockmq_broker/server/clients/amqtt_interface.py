@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from flockmq_broker.server.clients.wills.will import WillRules
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -11,8 +13,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Targets
-    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-    from flockmq_broker.server.clients.wills.will import RegisteredWill
+    from flockmq_broker.server.ingress import MessageSource
 
 
 class InitialValue(NamedTuple):
@@ -83,7 +84,7 @@ class ClientHooks(Protocol):
         """Note that packets are sent."""
 
 
-class TopicBridgeHooks(Protocol):
+class TopicBridgeHooks(WillRules, Protocol):
     """The port's rules for messages, subscriptions and wills: see `TopicBridge`."""
 
     def publish(
@@ -125,12 +126,3 @@ class TopicBridgeHooks(Protocol):
         self, session: Session, topic_filter: str, options: int, values: list[InitialValue]
     ) -> list[InitialValue]:
         """Return the retained messages for a new subscription, given those of the fleet."""
-
-    def has_will(self, registration: RegisteredWill) -> bool:
-        """Return whether the rules apply to a will."""
-
-    def keeps_will(self, registration: RegisteredWill) -> bool:
-        """Return whether a will must not be replicated."""
-
-    def publish_will(self, registration: RegisteredWill) -> None:
-        """Publish a will to which the rules apply."""

@@ -1,1 +1,1 @@
-"""The connections of clients as streams of packets, over TCP, TLS or WebSocket."""
+"""The connections of clients and links as streams of packets, over TCP, TLS or WebSocket."""

@@ -18,11 +18,11 @@ from tests.broker.server.clients.harness import client, connect_packet, running,
 from tests.support.waiting import DEADLINE_S, until
 
 publish = packets.encode_publish
-HERE = Path(__file__).parent
+SERVER_TESTS = Path(__file__).parents[1]
 
 
 def test_every_limit_has_a_test() -> None:
-    text = "".join(path.read_text() for path in HERE.rglob("test_*.py"))
+    text = "".join(path.read_text() for path in SERVER_TESTS.rglob("test_*.py"))
     bounds = [field.name for field in fields(Limits) if "max" in field.name or "per" in field.name]
     assert [name for name in bounds if f"{name}=" not in text] == []
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_broker.optional.migration.merging.history import SessionHistory, StreamGap
     from flockmq_broker.server.clients.queues.message_queue import QueuedMessage
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+    from flockmq_broker.server.ingress import MessageSource
     from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 _BURST_S: Final = 1.0

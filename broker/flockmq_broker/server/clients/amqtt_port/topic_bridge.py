@@ -63,8 +63,8 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules, Rule
     from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.clients.sessions.trie import Targets
-    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.server.clients.wills.will import RegisteredWill
+    from flockmq_broker.server.ingress import MessageSource
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.entry import LogEntry
 

@@ -1,0 +1,1 @@
+"""The steps of a connection for particular packets: CONNECT, SUBSCRIBE, acknowledgements and agents' heartbeats."""

@@ -1,0 +1,1 @@
+"""The broker without its sockets: routes messages to sessions, and manages their subscriptions and rights."""

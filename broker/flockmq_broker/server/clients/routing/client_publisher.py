@@ -24,8 +24,7 @@ from flockmq_broker.security.identity.member import Identity
 from flockmq_broker.server.admission.topic_access import PUBLISH
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.trie import LINKS
-from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-from flockmq_broker.server.ingress import Ingress
+from flockmq_broker.server.ingress import Ingress, MessageSource
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC

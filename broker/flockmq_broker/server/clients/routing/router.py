@@ -59,7 +59,6 @@ from flockmq_broker.server.clients.sessions.trie import Targets, Trie
 from flockmq_broker.server.clients.sessions.writes import WriteScheduler
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX
 from flockmq_broker.server.clients.shared_subscriptions.notice import (
-    MessageSource,
     SharedSubscriptionNotice,
 )
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
@@ -71,7 +70,7 @@ from flockmq_broker.server.clients.wills.client_notice import (
     read_notice,
 )
 from flockmq_broker.server.clients.wills.registry import Wills
-from flockmq_broker.server.ingress import Ingress, TurnResult
+from flockmq_broker.server.ingress import Ingress, MessageSource, TurnResult
 from flockmq_broker.server.limits import TURN_SLICE_S, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.time_slices import TimeSlices

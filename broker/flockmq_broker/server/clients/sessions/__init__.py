@@ -1,1 +1,1 @@
-"""Sessions of MQTT clients: subscriptions, routing, wills and storage."""
+"""Sessions of MQTT clients: the state of each, and when they are written, expire or are evicted."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
-    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+    from flockmq_broker.server.ingress import MessageSource
     from flockmq_broker.storage.delivery_log.entry import GlobalId
 
 

@@ -4,8 +4,8 @@ Decides: what is written next, what waits and what is dropped.
 
 - QoS 0 waits only while the socket is congested, in a queue that drops its oldest messages.
 - QoS 1 and 2 are sent through a window of messages in flight, with a queue behind it, and the delivery log behind that
-  (`backlogs.py`). A client whose queue grows lags: local publishers then wait for their acknowledgements for a while
-  (`WriteScheduler.lagging`).
+  (`routing/backlogs.py`). A client whose queue grows lags: local publishers then wait for their acknowledgements for
+  a while (`WriteScheduler.lagging`).
 - Retained or past messages for a new subscription go first, as fast as window and socket allow. Live messages wait
   behind them, so that no client receives an old value after a new one.
 - Replies to the client's packets go before messages, once `queues/replies.py` releases them.

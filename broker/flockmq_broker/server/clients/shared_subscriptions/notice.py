@@ -9,9 +9,6 @@ from flockmq_broker.server.clients.shared_subscriptions.members import MemberHis
 REFUSERS_MAX: Final = 512
 """Maximum members in a `Refusal`, which then takes 11 KB and fits into a notice beside the largest message."""
 
-MessageSource = tuple[str, int, bool]
-"""A message's origin, its hybrid clock, and whether it arrived by repair and so may be late."""
-
 MessageIds = dict[str, dict[str, list[int]]]
 """The hybrid clocks of messages, by subscription and origin."""
 

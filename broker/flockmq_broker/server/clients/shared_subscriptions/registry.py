@@ -42,7 +42,6 @@ from flockmq_broker.server.clients.shared_subscriptions.members import (
 from flockmq_broker.server.clients.shared_subscriptions.notice import (
     DeviceMembers,
     MessageIds,
-    MessageSource,
     MovedMessage,
     SharedSubscriptionNotice,
 )
@@ -77,6 +76,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.trie import Trie
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+    from flockmq_broker.server.ingress import MessageSource
     from flockmq_broker.server.limits import Limits
     from flockmq_broker.server.statistics import Counters
     from flockmq_broker.storage.delivery_log.cursor import LogCursor

@@ -23,7 +23,7 @@ import asyncio
 import time
 from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from flockmq_broker.base.errors import InvalidOperation, PublishForbidden, Refused
 from flockmq_broker.base.logs import get_logger
@@ -33,13 +33,12 @@ from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import NEVER_S, Will
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
-from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
 from flockmq_broker.server.clients.wills.answers import FOR_GOOD, Answers
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
 from flockmq_broker.server.clients.wills.presence_queries import WillQueries
 from flockmq_broker.server.clients.wills.replaced_values import ReplacedValues
-from flockmq_broker.server.clients.wills.will import RegisteredWill, read_stored
-from flockmq_broker.server.ingress import Ingress
+from flockmq_broker.server.clients.wills.will import RegisteredWill, WillRules, read_stored
+from flockmq_broker.server.ingress import Ingress, MessageSource
 from flockmq_broker.server.limits import QUESTION_WILLS_MAX, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.deadlines import Deadline
@@ -50,9 +49,6 @@ from flockmq_broker.storage.store.session_journal import (
     StoredSession,
 )
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
-
-if TYPE_CHECKING:
-    from flockmq_broker.server.clients.amqtt_interface import TopicBridgeHooks
 
 logger = get_logger(__name__)
 
@@ -99,7 +95,7 @@ class Wills:
         """The callback for the answers in each notice that reports clients as connected."""
         self.on_resumed: Callable[[str, str], None] = lambda *_: None
         """The callback for the former device and the name of each session that has continued from its replica."""
-        self.topic_bridge: TopicBridgeHooks | None = None
+        self.topic_bridge: WillRules | None = None
         """Applies the rules of amqtt's port to the wills of its clients."""
         self.has_met_others = False
         """Whether this device has had a link since its start."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import Will
@@ -103,3 +103,16 @@ def read_stored(stored: StoredSession) -> Iterator[RegisteredWill]:
         yield RegisteredWill(
             session, client_id, will, keep_alive_s, serial, number, restored=True, salt=salt
         )
+
+
+class WillRules(Protocol):
+    """The rules of amqtt's port for the wills of its clients: see `TopicBridge`."""
+
+    def has_will(self, registration: RegisteredWill) -> bool:
+        """Return whether the rules apply to a will."""
+
+    def keeps_will(self, registration: RegisteredWill) -> bool:
+        """Return whether a will must not be replicated."""
+
+    def publish_will(self, registration: RegisteredWill) -> None:
+        """Publish a will to which the rules apply."""
