@@ -189,7 +189,7 @@ class SensorsPart(Part, ReadsClientTopics):
 
     def _note_blindness(self, name: str, camera: MayBeBlind, state: str) -> None:
         """Tell this device's model and commands, and then other devices, that a camera is blind or sees again."""
-        blind = self._context.world.blind_cameras
+        blind = self._context.local_device.blind_cameras
         for key in name or UNNAMED, camera.counting_reading():
             if state:
                 blind[key] = state
@@ -361,7 +361,7 @@ class SensorsPart(Part, ReadsClientTopics):
             resources,
             sensors=states,
             cameras=cameras,
-            blind=dict(self._context.world.blind_cameras),
+            blind=dict(self._context.local_device.blind_cameras),
             other_models=tuple(models.values()),
         )
 

@@ -116,6 +116,12 @@ class WorldCompat(ABC):
     def own_pose(self, pose: OwnPose | None) -> None:
         self.store.floor.set_own_pose(pose)
 
+    @property
+    def blind_cameras(self) -> dict[str, str]:
+        """The state of each blind camera, as this device has last published it in its `Resources`."""
+        heard = self.store.views["resources"].get(self.store.device)
+        return dict(heard.message.blind) if heard else {}
+
     def crowd(self) -> str:
         """Call `ReadingView.dominant_prefix`."""
         return self.store.readings.dominant_prefix(self.store.device)

@@ -1,4 +1,4 @@
-"""The local device: its name, site, node and clock, with helpers that publish typed messages.
+"""The local device: its name, site, node, clock and blind cameras, with helpers that publish typed messages.
 
 A message that is invalid, or that the node refuses, is logged and dropped, unless an agent waits for it. No method
 blocks.
@@ -36,6 +36,8 @@ class LocalDevice:
         self.node = node
         self.site = site
         self.device = node.device
+        self.blind_cameras: dict[str, str] = {}
+        """The state of each blind camera of this device, such as `dark`, by its name and by that of its reading."""
 
     def publish(self, topic: str, message: Payload) -> bool:
         """Publish a message of the topic contract. Return whether the node accepted it."""

@@ -19,7 +19,7 @@ from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.evidence.required_sources import Requires
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Mapping
 
     from flockmq_agent.core.config.tables.models import ModelConfig
     from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter
@@ -42,6 +42,7 @@ class ModelRequirements:
         config: `[model]` of device.toml.
         frame: That of the device's `[floor]`, if it has one.
         world: The device's world.
+        blind_cameras: The state of each blind camera of this device.
         inputs: The model's inputs.
         is_running: Returns whether a version runs. Until then a robot is not stopped, since it may be driven by hand.
         emit: Emits events to other parts.
@@ -52,13 +53,14 @@ class ModelRequirements:
         config: ModelConfig,
         frame: str | None,
         world: World,
+        blind_cameras: Mapping[str, str],
         inputs: InputAdapter,
         is_running: Callable[[], bool],
         emit: Callable[[object], None],
     ) -> None:
         self._world, self._inputs, self._is_running, self._emit = world, inputs, is_running, emit
         self._names = required_names(config.requires, world.device)
-        self._requires = Requires(self._names, config.state_age_max_ms, frame, world)
+        self._requires = Requires(self._names, config.state_age_max_ms, frame, world, blind_cameras)
         self._needs: tuple[Need, ...] = ()
         """What the last input has read from the floor."""
         self.blind_picture = ""

@@ -17,7 +17,7 @@ from flockmq_agent.world.evidence.deadline import Deadline, NamedSources
 from flockmq_agent.world.views.view import complete_ns
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from flockmq_agent.world.evidence.floor_basis import FloorBasis
     from flockmq_agent.world.floor.observing import Observing
@@ -36,10 +36,19 @@ class Requires:
         age_ms: How long a scan or reading counts. No scan counts for longer than its objects stay on the map.
         frame: That of the device's `[floor]`. Without it, observers in any frame count.
         world: The device's world.
+        blind_cameras: The state of each blind camera of this device.
     """
 
-    def __init__(self, names: Sequence[str], age_ms: int, frame: str | None, world: World) -> None:
+    def __init__(
+        self,
+        names: Sequence[str],
+        age_ms: int,
+        frame: str | None,
+        world: World,
+        blind_cameras: Mapping[str, str],
+    ) -> None:
         self._names, self._frame, self._world = names, frame, world
+        self._blind_cameras = blind_cameras
         self._age_ms, self._age_ns = age_ms, age_ms * 1_000_000
         self._scanning: set[str] = set()
         """The entries that have named an observer, in any frame. No reading satisfies them."""
@@ -104,7 +113,7 @@ class Requires:
         """Say that a camera is blind; empty if it sees, or is none."""
         world, state = self._world, None
         if device == world.device:
-            state = world.blind_cameras.get(camera or UNNAMED)
+            state = self._blind_cameras.get(camera or UNNAMED)
         elif resources := world.resources(device):
             state = resources.blind.get(camera or UNNAMED)
         return f"the camera {name} is {state}" if state else ""

@@ -142,7 +142,9 @@ class Rig:
         self.node = node = SimpleNamespace(
             publish_nowait=lambda _, data: self.published.append(json.loads(data))
         )
-        local_device = SimpleNamespace(device="pi", site=SITE, node=node, now_ms=lambda: 5)
+        local_device = SimpleNamespace(
+            device="pi", site=SITE, node=node, now_ms=lambda: 5, blind_cameras={}
+        )
         models = SimpleNamespace(library=None, follow=self.follower.follow)
         with (
             patch.object(pipeline, "FailoverClient", self._make_worker),

@@ -84,7 +84,7 @@ class ModelPicturesPart(Part):
         self._recording = PictureRecording(context.node) if is_own else None
         """Pictures on a topic are in a recording anyway."""
         self._is_required = context.config.model_moves_robot
-        self._blind_cameras = context.world.blind_cameras
+        self._blind_cameras = context.local_device.blind_cameras
         self._blindness = Blindness(self._tell_model)
         self._objects: ObjectPictures | None = None
         self._capture: Capture | None = None

@@ -25,7 +25,7 @@ from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.evidence.required_sources import Requires
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from flockmq_agent.core.config.tables.floor import FloorConfig
     from flockmq_agent.core.optional_names.commands import ModelCommandConfig
@@ -47,6 +47,7 @@ class Command:
         config: The command's table.
         floor: The device's `[floor]`.
         world: The device's world.
+        blind_cameras: The state of each blind camera of this device.
         node: Publishes the messages.
 
     Attributes:
@@ -57,12 +58,17 @@ class Command:
     """
 
     def __init__(
-        self, config: ModelCommandConfig, floor: FloorConfig | None, world: World, node: BrokerNode
+        self,
+        config: ModelCommandConfig,
+        floor: FloorConfig | None,
+        world: World,
+        blind_cameras: Mapping[str, str],
+        node: BrokerNode,
     ) -> None:
         self.config, self._world, self._leased_topics = config, world, node.leased_topics
         self.settings = settings = settings_of(config, floor, world.device)
         self._requires = Requires(
-            config.requires, config.age_max_ms, floor.frame if floor else None, world
+            config.requires, config.age_max_ms, floor.frame if floor else None, world, blind_cameras
         )
         world.floor_state.required.add(
             settings.age_ns,

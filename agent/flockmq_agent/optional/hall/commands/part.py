@@ -73,7 +73,10 @@ class CommandsPart(Part):
         self._switched = asyncio.Event()
         tables = [table.for_device(context.local_device.device) for table in config.command]
         self._commands = [
-            Command(table, config.floor, context.world, self._node) for table in tables
+            Command(
+                table, config.floor, context.world, context.local_device.blind_cameras, self._node
+            )
+            for table in tables
         ]
         for table in tables:
             self._node.leased_topics.own(table.topic, is_exclusive=table.safe is not None)

@@ -57,7 +57,7 @@ class Drive:
             self.world.floor_state.set_own_body(floor.body.kind, floor.body.radius_m)
         self._fields = make("robot", {"inputs": {"x": inputs}})
         node = SimpleNamespace(leased_topics=SimpleNamespace(publish=self._publish))
-        self.command = Command(config, floor, self.world, node)
+        self.command = Command(config, floor, self.world, {}, node)
         self._runner = CurveRunner(self.command, self.world) if config.curve else None
         if not self._runner:
             self._fields.look(self.world, time.monotonic_ns())

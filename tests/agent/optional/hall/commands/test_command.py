@@ -32,7 +32,9 @@ async def hall(*requires, **floor):
         await fleet.add_device({"device": "camera"})
         robot = await fleet.add_device({"device": "r1"} | ({"floor": floor} if floor else {}))
         config = ModelCommandConfig(topic=TOPIC, fallback=0.2, age_max_ms=500, requires=requires)
-        command = Command(config, FloorConfig(**floor) if floor else None, robot.world, robot.node)
+        command = Command(
+            config, FloorConfig(**floor) if floor else None, robot.world, {}, robot.node
+        )
         robot.node.subscribe(lambda _: command.on_observation())
         async with controller(robot) as motor:
             command.start()
