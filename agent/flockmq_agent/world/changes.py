@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAli
 from weakref import WeakSet
 
 from flockmq_agent.world.kinds.registry import MERGED_KINDS
-from flockmq_agent.world.snapshot import Heard, Seen
+from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
 from flockmq_agent.world.values.newest_readings import fields_of
 from flockmq_broker.api.runtime import wait_for_event
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from flockmq_agent.world.reducer import World
-    from flockmq_agent.world.snapshot import Snapshot
 
 ChangeKind: TypeAlias = Literal[
     "reading",

@@ -5,13 +5,12 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.world.floor.ground import REACH_M, Sector
+from flockmq_agent.world.floor.ground import REACH_M, Ground, Need, Sector
 from flockmq_agent.world.values.floor_values import FloorMoment
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from flockmq_agent.world.floor.ground import Ground, Need
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.own_pose import OwnPose
     from flockmq_agent.world.floor.view import Floor

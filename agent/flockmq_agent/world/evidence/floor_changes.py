@@ -14,18 +14,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.floor.cautious import detected_place, shift_change_m
 from flockmq_agent.world.floor.geometry import contains
-from flockmq_agent.world.floor.ground import REACH_M
-from flockmq_agent.world.floor.index import Circle
-from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.ground import REACH_M, Need
+from flockmq_agent.world.floor.index import Circle, Patch
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
     from flockmq_agent.world.floor.fusion import ObservedTrack
-    from flockmq_agent.world.floor.ground import Need
-    from flockmq_agent.world.floor.index import Patch
-    from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.floor_values import FloorMoment

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.world.floor.fusion import clusters
+from flockmq_agent.world.floor.fusion import ObservedTrack, clusters
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.floor.objects import PREDICTION_S_MAX, FloorObject, object_of
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
-    from flockmq_agent.world.floor.fusion import ObservedTrack
 
 MISSED_MS: Final = 1_000
 """How long a track counts after its last detection. A detector that finds somebody in 70 % of five frames a second

@@ -11,7 +11,7 @@ from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_agent.world.floor.geometry import contains, covers_point, depth_in, has_circle
-from flockmq_agent.world.floor.raster import bounds_of
+from flockmq_agent.world.floor.raster import Window, bounds_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Unplaced
     from flockmq_agent.world.floor.ground import Ground
     from flockmq_agent.world.floor.observing import Observing
-    from flockmq_agent.world.floor.raster import Window
 
 MASKS_MAX: Final = 256
 """Maximum cached bit masks of covered areas: enough for 100 observers on two grids. Distant areas take no room."""

@@ -12,13 +12,12 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.floor.geometry import depth_in, shape_of, sides_of
-from flockmq_agent.world.floor.raster import CELL_M, Window, bounds_of, filled
+from flockmq_agent.world.floor.raster import CELL_M, Bounds, Window, bounds_of, filled
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon
-    from flockmq_agent.world.floor.raster import Bounds
 
 TILE_M: Final = 8.0
 """The side of a tile of the spatial index of shelves. The grid around a robot touches about nine tiles."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.floor.cautious import reach_m
 from flockmq_agent.world.floor.objects import SAME_PLACE_M, seniority
-from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Landmark, Point, Track
     from flockmq_agent.world.floor.fusion import ObservedTrack
-    from flockmq_agent.world.floor.observing import Observing
 
     PatchKey = tuple[str | float, ...]
     _Spot = tuple[Point, float, str]

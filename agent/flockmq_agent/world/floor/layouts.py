@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
-from flockmq_agent.world.floor.hall import NO_HALL
+from flockmq_agent.world.floor.hall import NO_HALL, Hall
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.zone_conflicts import zone_conflicts
 
@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.contract.payloads.floor import FloorLayout, Polygon
-    from flockmq_agent.world.floor.hall import Hall
 
 
 class Layouts:

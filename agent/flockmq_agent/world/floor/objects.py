@@ -13,13 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.world.floor.fusion import clusters
+from flockmq_agent.world.floor.fusion import Estimate, ObservedTrack, clusters
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Landmark
-    from flockmq_agent.world.floor.fusion import Estimate, ObservedTrack
 
 SAME_PLACE_M: Final = 0.4
 """The distance within which a landmark and another object of its kind count as one: half the width of a pallet."""

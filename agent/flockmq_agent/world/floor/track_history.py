@@ -27,7 +27,7 @@ from flockmq_agent.world.floor.cautious import (
     with_shifted,
 )
 from flockmq_agent.world.floor.coverage import is_within
-from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.fusion import ObservedTrack
     from flockmq_agent.world.floor.index import Patch
-    from flockmq_agent.world.floor.observing import Observing
 
 SUSTAINED_NS: Final = 300_000_000
 """For how long a track must be detected to count as a real object: three scans of a camera."""

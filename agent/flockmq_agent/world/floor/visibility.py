@@ -15,17 +15,13 @@ from itertools import groupby, pairwise
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.contract.payloads.floor import POLYGON_POINTS_MAX
+from flockmq_agent.contract.payloads.floor import POLYGON_POINTS_MAX, Point, Polygon, Pose
 from flockmq_agent.world.floor.geometry import cross_product, depth_in, from_pose, sides_of, to_pose
-from flockmq_agent.world.floor.hall import boxes_touch
-from flockmq_agent.world.floor.raster import bounds_of
+from flockmq_agent.world.floor.hall import Hall, Shelf, boxes_touch
+from flockmq_agent.world.floor.raster import Bounds, bounds_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
-
-    from flockmq_agent.contract.payloads.floor import Point, Polygon, Pose
-    from flockmq_agent.world.floor.hall import Hall, Shelf
-    from flockmq_agent.world.floor.raster import Bounds
 
     _Line = tuple[float, float]
     """The p and q of the line px + qy = 1, relative to the sensor."""

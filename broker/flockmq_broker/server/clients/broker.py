@@ -43,7 +43,7 @@ from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.users_watcher import UsersWatcher
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
-from flockmq_broker.server.statistics import BrokerStatistics
+from flockmq_broker.server.statistics import BrokerStatistics, Counters
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
 from flockmq_broker.server.transport.proxies import Proxies
 from flockmq_broker.storage.delivery_log.losses import CursorKind
@@ -61,7 +61,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
     from flockmq_broker.server.clients.wills.registry import Wills
     from flockmq_broker.server.ingress import Ingress, LinkIngress, TurnResult
-    from flockmq_broker.server.statistics import Counters
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.early_expiry import Correction
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges, StoredLog

@@ -28,7 +28,7 @@ from flockmq_broker.base.errors import MalformedPacket, NotAdmitted
 from flockmq_broker.mqtt import packets, tolerant
 from flockmq_broker.mqtt.client_packets import ACCEPTED, REFUSED_PROTOCOL, Connect
 from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S
-from flockmq_broker.server.admission.admitted_client import AdmittedClient
+from flockmq_broker.server.admission.admitted_client import AdmittedClient, AmqttLogin
 from flockmq_broker.server.admission.password_logins import ClientRefusedError
 from flockmq_broker.server.admission.topic_access import (
     PUBLISH,
@@ -43,7 +43,7 @@ from flockmq_broker.server.clients.amqtt_port.rules import DECISION_S
 from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.links.link import claimed_device, is_link_request
-from flockmq_broker.server.links.port_notice import PORT_QUERY_PREFIX, port_query_id
+from flockmq_broker.server.links.port_notice import PORT_QUERY_PREFIX, PortNotice, port_query_id
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
 from flockmq_broker.server.transport.proxy_header import parse_address
 from flockmq_broker.server.transport.sockets import own_address, peer_address
@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from flockmq_broker.security.trust import Trust
-    from flockmq_broker.server.admission.admitted_client import AmqttLogin
     from flockmq_broker.server.admission.authentication import ClientAuthenticator
     from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
     from flockmq_broker.server.clients.amqtt_port.device_user import DeviceUser
@@ -64,7 +63,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
     from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.server.links.port_notice import PortNotice
 
 _TLS_START: Final = (6, 3)
 """The flags and the length that the first two bytes of a TLS handshake give if they are parsed as a CONNECT."""

@@ -20,7 +20,7 @@ from flockmq_broker.mqtt.client_packets import MQTT_PACKET_BYTES_MAX
 from flockmq_broker.security.identity.tls import DISCONNECT_ERRORS
 from flockmq_broker.server.admission.tls_listener import TlsListener
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
-from flockmq_broker.server.transport.proxies import Proxies, with_peer
+from flockmq_broker.server.transport.proxies import Peer, Proxies, with_peer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.connection import Connection
     from flockmq_broker.server.clients.listeners import Listener
     from flockmq_broker.server.clients.routing.router import Router
-    from flockmq_broker.server.transport.proxies import Peer
 
 _NODE_FILES: Final = 768
 """File descriptors that are reserved for the node's own connections and files."""

@@ -14,8 +14,8 @@ from flockmq_broker.base.errors import OperationPending, Refused, TooLong
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mqtt.client_packets import RETAIN_HANDLING_SHIFT, SEND_NO_RETAINED
 from flockmq_broker.mqtt.packets import string_field
-from flockmq_broker.server.admission.admitted_client import AdmittedClient
-from flockmq_broker.server.clients.amqtt_port.plugin_session import server_id
+from flockmq_broker.server.admission.admitted_client import AdmittedClient, AmqttLogin
+from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, server_id
 from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.topics.topic_names import is_publishable
@@ -23,8 +23,6 @@ from flockmq_broker.topics.topic_names import is_publishable
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from flockmq_broker.server.admission.admitted_client import AmqttLogin
-    from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
     from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
     from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
     from flockmq_broker.server.clients.routing.router import Router

@@ -31,7 +31,7 @@ from flockmq_broker.server.clients.amqtt_port.plugin_session import made_up_logi
 from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
 from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
 from flockmq_broker.server.clients.amqtt_port.topic_bridge import TopicBridge
-from flockmq_broker.server.clients.broker import AMQTT_VALUES
+from flockmq_broker.server.clients.broker import AMQTT_VALUES, EmbeddedBroker
 from flockmq_broker.server.links.port_notice import PortNotice
 
 if TYPE_CHECKING:
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from amqtt.contexts import BrokerConfig
 
     from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules
-    from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.clients.connection import Connection
     from flockmq_broker.server.clients.sessions.session import Session
 

@@ -38,15 +38,15 @@ from flockmq_broker.security.acl.permissions import is_control_topic, needs_sign
 from flockmq_broker.server.admission.admitted_client import AMQTT_ONLY_SUFFIX
 from flockmq_broker.server.admission.topic_access import AccessUndecidedError, until_answered
 from flockmq_broker.server.clients.amqtt_interface import InitialValue
-from flockmq_broker.server.clients.amqtt_port.backlog import read_forever
-from flockmq_broker.server.clients.amqtt_port.private_values import Value
+from flockmq_broker.server.clients.amqtt_port.backlog import Backlog, read_forever
+from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues, Value
 from flockmq_broker.server.clients.amqtt_port.value_table import ValueTable
 from flockmq_broker.server.clients.routing.client_publisher import BRIDGE_STATES
 from flockmq_broker.server.clients.routing.sys_topics import ROOT as STATISTICS
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
 from flockmq_broker.server.clients.sessions.session import Session
-from flockmq_broker.server.clients.sessions.trie import LINKS
+from flockmq_broker.server.clients.sessions.trie import LINKS, Targets
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 from flockmq_broker.storage.delivery_log.losses import CursorKind
@@ -57,12 +57,9 @@ from flockmq_broker.topics.topic_names import forbidden_character
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
-    from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
     from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
-    from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
     from flockmq_broker.server.clients.amqtt_port.rules import ForwardingRules, Rule
     from flockmq_broker.server.clients.routing.router import Router
-    from flockmq_broker.server.clients.sessions.trie import Targets
     from flockmq_broker.server.clients.wills.will import RegisteredWill
     from flockmq_broker.server.ingress import MessageSource
     from flockmq_broker.storage.delivery_log.cursor import LogCursor

@@ -15,14 +15,13 @@ from flockmq_broker.mqtt.packets import (
     FLAG_RETAIN,
     string_field,
 )
-from flockmq_broker.server.clients.amqtt_interface import InitialValue
+from flockmq_broker.server.clients.amqtt_interface import InitialValue, TopicBridgeHooks
 from flockmq_broker.server.clients.sessions.routed_message import with_properties
 from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.server.clients.amqtt_interface import TopicBridgeHooks
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
     from flockmq_broker.server.clients.routing.sys_topics import SysTopics
     from flockmq_broker.server.clients.sessions.session import Session

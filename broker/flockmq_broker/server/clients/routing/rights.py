@@ -18,11 +18,12 @@ from typing import TYPE_CHECKING
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION, UNSPECIFIED_ERROR
-from flockmq_broker.security.users.users_file import ANYBODY
+from flockmq_broker.security.users.users_file import ANYBODY, Users
 from flockmq_broker.server.admission.admitted_client import user_of_session
 from flockmq_broker.server.admission.topic_access import (
     PUBLISH,
     PluginFailedError,
+    TopicAccess,
     until_answered,
 )
 from flockmq_broker.server.clients.routing.topic_rights import restrict_session, review_refusals
@@ -30,8 +31,6 @@ from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:
     from flockmq_broker.security.trust import Trust
-    from flockmq_broker.security.users.users_file import Users
-    from flockmq_broker.server.admission.topic_access import TopicAccess
     from flockmq_broker.server.clients.routing.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
 

@@ -13,13 +13,12 @@ import msgspec
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.values.durations import duration_text
 from flockmq_broker.mqtt.topic_filters import covers, overlap
-from flockmq_broker.storage.delivery_log.losses import CursorKind
+from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.topics.topic_names import asks_for_past
 
 if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
-    from flockmq_broker.storage.delivery_log.losses import LossCause
 
 logger = get_logger(__name__)
 
