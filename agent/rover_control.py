@@ -10,23 +10,26 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import json
 import math
 import os
+import re
 import signal
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
-from types import BuiltinMethodType, FunctionType, MethodType
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 __all__ = ["Control"]
 
 STOP_TOPIC: Final = "local/flockmq/stop"
-"""The device's reasons why the rover must stand, by cause."""
+"""The device's reasons why the rover must stop, by cause."""
 CHECK_S = 0.05
 """The time between two checks for a reason to stop."""
 ANSWER_S = 1
@@ -34,7 +37,7 @@ ANSWER_S = 1
 CATCH_S = 1
 """How long a sensor's error may lie in a task that nobody has awaited. An estimate: two steps of an agent."""
 END_S = 5
-"""How long an agent that ends waits for the motors."""
+"""How long an exiting agent waits for the motors."""
 EXIT_S = 3
 """How long it then waits for drivers to clean up, and for their threads."""
 SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGTSTP]  # the last is Ctrl-Z
@@ -46,17 +49,32 @@ class _Command(NamedTuple):
     values: tuple[Any, ...] = ()
     is_by_hand: bool = False
     at_s: float = -math.inf
+    is_withdrawn: bool = False
 
 
-class _Read(NamedTuple):
-    """A call of a sensor that has not returned yet."""
+@dataclass(eq=False)
+class _Read:
+    """A call of a sensor that waits for its turn, or has not returned yet."""
 
-    sensors: list[object]
-    since_s: float
+    method: object
+    """The rover's method, or None for any other callable."""
+    started_at_s: float = math.inf
+
+    @property
+    def is_running(self) -> bool:
+        return self.started_at_s < math.inf
+
+    def excludes(self, other: _Read) -> bool:
+        """Return whether both reads may use the same sensor."""
+        return self.method is None or other.method is None or self.method == other.method
 
 
 class Control:
     """Gives the motors the newest command, and stops them if the next one, or a sensor's read, takes `timeout_s`.
+
+    If the agent has a joystick, `drive` is ignored after each start and each connect, until `steer(None)` hands over.
+    An agent has a joystick from the start if its code uses `steer` and its rover has a method `stick`. Any other agent
+    declares one by calling `steer` with a command that stops the rover, before `run`.
 
     Args:
         rover: The hardware, with the methods `drive` and `stop`. One thread calls both.
@@ -66,34 +84,40 @@ class Control:
     def __init__(self, rover: Any, timeout_s: float) -> None:
         self.rover, self._timeout_s = rover, timeout_s
         self._ends: list[BaseException | None] = []
-        """The errors that end the agent, and None for a signal."""
+        """The errors that make the agent exit, and None for a signal."""
         self._command, self._has_news = _Command(), threading.Event()
-        self._is_steered = False
+        has_stick = inspect.getattr_static(rover, "stick", None) is not None
+        self._has_joystick = has_stick and _agent_uses_steer()
+        self._awaits_joystick, self._is_steered = self._has_joystick, False
+        self._warnings: set[str] = set()
         self._stop_reasons: dict[str, object] = {}
         self._reads: tuple[_Read, ...] = ()
-        """Replaced as a whole, so that the motors' thread needs no lock to look at it."""
+        """Oldest first. Replaced as a whole, so that the motors' thread needs no lock to look at it."""
         self._reads_change, self._may_read = threading.Condition(), True
         self._checked_at_s = time.monotonic()
 
     def drive(self, *command: Any, speed_mps: Any = None) -> None:
-        """Ask for a command, in place of any that still waits for the motors. It is ignored while a person steers.
+        """Ask for a command, in place of any that waits for the motors. It is ignored until a joystick hands over.
 
         Args:
             command: Any values, such as a speed, or steering and throttle. The rover's `drive` gets them as they are.
             speed_mps: The command's name in the folders of release 0.13.0.
         """
-        if not self._is_steered:
+        if self._awaits_joystick:
+            self._warn("the model does not drive until the joystick hands over")
+        elif not self._is_steered:
             self._ask_for(_Command(command or (speed_mps,), at_s=time.monotonic()))
 
     def steer(self, stick: Any) -> None:
         """Pass on a person's command, which overrules `drive`, and also moves a rover whose model is blind.
 
-        If these calls cease, the rover stands. It never goes back to `drive` by itself.
+        If these calls stop, so does the rover. It never goes back to `drive` by itself.
 
         Args:
             stick: The value for the rover's `drive`, or a list, tuple or array of its arguments. None hands over: the
-                rover stands until the next `drive`.
+                rover stops until the next `drive`.
         """
+        comes_late = not self._has_joystick and bool(self._command.values)
         if stick is not None:
             self._is_steered = True
             is_several = isinstance(stick, Iterable) and not isinstance(
@@ -104,6 +128,18 @@ class Control:
         elif self._is_steered:
             self.stop()
             self._is_steered = False
+        self._has_joystick, self._awaits_joystick = True, False
+        if comes_late:
+            self._warn(
+                "the model was allowed to drive before the joystick had handed over; "
+                "call `control.steer` with a command that stops the rover before `control.run`"
+            )
+
+    def _warn(self, text: str) -> None:
+        """Print a text once per connection. The motors' thread never calls this, since the output may block."""
+        if text not in self._warnings:
+            self._warnings.add(text)
+            print(text, flush=True)  # noqa: T201 - the agent's log is its output
 
     def _ask_for(self, command: _Command) -> None:
         self._command = command
@@ -111,12 +147,13 @@ class Control:
 
     def stop(self) -> None:
         """Ask for a stop, which lasts until the next command."""
-        self._ask_for(self._command._replace(at_s=-math.inf))
+        self._ask_for(self._command._replace(is_withdrawn=True))
 
     async def obey(self, mqtt: Any) -> None:
         """Let the device stop the rover, as for a blind camera or `flockmq swarm stop`. Call this after each connect.
 
         The device's reasons bypass `mqtt.messages`, so they wait for nothing that the agent has yet to read.
+        A joystick must hand over again, since nobody may have read it while the agent was disconnected.
 
         Args:
             mqtt: The connected `aiomqtt.Client`.
@@ -126,6 +163,10 @@ class Control:
             self._set_stop_reasons(_decode_reasons(message.payload))
             has_answered.set()
 
+        self._warnings.clear()
+        if self._has_joystick:
+            self._awaits_joystick = True
+            self.stop()
         has_answered = asyncio.Event()
         mqtt._client.message_callback_add(STOP_TOPIC, on_message)  # noqa: SLF001 - aiomqtt has no callbacks of its own
         await mqtt.subscribe(STOP_TOPIC)
@@ -140,13 +181,22 @@ class Control:
         return time.monotonic() - min(self._checked_at_s, self._oldest_read_s()) > self._timeout_s
 
     async def read(self, sensor: Callable[[], Any]) -> Any:
-        """Call a sensor in a daemon thread, so that a hanging read cannot keep the agent from ending.
+        """Call a sensor in a daemon thread, so that a hanging read cannot keep the agent from exiting.
 
-        A read waits only for an earlier one of the same sensor. The sensor's error is raised here. It ends the agent if
-        nobody catches it, also if it ends only a background task, or if the caller has given up waiting.
+        Only different methods of the rover are read at the same time; any other callable, such as a lambda, runs alone.
+        A `functools.partial` counts as the callable that it wraps.
+
+        The sensor's error is raised here. The agent exits if nobody catches it. That includes an error in a background
+        task, and one that comes after the caller has given up waiting.
         """
         answer: Future[tuple[Any, Exception | None]] = Future()
-        threading.Thread(target=self._call, args=(sensor, answer), daemon=True).start()
+        read = _Read(_method_of(self.rover, sensor))
+        if any(None in (other.method, read.method) for other in self._reads):
+            self._warn(
+                "a read waits for another, since only the rover's own methods are read at the same time; "
+                "if the sensors are independent, give each a method of the rover"
+            )
+        threading.Thread(target=self._call, args=(sensor, read, answer), daemon=True).start()
         try:
             value, error = await asyncio.wrap_future(answer)
         except asyncio.CancelledError:
@@ -173,9 +223,9 @@ class Control:
             time.sleep(CHECK_S)
         self._ends.append(None)
         motors.join(END_S)
-        with self._reads_change:  # some drivers crash if Python ends during a read
+        with self._reads_change:  # some drivers crash if Python exits during a read
             self._may_read = False
-            self._reads_change.wait_for(lambda: not self._reads, timeout=1)
+            self._reads_change.wait_for(lambda: self._oldest_read_s() == math.inf, timeout=1)
         forced_exit = threading.Timer(EXIT_S, os._exit, [any(self._ends) or motors.is_alive()])
         forced_exit.daemon = True
         forced_exit.start()  # Python would wait for ever for a thread that a driver has started
@@ -200,13 +250,22 @@ class Control:
                 reason = self._why_device_stops(command)
                 if self._oldest_read_s() < too_old_s:
                     reason = "a sensor's read hangs"
-                if not reason and is_moving and command.at_s < too_old_s:
+                if (
+                    not reason
+                    and is_moving
+                    and command.at_s < too_old_s
+                    and not command.is_withdrawn
+                ):
                     source = "the commands by hand" if command.is_by_hand else "the model's results"
                     reason = f"{source} have ceased"
                 if reason and reason != told_reason:
                     self.rover.stop()
                     is_moving = False
                     print(f"the rover stops, since {reason}", flush=True)  # noqa: T201 - the agent's log is its output
+                elif command.is_withdrawn:
+                    if is_moving:
+                        self.rover.stop()
+                    is_moving = False
                 elif has_news and not reason and command.at_s >= too_old_s and not self._ends:
                     self.rover.drive(*command.values)
                     is_moving = True
@@ -215,7 +274,7 @@ class Control:
             self.rover.stop()
 
     def _why_device_stops(self, command: _Command) -> str:
-        """Return the device's reasons against a command. A person at the stick needs no model."""
+        """Return the device's reasons against a command. A person at the joystick needs no model."""
         return "; ".join(
             str(reason)
             for cause, reason in self._stop_reasons.items()
@@ -233,19 +292,18 @@ class Control:
     # Sensors.
 
     def _call(
-        self, sensor: Callable[[], Any], answer: Future[tuple[Any, Exception | None]]
+        self, sensor: Callable[[], Any], read: _Read, answer: Future[tuple[Any, Exception | None]]
     ) -> None:
-        """Call a sensor once no other read of it runs, unless the caller gives up or the agent ends before."""
-        sensors = _sensors_of(sensor, self.rover)
-        with self._reads_change:
-            while not answer.cancelled() and self._is_reading(sensors):
-                self._reads_change.wait(CHECK_S)
-            if not self._may_read or not answer.set_running_or_notify_cancel():
-                return
-            read = _Read(sensors, time.monotonic())
-            self._reads += (read,)
+        """Call a sensor when its turn has come, unless the caller gives up or the agent exits before."""
         outcome: tuple[Any, Exception | None]
         try:
+            with self._reads_change:
+                self._reads += (read,)
+                while not answer.cancelled() and self._must_wait(read):
+                    self._reads_change.wait(CHECK_S)
+                if not self._may_read or not answer.set_running_or_notify_cancel():
+                    return
+                read.started_at_s = time.monotonic()
             outcome = sensor(), None
         except Exception as error:  # noqa: BLE001 - `read` raises it again
             outcome = None, error
@@ -255,11 +313,20 @@ class Control:
                 self._reads_change.notify_all()
         answer.set_result(outcome)
 
-    def _is_reading(self, sensors: list[object]) -> bool:
-        return any(sensor in read.sensors for read in self._reads for sensor in sensors)
+    def _must_wait(self, read: _Read) -> bool:
+        """Return whether a read is excluded by a running one, or by an earlier one that is next in line.
+
+        So a lambda that waits for a slow method does not hold up other methods, and they cannot overtake it for ever.
+        """
+        next_in_line: list[_Read] = []
+        for earlier in self._reads[: self._reads.index(read)]:
+            if not any(map(earlier.excludes, next_in_line)):
+                next_in_line.append(earlier)
+        running = [other for other in self._reads if other.is_running]
+        return any(map(read.excludes, running + next_in_line))
 
     def _oldest_read_s(self) -> float:
-        return min((read.since_s for read in self._reads), default=math.inf)
+        return min((read.started_at_s for read in self._reads), default=math.inf)
 
     def _end_if_failed(self, answer: Future[tuple[Any, Exception | None]]) -> None:
         if not answer.cancelled() and (error := answer.result()[1]) is not None:
@@ -280,24 +347,24 @@ def _decode_reasons(payload: bytes) -> dict[str, object]:
     return {"unknown": f"{STOP_TOPIC} has {payload[:80]!r}"}
 
 
-def _sensors_of(call: object, rover: object) -> list[object]:
-    """Return a key for each sensor that a callable reads, although each read may make a new lambda or partial.
+def _method_of(rover: object, call: Any) -> object:
+    """Return the function behind a method of the rover, or None for any other callable."""
+    while isinstance(call, partial):
+        call = call.func
+    is_bound = getattr(call, "__self__", None) is rover
+    if is_bound or getattr(type(rover), getattr(call, "__name__", ""), None) == call:
+        return getattr(call, "__func__", call)
+    return None
 
-    A method is one sensor, whatever its arguments are. A function counts as those methods of the rover that it names.
-    Other functions are one sensor if they have the same text, and use the same objects.
+
+def _agent_uses_steer() -> bool:
+    """Return whether the main program, or a module that it has imported from its folder, has `.steer` outside comments.
+
+    Agents of release 0.14.0 do not declare their joystick, and its first read may hang before they call `steer`.
     """
-    if isinstance(call, partial):
-        return _sensors_of(call.func, rover)
-    if not isinstance(call, FunctionType):
-        return [call]
-    code = call.__code__
-    methods = [name for name in code.co_names if callable(getattr(type(rover), name, None))]
-    if methods:
-        return [getattr(rover, name) for name in methods]
-    used = [*(call.__defaults__ or ())]
-    for cell in call.__closure__ or ():
-        with contextlib.suppress(ValueError):  # the variable is not assigned yet
-            used.append(cell.cell_contents)
-    made_anew = MethodType | BuiltinMethodType | str | int | float
-    keys = [each if isinstance(each, made_anew) else id(each) for each in used]
-    return [(code.co_code, code.co_names, code.co_consts, keys)]
+    main = Path(getattr(sys.modules["__main__"], "__file__", "-")).resolve()
+    return any(
+        re.search(rb"(?m)^[^#\n]*\.steer\b", file.read_bytes())
+        for file in main.parent.glob("*.py")
+        if file == main or (file.stem in sys.modules and file.stem != __name__)
+    )

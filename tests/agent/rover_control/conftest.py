@@ -1,0 +1,35 @@
+"""Fixtures for `rover_control`. tests/agent/apps/swarm/test_agent.py tries it with the folder's agent."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+import rover_control
+from tests.agent.rover_control.rig import Motors, Rover
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(now_s=100, monotonic=lambda: clock.now_s, sleep=time.sleep)
+    monkeypatch.setattr(rover_control, "time", clock)
+    return clock
+
+
+@pytest.fixture
+def rover():
+    rover = Rover()
+    yield rover
+    rover.answer_all()
+
+
+@pytest.fixture
+def motors(rover, clock):
+    motors = Motors(rover)
+    yield motors
+    motors.exit()
+
+
+@pytest.fixture
+def control(motors):
+    return motors.control

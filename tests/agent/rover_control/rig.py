@@ -1,0 +1,92 @@
+"""A `Control` whose motor loop and clock advance only when the test says so."""
+
+import asyncio
+import queue
+import threading
+from types import SimpleNamespace
+
+from rover_control import Control
+from tests.support.waiting import DEADLINE_S
+
+TIMEOUT_S = 1.5
+
+
+class Rover:
+    def __init__(self):
+        self.commands, self.reads = [], []
+        self.may_answer = {"slow": threading.Event(), "other": threading.Event()}
+
+    def drive(self, *command):
+        self.commands.append(command)
+
+    def stop(self):
+        self.commands.append("stop")
+
+    def slow(self, channel=0):
+        self.reads.append(channel)
+        assert self.may_answer["slow"].wait(DEADLINE_S)
+
+    def other(self):
+        self.reads.append("other")
+        assert self.may_answer["other"].wait(DEADLINE_S)
+
+    def quick(self):
+        return "quick"
+
+    def answer_all(self):
+        for event in self.may_answer.values():
+            event.set()
+
+
+class Motors(threading.Event):
+    """Replaces the event on which the motors' thread waits, and holds that thread until the next `turn`."""
+
+    def __init__(self, rover):
+        super().__init__()
+        self.control = Control(rover, TIMEOUT_S)
+        self.control._has_news = self
+        self._arrivals, self._permits = queue.Queue(), queue.Queue()
+        self._thread = threading.Thread(target=self.control._run_motors, daemon=True)
+        self._thread.start()
+        self.first_commands = self._commands()
+
+    def wait(self, _timeout):
+        self._arrivals.put(None)
+        self._permits.get()
+        return self.is_set()
+
+    def turn(self):
+        """Run the loop once, and return the commands that the rover got."""
+        self._permits.put(None)
+        return self._commands()
+
+    def _commands(self):
+        self._arrivals.get(timeout=DEADLINE_S)
+        rover = self.control.rover
+        commands, rover.commands = rover.commands, []
+        return commands
+
+    def exit(self):
+        """Let the agent exit, and return the rover's last commands."""
+        self.control._ends.append(None)
+        self._permits.put(None)
+        self._thread.join(DEADLINE_S)
+        assert not self._thread.is_alive()
+        return self.control.rover.commands
+
+
+class Client:
+    """The parts of an `aiomqtt.Client` that `obey` uses."""
+
+    def __init__(self, retained):
+        self._client, self._retained = self, retained
+
+    def message_callback_add(self, _topic, callback):
+        self._callback = callback
+
+    async def subscribe(self, _topic):
+        if self._retained is not None:
+            asyncio.get_running_loop().call_soon(self.receive, self._retained)
+
+    def receive(self, payload):
+        self._callback(None, None, SimpleNamespace(payload=payload))

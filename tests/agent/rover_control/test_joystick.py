@@ -1,0 +1,128 @@
+"""The joystick overrules the model, which drives only after a hand-over."""
+
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from tests.agent.rover_control.rig import TIMEOUT_S, Client, Motors, Rover
+
+
+def test_stick_overrules_the_model_until_it_hands_over(control, motors, capsys):
+    control.steer((0.1, 0.2))
+    control.drive(1, 1)
+    assert motors.turn() == [(0.1, 0.2)]
+    control.drive(1, 1)
+    assert motors.turn() == []
+    control.steer(None)
+    assert motors.turn() == ["stop"]
+    control.drive(2, 2)
+    control.steer(None)
+    assert motors.turn() == [(2, 2)]
+    assert capsys.readouterr().out == ""
+
+
+def test_model_does_not_take_over_from_a_silent_joystick(control, motors, clock):
+    control.steer(1)
+    assert motors.turn() == [(1,)]
+    for commands in ["stop"], []:
+        clock.now_s += TIMEOUT_S
+        control.drive(2)
+        assert motors.turn() == commands
+
+
+@pytest.mark.parametrize("stick", [0, 0.5, "left", b"left", {"left": 1, "right": 2}])
+def test_stick_may_give_a_single_value(control, motors, stick):
+    control.steer(stick)
+    assert motors.turn() == [(stick,)]
+
+
+async def test_joystick_hands_over_again_after_each_connect(control, motors, clock, capsys):
+    control.steer(None)
+    control.drive(1)
+    assert motors.turn() == [(1,)]
+    for _ in range(2):
+        await control.obey(Client(b"{}"))
+        assert motors.turn() == ["stop"]
+        for _ in range(3):
+            control.drive(2)
+            assert motors.turn() == []
+            clock.now_s += 3600
+        assert capsys.readouterr().out == "the model does not drive until the joystick hands over\n"
+        control.steer(None)
+        assert motors.turn() == []
+        control.drive(3)
+        assert motors.turn() == [(3,)]
+
+
+async def test_agent_without_a_joystick_drives_at_once_after_each_connect(control, motors, capsys):
+    for _ in range(2):
+        await control.obey(Client(b"{}"))
+        assert motors.turn() == []
+        control.drive(1)
+        assert motors.turn() == [(1,)]
+    assert capsys.readouterr().out == ""
+
+
+async def test_agent_declares_its_joystick_by_steering_first(control, motors, capsys):
+    control.steer((0, 0))
+    await control.obey(Client(b"{}"))
+    control.drive(1, 1)
+    assert motors.turn() == []
+    control.steer(None)
+    control.drive(2, 2)
+    assert motors.turn() == [(2, 2)]
+    assert "control.steer" not in capsys.readouterr().out
+
+
+def test_joystick_that_was_not_declared_works_with_a_warning(control, motors, capsys):
+    control.drive(1)
+    control.steer(2)
+    assert motors.turn() == [(2,)]
+    assert "call `control.steer` with a command" in capsys.readouterr().out
+
+
+class Car(Rover):
+    def stick(self):
+        raise AssertionError("only the agent reads the joystick")
+
+
+class CarWithProperty(Rover):
+    stick = property(Car.stick)
+
+
+class CarWithoutGamepad(Rover):
+    stick = None
+
+
+STEERS = "def step(control, stick):\n    control.steer(stick)  # overrules\n"
+
+
+@pytest.mark.parametrize(
+    ("make_rover", "files", "has_joystick"),
+    [
+        (Car, {"agent": STEERS}, True),
+        (CarWithProperty, {"agent": STEERS}, True),
+        (Car, {"agent": "import my_steps", "my_steps": STEERS}, True),
+        (Car, {"agent": "", "not_imported": STEERS, "rover_control": STEERS}, False),
+        (Car, {"agent": "# control.steer(stick)\nangle = command.steering"}, False),
+        (Rover, {"agent": STEERS}, False),
+        (CarWithoutGamepad, {"agent": STEERS}, False),
+    ],
+)
+def test_model_waits_from_the_start_if_the_agent_steers_a_rover_with_a_stick(
+    tmp_path, monkeypatch, make_rover, files, has_joystick
+):
+    for name, text in files.items():
+        (tmp_path / f"{name}.py").write_text(text)
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "__main__", SimpleNamespace(__file__=tmp_path / "agent.py"))
+        patch.setitem(sys.modules, "my_steps", SimpleNamespace())
+        patch.delitem(sys.modules, "agent", raising=False)
+        motors = Motors(make_rover())
+    motors.control.drive(1)
+    assert motors.turn() == ([] if has_joystick else [(1,)])
+    motors.control.steer(None)
+    motors.control.drive(2)
+    assert motors.turn() == [(2,)]
+    motors.exit()

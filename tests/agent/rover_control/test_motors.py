@@ -1,0 +1,179 @@
+"""Which commands reach the motors, and when the rover stops."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+import rover_control
+from flockmq.testing import until
+from tests.agent.rover_control.rig import TIMEOUT_S, Client
+from tests.support.waiting import DEADLINE_S
+
+
+def test_module_needs_only_the_standard_library():
+    subprocess.run([sys.executable, "-BIS", rover_control.__file__], check=True, timeout=DEADLINE_S)
+
+
+def test_first_and_last_command_is_a_stop_and_a_waiting_one_is_dropped(control, motors):
+    assert motors.first_commands == ["stop"]
+    assert motors.turn() == []
+    control.drive(1)
+    assert motors.exit() == ["stop"]
+
+
+@pytest.mark.parametrize("command", [(0.5,), ((0.1, 0.5),), (0.1, 0.5), ({"left": 1},), (None,)])
+def test_command_is_any_value(control, motors, command):
+    control.drive(*command)
+    assert motors.turn() == [command]
+
+
+def test_command_keeps_its_name_of_0_13_0(control, motors):
+    control.drive(speed_mps=0.5)
+    assert motors.turn() == [(0.5,)]
+
+
+def test_motors_get_only_the_newest_command_and_only_once(control, motors):
+    control.drive(1)
+    control.drive(2)
+    assert [motors.turn(), motors.turn()] == [[(2,)], []]
+
+
+@pytest.mark.parametrize(
+    ("method", "source"), [("drive", "the model's results"), ("steer", "the commands by hand")]
+)
+def test_rover_stops_before_its_command_times_out(control, motors, clock, capsys, method, source):
+    getattr(control, method)(1)
+    assert motors.turn() == [(1,)]
+    clock.now_s += TIMEOUT_S - 0.06
+    assert motors.turn() == []
+    clock.now_s += 0.02
+    assert [motors.turn() for _ in range(3)] == [["stop"], [], []]
+    assert capsys.readouterr().out == f"the rover stops, since {source} have ceased\n"
+    getattr(control, method)(2)
+    assert motors.turn() == [(2,)]
+
+
+def test_command_that_has_timed_out_behind_a_slow_one_is_dropped(control, motors, clock):
+    control.drive(1)
+    clock.now_s += TIMEOUT_S
+    assert motors.turn() == []
+
+
+@pytest.mark.parametrize("method", ["drive", "steer"])
+@pytest.mark.parametrize("delay_s", [0, 2 * TIMEOUT_S])
+def test_deliberate_stop_is_not_logged_as_a_fault(control, motors, clock, capsys, method, delay_s):
+    getattr(control, method)(1)
+    assert motors.turn() == [(1,)]
+    control.stop()
+    clock.now_s += delay_s
+    assert [motors.turn(), motors.turn()] == [["stop"], []]
+    clock.now_s += 2 * TIMEOUT_S
+    assert motors.turn() == []
+    assert capsys.readouterr().out == ""
+    getattr(control, method)(2)
+    assert motors.turn() == [(2,)]
+
+
+def test_stop_withdraws_a_waiting_command(control, motors):
+    control.drive(1)
+    control.stop()
+    assert motors.turn() == []
+
+
+def test_rover_has_stopped_before_the_reason_is_printed(control, motors, clock, monkeypatch):
+    def note(*_, **__):
+        control.rover.commands.append("print")
+
+    monkeypatch.setattr(rover_control, "print", note, raising=False)
+    control.drive(1)
+    motors.turn()
+    clock.now_s += TIMEOUT_S
+    assert motors.turn() == ["stop", "print"]
+
+
+def test_motors_hang_while_their_loop_is_overdue(control, motors, clock):
+    clock.now_s += TIMEOUT_S - 0.01
+    assert not control.hangs()
+    clock.now_s += 0.02
+    assert control.hangs()
+    motors.turn()
+    assert not control.hangs()
+
+
+@pytest.mark.parametrize("method", ["drive", "steer"])
+async def test_hanging_read_stops_the_rover_until_it_returns(control, motors, clock, method):
+    read = asyncio.create_task(control.read(control.rover.slow))
+    await until(lambda: control.rover.reads, "the read")
+    for delay_s, commands in (TIMEOUT_S - 0.1, [(1,)]), (0.2, ["stop"]), (0, []):
+        clock.now_s += delay_s
+        getattr(control, method)(1)
+        assert motors.turn() == commands
+    assert control.hangs()
+    control.rover.answer_all()
+    await read
+    getattr(control, method)(2)
+    assert motors.turn() == [(2,)]
+    assert not control.hangs()
+
+
+async def test_device_stops_the_rover_from_the_connect_on(control, motors, capsys):
+    await control.obey(mqtt := Client(b'{"model": "it is dark"}'))
+    for commands in ["stop"], []:
+        control.drive(1)
+        assert motors.turn() == commands
+    assert capsys.readouterr().out == "the rover stops, since it is dark\n"
+    mqtt.receive(b"")
+    control.drive(2)
+    assert motors.turn() == [(2,)]
+
+
+async def test_command_from_during_a_stop_is_never_carried_out(control, motors):
+    await control.obey(mqtt := Client(b'{"operator": "an operator says so"}'))
+    control.drive(1)
+    mqtt.receive(b"{}")
+    assert motors.turn() == []
+
+
+async def test_device_wakes_the_motors_for_a_stop(control, motors):
+    await control.obey(mqtt := Client(b"{}"))
+    control.drive(1)
+    assert motors.turn() == [(1,)]
+    mqtt.receive(b"{}")
+    assert motors.turn() == []
+    mqtt.receive(b'{"operator": "an operator says so"}')
+    assert motors.is_set()
+    mqtt.receive(b"{}")
+    assert motors.turn() == ["stop"]
+
+
+async def test_hand_moves_a_blind_rover_but_not_one_that_an_operator_has_stopped(control, motors):
+    await control.obey(mqtt := Client(b'{"model": "it is dark"}'))
+    control.steer([1])
+    assert motors.turn() == [(1,)]
+    mqtt.receive(b'{"model": "it is dark", "operator": "an operator says so"}')
+    for commands in ["stop"], []:
+        control.steer([2])
+        assert motors.turn() == commands
+    mqtt.receive(b"{}")
+    control.steer([3])
+    assert motors.turn() == [(3,)]
+
+
+@pytest.mark.parametrize("payload", [b"stop", b"[]", b'{"operator": ""}', b"\xff"])
+async def test_reason_that_is_not_understood_stops_the_rover(control, motors, payload):
+    await control.obey(mqtt := Client(b"{}"))
+    control.drive(1)
+    assert motors.turn() == [(1,)]
+    mqtt.receive(payload)
+    assert motors.turn() == ["stop"]
+
+
+async def test_rover_resumes_once_its_device_has_gone_back_to_0_13_0(control, motors, monkeypatch):
+    await control.obey(Client(b'{"model": "it is dark"}'))
+    assert motors.turn() == ["stop"]
+    monkeypatch.setattr(rover_control, "ANSWER_S", 0)
+    await control.obey(Client(None))
+    control.drive(1)
+    assert motors.turn() == [(1,)]
