@@ -277,6 +277,11 @@ def test_device_toml_of_release_0_13_0_has_the_same_meaning():
     assert (camera["source"], camera["height_m"], camera["tilt_deg"]) == (0, 0.3, 2)
 
 
+def test_device_toml_of_release_0_14_0_has_the_same_meaning():
+    image = load(DATA / "release-0.14.0" / "device.toml").model.options["inputs"]["image"]
+    assert (image["camera"], image["frames_per_s"], image["frozen_ms"]) == (0, 10, 3000)
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -313,6 +318,7 @@ def manual_of(release, folder):
         ("0.11.0", 54),
         ("0.12.0", 55),
         ("0.13.0", 56),
+        ("0.14.0", 54),
     ],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):

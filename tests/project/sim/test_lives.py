@@ -211,7 +211,7 @@ def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_repli
 @pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
     "releases",
-    [PRESENT, *(f"{each},{PRESENT}" for each in ("0.9.0", "0.10.0", "0.11.0", "0.12.0", "0.13.0"))],
+    [PRESENT, *(f"0.{minor}.0,{PRESENT}" for minor in range(9, 15))],
 )
 def test_all_agree_on_tables_totals_and_obstacles(releases):
     steps = ",".join([*STATE_OPERATIONS, "contest", "contest", "restart", *STATE_OPERATIONS])
