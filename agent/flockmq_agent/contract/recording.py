@@ -11,6 +11,10 @@ RECORD_TOPIC: Final = "local/flockmq/record"
 PICTURE_TOPIC: Final = "local/flockmq/picture"
 """Each picture that the model gets from a camera of this device, cropped and resized, as PNG. Only on request,
 and only for a client that subscribes to exactly this topic."""
+JPEG_TOPIC: Final = "local/flockmq/jpeg"
+"""The same pictures as JPEG. They have their own topic, since another recorder may want PNG at the same time."""
+CAMERA_TOPIC: Final = "local/flockmq/camera"
+"""A `CameraState` after each request, and when it changes. It goes to the same clients as pictures."""
 NEWEST_TOPIC: Final = "local/flockmq/newest"
 """A list of `EarlierMessage`. Built only for a client that subscribes to exactly this topic."""
 REQUEST_S: Final = 3.0
@@ -22,6 +26,7 @@ SIDE_MAX: Final = 4096
 """Maximum side of a requested picture, as for a camera's `size`."""
 
 _Side: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=SIDE_MAX)]
+_Duration: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**53)]
 
 
 class PictureRequest(msgspec.Struct, frozen=True):
@@ -29,6 +34,23 @@ class PictureRequest(msgspec.Struct, frozen=True):
 
     size: tuple[_Side, _Side] | None = None
     """Width and height of the pictures while no version takes any. A version that does gets its own size."""
+    jpeg: bool = False
+    """Whether to publish on JPEG_TOPIC instead of PICTURE_TOPIC. Release 0.14.0 ignores this."""
+
+
+class CameraState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a recorder can expect of a device's camera."""
+
+    problem: str = ""
+    """Why there are no usable frames; empty if there are."""
+    unnoticed_ms: _Duration = 0
+    """How long the problem had lasted when the device noticed it."""
+    version_size: tuple[int, int] | None = None
+    """The width and the height that the running version takes; None if no version runs."""
+    interval_ms: _Duration = 0
+    """The shortest time between two frames."""
+    is_regular: bool = True
+    """False if the frames show detected objects, and so come only while there are any."""
 
 
 class EarlierMessage(msgspec.Struct, frozen=True):
@@ -36,4 +58,4 @@ class EarlierMessage(msgspec.Struct, frozen=True):
 
     topic: str
     payload: str
-    age_ms: Annotated[int, msgspec.Meta(ge=0, le=2**53)]
+    age_ms: _Duration

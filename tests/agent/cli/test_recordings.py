@@ -223,7 +223,7 @@ def test_recording_opens_however_it_was_saved(tmp_path, change, cut_off):
         (LINE, "its first line is not that of a file made by `flockmq messages record`"),
         (b"\x00\xff", "its first line is not"),
         (HEADER.decode().encode("utf-16"), "UTF-16 text; save it as UTF-8"),
-        (HEADER.replace(b":1", b":2"), "has version 2 of the format; update flockmq"),
+        (HEADER.replace(b":1", b":3"), "has version 3 of the format; update flockmq"),
         (HEADER + b"\n{}\n" + LINE, "line 2 is not a message: .*at_ms"),
         (HEADER + b"\n" + LINE.replace(b'"x"', b'"x","encoding":"base64"'), "line 2 is not"),
         (HEADER + b"\n" + b"x" * 7_000_000, "line 2 is too long"),

@@ -1,11 +1,12 @@
 """The file format of `flockmq messages record`: JSON lines, after a header line with the format and its version.
 
-The other lines are messages in order of arrival (`message_line.py`). Every later release must open these files, so
+The other lines are messages in order of time (`message_line.py`). Every later release must open these files, so
 fields may be added, but existing fields keep their names and meaning. The version is raised only if older releases
 would misread a new file.
 
 A file may be compressed with gzip, and may have a byte-order mark or Windows line ends. An incomplete last line, as
-left by a killed program, is ignored. Failures raise `RecordingError` with the cause.
+left by a killed program, is ignored. Several recordings may be joined in one file, as `cat` does. Failures raise
+`RecordingError` with the cause.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ import os
 import zlib
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
+from flockmq_agent.cli.commands.messages.gaps import Gap, GapFinder
 from flockmq_agent.cli.commands.messages.message_line import MessageLine
 from flockmq_agent.contract.errors import RecordingError
+from flockmq_agent.contract.limits import AT_MS_MAX
 from flockmq_broker.api.mqtt import KIB, MESSAGE_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -30,19 +33,30 @@ if TYPE_CHECKING:
 
 FORMAT: Final = "flockmq recording"
 VERSION: Final = 1
+JPEG_VERSION: Final = 2
+"""The version of a recording with JPEG frames, whose size release 0.14.0 would misread."""
 LINE_BYTES_MAX: Final = 6 * MESSAGE_BYTES_MAX + 256 * KIB
 """Maximum line length. JSON escapes a control character in six bytes; the rest is for the topic and the properties."""
 GZIP_START: Final = b"\x1f\x8b"
 
 
-class RecordingHeader(msgspec.Struct):
-    """The first line of a recording."""
+class RecordingHeader(msgspec.Struct, omit_defaults=True):
+    """The first line of a recording. Up to release 0.14.0, it has only the format and the version."""
 
     format: str
     version: int
+    start_ms: Annotated[int, msgspec.Meta(ge=0, le=AT_MS_MAX)] | None = None
+    pictures: bool = False
+    """Whether the camera's frames were requested."""
+    end_ms: Annotated[int, msgspec.Meta(ge=0, le=AT_MS_MAX)] | None = None
+    lines: int | None = None
+    """The number of lines after this one. The recorder adds it and `end_ms` when it finishes."""
 
 
 HEADER: Final = msgspec.json.encode(RecordingHeader(FORMAT, VERSION))
+"""The shortest header."""
+_HEADER_START: Final = HEADER.partition(b",")[0]
+"""No message contains this, since JSON escapes the quotes in its strings."""
 
 _read_header: Final = msgspec.json.Decoder(RecordingHeader).decode
 _read_message: Final = msgspec.json.Decoder(MessageLine).decode
@@ -59,8 +73,12 @@ class Recording:
         self._number = 0
         """Number of the last line read."""
         self.cut_off = False
-        """Whether the file was found to be truncated. Only final after all messages were read."""
-        self._check_header(self._read_line())
+        """Whether the end of the last part that was read is missing."""
+        self.gaps: list[Gap] = []
+        """The gaps of that part."""
+        self._warnings: list[str] = []
+        self._next: RecordingHeader | None = self._header_in(self._read_line())
+        """The header of the next part."""
 
     @property
     def fraction_read(self) -> float | None:
@@ -69,7 +87,41 @@ class Recording:
         return self._source.tell() / size_bytes if size_bytes else None
 
     def __iter__(self) -> Iterator[MessageLine]:
-        """Yield the messages; only one is in memory at a time."""
+        """Yield the messages of all parts; only one is in memory at a time."""
+        for part in self.parts():
+            yield from part
+
+    def parts(self) -> Iterator[Iterator[MessageLine]]:
+        """Yield the messages of each recording in the file. Read each part to its end before the next."""
+        while header := self._next:
+            self._next = None
+            yield self._part(header)
+
+    def warnings(self) -> list[str]:
+        """Return lines that say what is missing in the parts that were read to their end since the last call."""
+        warnings, self._warnings = self._warnings, []
+        return warnings
+
+    def _part(self, header: RecordingHeader) -> Iterator[MessageLine]:
+        finder, lines = GapFinder(header.start_ms, has_pictures=header.pictures), 0
+        self.cut_off, self.gaps = False, finder.gaps
+        for message in self._messages():
+            lines += 1
+            finder.see(message)
+            yield message
+        why = "; the recording was interrupted there"
+        if header.lines is None:
+            self.cut_off |= header.start_ms is not None
+        elif lines < header.lines:
+            self.cut_off = True
+            why = f", or lines were removed; it has only {lines} of its {header.lines} messages"
+        finder.end(None if self.cut_off else header.end_ms)
+        self._warnings += finder.warnings(self._path)
+        if self.cut_off:
+            self._warnings.append(f"warning: the end of {self._path} is missing{why}")
+
+    def _messages(self) -> Iterator[MessageLine]:
+        """Yield the messages up to the end of the file, or the next header."""
         while line := self._read_line():
             if line.isspace():
                 continue
@@ -77,13 +129,28 @@ class Recording:
                 message = _read_message(line)
                 message.content()
             except (ValueError, RecursionError) as error:
-                if not line.endswith(b"\n"):
+                before, header_start, rest = line.partition(_HEADER_START)
+                if header_start and rest.endswith(b"\n"):
+                    yield from self._last_message(before.removesuffix(BOM_UTF8))
+                    self._next = self._header_in(header_start + rest)
+                elif line.endswith(b"\n"):
+                    raise self._error(f"line {self._number} is not a message: {error}") from None
+                else:
                     self.cut_off = True
-                    return
-                raise self._error(f"line {self._number} is not a message: {error}") from None
+                return
             yield message
 
-    def _check_header(self, line: bytes) -> None:
+    def _last_message(self, text: bytes) -> Iterator[MessageLine]:
+        """Yield the message that stands before the next header in one line, if it is whole."""
+        try:
+            message = _read_message(text)
+            message.content()
+        except (ValueError, RecursionError):
+            self.cut_off = bool(text.strip())
+        else:
+            yield message
+
+    def _header_in(self, line: bytes) -> RecordingHeader:
         if not line:
             raise self._error("it is empty")
         if line.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
@@ -96,8 +163,9 @@ class Recording:
             raise self._error(
                 "its first line is not that of a file made by `flockmq messages record`"
             )
-        if header.version > VERSION:
+        if header.version > JPEG_VERSION:
             raise self._error(f"it has version {header.version} of the format; update flockmq")
+        return header
 
     def _read_line(self) -> bytes:
         self._number += 1

@@ -148,8 +148,8 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
                 await replayed.abandon()
                 for line in replayed.summary():
                     print_line(line)
-        if recording.cut_off:
-            print_line(f"the end of {path} is missing; the recording was interrupted there")
+        for warning in recording.warnings():
+            print_line(warning)
     return not replayed.refused
 
 

@@ -14,13 +14,22 @@ PNG_GREY, PNG_RGB = 0, 2
 def declared_pixels(data: bytes) -> int:
     """Return the number of pixels that a file declares. Even a small one may declare enough to fill the memory.
 
+    Raises as `declared_size` does.
+    """
+    width, height = declared_size(data)
+    return width * height
+
+
+def declared_size(data: bytes) -> tuple[int, int]:
+    """Return the width and the height that a file declares.
+
     Raises:
         ValueError: It is no JPEG or PNG file.
         struct.error: It is cut off.
     """
     if data.startswith(b"\x89PNG"):
         width, height = struct.unpack_from(">II", data, 16)
-        return int(width * height)
+        return width, height
     if not data.startswith(b"\xff\xd8"):
         raise ValueError(
             "is not a JPEG or PNG file; publish the file's bytes, without JSON or base64"
@@ -31,7 +40,7 @@ def declared_pixels(data: bytes) -> int:
         if mark != 0xFF or marker < 0xC0 or 0xD0 <= marker <= 0xD9 or marker == 0xFF:
             at += 1  # padding, or a marker without a segment
         elif marker in FRAME_MARKERS:
-            return int(width * height)
+            return width, height
         else:
             at += 2 + length
 
