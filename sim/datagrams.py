@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.datagrams.receiver import POLL_MS
+from flockmq_broker.mesh.delivery.datagram_receiver import POLL_MS
 from sim.network import Network
 from sim.path import Path, PathConditions
 from sim.randomness import stream
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.datagrams.channel import Channel, Datagram
+    from flockmq_broker.mesh.link.datagram_channel import Channel, Datagram
 
 __all__ = ["DatagramNetwork"]
 

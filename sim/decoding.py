@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.spread import delivery, intake
+from flockmq_broker.mesh.delivery import delivery, intake
 from flockmq_broker.mesh.wire import frame
 
 if TYPE_CHECKING:

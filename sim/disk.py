@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import INCARNATION_STEP
-from flockmq_broker.mesh.retained.compacted_tombstones import bucket_of, with_tombstone
+from flockmq_broker.mesh.retained_map.compacted_tombstones import bucket_of, with_tombstone
 from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.clock import ClockOffset
+    from flockmq_broker.mesh.clocks.clock import ClockOffset
     from flockmq_broker.mesh.events import (
         Forgotten,
         OwnBundle,
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
         StoredTotal,
         StreamForks,
     )
-    from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
+    from flockmq_broker.mesh.retained_map.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.wire.bundle import Position, Span
     from flockmq_broker.mesh.wire.skip import Skip
 

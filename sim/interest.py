@@ -9,11 +9,11 @@ from collections import defaultdict
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.interest.muting import Muting
-from flockmq_broker.mesh.interest.peer_mutes import PeerMutes
-from flockmq_broker.mesh.interest.sampler import Sampler
+from flockmq_broker.mesh.forwarding.muting import Muting
+from flockmq_broker.mesh.forwarding.tree import BroadcastTrees
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.spread.tree import BroadcastTrees
+from flockmq_broker.mesh.link.peer_mutes import PeerMutes
+from flockmq_broker.mesh.tables.sampler import Sampler
 from sim import graphs
 from sim.faults.plants import PlantedBug
 from sim.network import Network

@@ -10,12 +10,12 @@ from collections import defaultdict
 from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.datagrams.channel import Channel
-from flockmq_broker.mesh.interest.arrivals import Arrivals
-from flockmq_broker.mesh.leaves import attachments
-from flockmq_broker.mesh.leaves.attachments import Attachments
-from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS
+from flockmq_broker.mesh.forwarding import attachments
+from flockmq_broker.mesh.forwarding.attachments import Attachments
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.link.datagram_channel import Channel
+from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
+from flockmq_broker.mesh.tables.arrivals import Arrivals
 from sim.datagrams import DatagramNetwork
 from sim.device import NEVER_NS
 from sim.faults.plants import PlantedBug

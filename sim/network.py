@@ -15,8 +15,8 @@ from flockmq_broker.mesh.events import (
     ProtocolViolation,
     UndeliveredMessage,
 )
-from flockmq_broker.mesh.leaves.link_role import UNKNOWN
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.link.link_role import UNKNOWN
 from flockmq_broker.mesh.state_machine import Mesh
 from sim.device import NEVER_NS, Device
 from sim.disk import Disk

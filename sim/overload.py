@@ -10,8 +10,8 @@ from collections import deque
 from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_broker.mesh.leaves.link_role import NEUTRAL
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.link.link_role import NEUTRAL
 from sim.network import Network
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ import math
 from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.leaves import attachments
-from flockmq_broker.mesh.leaves.link_role import NEUTRAL, WIRED, WIRELESS
+from flockmq_broker.mesh.forwarding import attachments
+from flockmq_broker.mesh.forwarding.tree import BroadcastTrees
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.spread.tree import BroadcastTrees
+from flockmq_broker.mesh.link.link_role import NEUTRAL, WIRED, WIRELESS
 from sim.faults.plants import PlantedBug
 from sim.network import Network
 from sim.randomness import stream

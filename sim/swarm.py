@@ -10,11 +10,11 @@ from collections import Counter
 from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_broker.mesh.leaves import plan
-from flockmq_broker.mesh.leaves.attachments import Attachments
-from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS
-from flockmq_broker.mesh.leaves.withheld import Withheld
+from flockmq_broker.mesh.forwarding import uplink_plan as plan
+from flockmq_broker.mesh.forwarding.attachments import Attachments
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
+from flockmq_broker.mesh.link.withheld import Withheld
 from sim.faults.plants import PlantedBug
 from sim.network import Network
 from sim.path import PathConditions

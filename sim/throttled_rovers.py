@@ -12,8 +12,8 @@ from functools import partial
 from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_broker.mesh.leaves.link_role import NEUTRAL
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.link.link_role import NEUTRAL
 from sim.overload import HEADER_BYTES, SAMPLED_MS, STEP_MS
 from sim.slow_devices import SlowDevices
 from sim.watcher import Watcher

@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from flockmq_broker.mesh.datagrams.channel import Interest, encode_interest
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+from flockmq_broker.mesh.link.datagram_channel import Interest, encode_interest
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     Header,

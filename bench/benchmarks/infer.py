@@ -43,7 +43,7 @@ from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.optional.junctions.features import INPUT_SHAPE
 from flockmq_agent.optional.junctions.forecast import make
 from flockmq_agent.world.reducer import World
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.node.node import Delivered
 from flockmq_broker.topics.topic_names import heartbeat_topic, sensor_topic
 

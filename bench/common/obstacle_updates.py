@@ -18,7 +18,7 @@ import msgspec
 
 from flockmq_agent.contract.messages import Obstacle, encode
 from flockmq_agent.world.reducer import World
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.node.node import Delivered
 from flockmq_broker.topics.topic_names import obstacle_topic
 

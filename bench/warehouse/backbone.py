@@ -18,7 +18,7 @@ from bench.warehouse.graph import HAS_LEAVES, is_leaf
 from bench.warehouse.packets import bundle_of
 from bench.warehouse.stand_ins import Topics
 from bench.warehouse.wires import DelayedPipe, frames_to
-from flockmq_broker.mesh.interest.peer_mutes import RENEW_MS, PeerMutes, mute_key
+from flockmq_broker.mesh.link.peer_mutes import RENEW_MS, PeerMutes, mute_key
 from flockmq_broker.mesh.wire import control, frame
 from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.hashes import text_hash

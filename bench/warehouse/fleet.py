@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from bench.warehouse.clock import HallLoop
     from bench.warehouse.hall import Hall
-    from flockmq_broker.mesh.datagrams.channel import Datagram
+    from flockmq_broker.mesh.link.datagram_channel import Datagram
     from flockmq_broker.node.node import Node
 
 MODEL_S: Final = 60

@@ -138,7 +138,7 @@ class StandIn:
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
                 self.node.sample(topic, SAMPLE_MS)
         if HAS_LEAVES:
-            from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS  # noqa: PLC0415 - earlier releases lack it
+            from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS  # noqa: PLC0415 - earlier releases lack it
 
             self.node.set_medium(WIRELESS if is_robot(self._name) else WIRED)
             self.node.set_fleet_size(self._hall.size)

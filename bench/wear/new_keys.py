@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.runtime import wall_ms
-from flockmq_broker.mesh.clock import LOGICAL_BITS, TRANSIENT_MARK
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS, TRANSIENT_MARK
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.mesh.limits import COMPACTED_TOMBSTONES_MAX, RETAINED_ENTRIES_MAX
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.storage.store.commits import SYNC_S
 from flockmq_broker.storage.store.state_store import Store

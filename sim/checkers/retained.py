@@ -13,7 +13,7 @@ from sim.watcher import CrashKind
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent, MeshChanges
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from sim.checkers.evictions import EvictionWatcher
     from sim.network import Network
     from sim.watcher import PublishedMessage

@@ -12,7 +12,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
-from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS
+from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
 from sim.devices.disk import Disk, simulated_disks
 from sim.devices.logs import LogRecorder
 from sim.devices.machines import Machine, Process, hashed_by_serial

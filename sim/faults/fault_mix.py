@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.leaves.link_role import NEUTRAL, UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
+from flockmq_broker.mesh.link.link_role import NEUTRAL, UNKNOWN, WIRED, WIRELESS
 
 if TYPE_CHECKING:
     from random import Random

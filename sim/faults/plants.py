@@ -8,26 +8,26 @@ from __future__ import annotations
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_broker.mesh import incarnations
-from flockmq_broker.mesh.peer import outbox
-from flockmq_broker.mesh.peer.control_handler import ControlHandler
+from flockmq_broker.mesh.delivery.delivery import BundleDelivery
+from flockmq_broker.mesh.dispatch.control_handler import ControlHandler
+from flockmq_broker.mesh.forwarding.unicast import Unicast
+from flockmq_broker.mesh.lifecycle import incarnations
+from flockmq_broker.mesh.link import outbox
 from flockmq_broker.mesh.repair.gap_search import GapSearch
 from flockmq_broker.mesh.repair.repair import GapRepair
 from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.retained import reconcile
-from flockmq_broker.mesh.retained.retained_map import RetainedMap
-from flockmq_broker.mesh.spread import log
-from flockmq_broker.mesh.spread.delivery import BundleDelivery
-from flockmq_broker.mesh.spread.streams import ReliableStream, SequenceWindow
-from flockmq_broker.mesh.spread.unicast import Unicast
+from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.tables import log
+from flockmq_broker.mesh.tables.streams import ReliableStream, SequenceWindow
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from flockmq_broker.mesh.events import MeshChanges
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
-    from flockmq_broker.mesh.spread.log import EncodedBundle
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
+    from flockmq_broker.mesh.tables.log import EncodedBundle
 
 __all__ = ["PLANTS", "PlantedBug", "planted", "returns"]
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
 
 from flockmq_agent.world.outcomes import Outcome
-from flockmq_broker.mesh.retained.retained_map import RetainedMap
+from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 from sim.lives.fleet import DAY_S
 from sim.lives.small_tables import READINGS_MAX, TOMBSTONES_MAX
 from sim.lives.state_steps import StateStep
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.world.reducer import IncomingMessage
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from sim.lives.board import Board, Image
 
 __all__ = ["HAZARDS", "Hazard", "with_hazards"]

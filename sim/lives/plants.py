@@ -24,22 +24,22 @@ from flockmq_agent.operations.tables import SharedTables
 from flockmq_agent.operations.waiting import WaitingOperations
 from flockmq_agent.world.floor import shared_obstacles
 from flockmq_agent.world.kinds import counters
-from flockmq_broker.mesh.clock import HybridClock
+from flockmq_broker.mesh.clocks.clock import HybridClock
+from flockmq_broker.mesh.delivery import previews
+from flockmq_broker.mesh.dispatch.control_handler import ControlHandler
 from flockmq_broker.mesh.limits import CLOCK_SAVED_MS
-from flockmq_broker.mesh.peer.control_handler import ControlHandler
-from flockmq_broker.mesh.repair import previews
-from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
+from flockmq_broker.mesh.link.map_exchange import MapExchange
+from flockmq_broker.mesh.link.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.retained.early_writes import EarlyWrites
-from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.retained.old_values import OldValues
-from flockmq_broker.mesh.retained.read_back import ReadBack
 from flockmq_broker.mesh.retained.reconcile import Reconciler
-from flockmq_broker.mesh.retained.retained_map import RetainedMap
-from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
-from flockmq_broker.mesh.retained.write_times import WriteTimes
-from flockmq_broker.mesh.spread.newest_events import NewestEvents
+from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstones
+from flockmq_broker.mesh.retained_map.read_back import ReadBack
+from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 from flockmq_broker.mesh.state import MeshState
 from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.tables.newest_events import NewestEvents
+from flockmq_broker.mesh.tables.write_times import WriteTimes
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from sim.faults.plants import PlantedBug, returns
 
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.fleet.readings.replica import Reading
     from flockmq_agent.world.crdt.contributions import Contribution
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 
 __all__ = ["PLANTS"]
 

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from flockmq_agent.fleet.readings import replica
 from flockmq_agent.world.views import view
-from flockmq_broker.mesh.retained import retained_map
+from flockmq_broker.mesh.retained_map import retained_map
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, classify
 from flockmq_broker.mesh.events import DeliveryEvent
-from flockmq_broker.mesh.interest.interests import Interests
-from flockmq_broker.mesh.interest.sampler import Sampler
 from flockmq_broker.mesh.limits import MS, TICK_MS
+from flockmq_broker.mesh.tables.interests import Interests
+from flockmq_broker.mesh.tables.sampler import Sampler
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import Lease, with_lease
 from flockmq_broker.node.leases import Leases

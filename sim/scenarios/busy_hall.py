@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh import limits
-from flockmq_broker.mesh.spread.log import BundleLog
+from flockmq_broker.mesh.tables.log import BundleLog
 from sim.faults.plants import PlantedBug
 from sim.faults.tight import tightened
 

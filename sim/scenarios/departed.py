@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.departures import Departures
 from flockmq_broker.mesh.limits import FORGET_INTERVAL_MS, REBUILD_MS
+from flockmq_broker.mesh.tables.departures import Departures
 from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import GAP_TIMEOUT_AWAY_MS, REBUILD_MS, SEARCH_PAUSE_MAX_MS
-from flockmq_broker.mesh.repair.holes import Holes
+from flockmq_broker.mesh.tables.holes import Holes
 from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.limits import BEHIND_BYTES
-from flockmq_broker.mesh.peer.outbox import Outbox
+from flockmq_broker.mesh.link.outbox import Outbox
 from sim.faults.plants import PlantedBug
 from sim.path import PathConditions
 

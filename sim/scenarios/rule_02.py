@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.tables.log import EncodedBundle
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY
 from sim.faults.plants import PlantedBug
 

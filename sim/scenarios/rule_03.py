@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry, RetainedMap
 from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh import incarnations
+from flockmq_broker.mesh.lifecycle import incarnations
 from sim.disk import Disk
 from sim.faults.plants import PlantedBug
 from sim.watcher import CrashKind

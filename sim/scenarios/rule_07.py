@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from flockmq_broker.mesh.forwarding.tree import BroadcastTrees
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.spread.tree import BroadcastTrees
 from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:

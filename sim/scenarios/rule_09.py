@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.peer.credit import Credit
+from flockmq_broker.mesh.link.credit import Credit
 from sim.faults.plants import PlantedBug
 from sim.path import PathConditions
 

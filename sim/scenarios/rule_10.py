@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.spread.unicast import Unicast
+from flockmq_broker.mesh.forwarding.unicast import Unicast
 from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.retained import horizon
-from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
+from flockmq_broker.mesh.retained_map import horizon
+from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstones
 from sim.faults.plants import PlantedBug, planted
 
 if TYPE_CHECKING:

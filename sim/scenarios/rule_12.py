@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.events import MeshFullError
-from flockmq_broker.mesh.retained.retained_map import RetainedMap
+from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 from sim.faults.plants import PlantedBug
 from sim.faults.tight import SMALL, tightened
 

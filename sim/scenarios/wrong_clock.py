@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.clock import HybridClock, wall_ms_of
+from flockmq_broker.mesh.clocks.clock import HybridClock, wall_ms_of
 from flockmq_broker.mesh.limits import MS
 from sim.faults.plants import PlantedBug
 from sim.network import WALL_MS

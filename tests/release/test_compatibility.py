@@ -12,7 +12,7 @@
 - `manual.txt`, from 0.5.0 on: the device.toml files of the manual, with the tables that they rely on. A `complete` one
   names no other file.
 
-The wire format has tests of its own, in `tests/broker/mesh/test_golden.py`.
+The wire format has tests of its own, in `tests/broker/mesh/wire/test_golden.py`.
 """
 
 import importlib

@@ -6,7 +6,7 @@ import pytest
 
 from flockmq import Neighbour, Node
 from flockmq.testing import until
-from flockmq_broker.mesh.spread import log
+from flockmq_broker.mesh.tables import log
 from tests.broker.node.command_topics import listening
 from tests.broker.server.clients.harness import client
 from tests.support.releases import environment, old_broker

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from flockmq_broker.mesh.clock import ClockOffset  # noqa: TC001 - msgspec reads it, too
+from flockmq_broker.mesh.clocks.clock import ClockOffset  # noqa: TC001 - msgspec reads it, too
+from flockmq_broker.mesh.clocks.machine_time import Restart
 from flockmq_broker.mesh.limits import COMPACTED_TOMBSTONES_MAX, LOG_BUNDLES_MAX, LOG_BYTES_MAX
-from flockmq_broker.mesh.machine_time import Restart
-from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone  # noqa: TC001 - msgspec reads it, too
-from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry  # noqa: TC001 - msgspec reads them, too
+from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstone  # noqa: TC001 - msgspec reads it, too
+from flockmq_broker.mesh.retained_map.retained_map import Proof, RetainedEntry  # noqa: TC001 - msgspec reads them, too
 from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what is stored
     START,
     Position,
@@ -209,7 +209,7 @@ class StoredEvents(NamedTuple):
 
 
 class StoredTotal(NamedTuple):
-    """The running total of a stream's messages; see `repair/loss_counts.py`."""
+    """The running total of a stream's messages; see `tables/loss_counts.py`."""
 
     since: Position
     position: Position
@@ -228,7 +228,7 @@ class Shortfall(NamedTuple):
 
 
 class StreamForks(NamedTuple):
-    """What a device knows of the recent incarnations of a stream; see `repair/forks.py`."""
+    """What a device knows of the recent incarnations of a stream; see `delivery/forks.py`."""
 
     ends: dict[int, Position]
     """By incarnation: the last position of the bundles that the origin had sent and lost from its disk before it
@@ -266,7 +266,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """Whether `own` replaces all stored own bundles, because the incarnation was raised."""
     passed: dict[Stream, Position] = {}
     holes: dict[Stream, list[Span]] = {}
-    """By stream: all ranges that it has moved past without their bundles; see `repair/holes.py`. Releases up to 0.4.0
+    """By stream: all ranges that it has moved past without their bundles; see `tables/holes.py`. Releases up to 0.4.0
     ignore this field."""
     tallies: dict[Stream, StoredTotal] = {}
     """By stream: its running total of messages, which is valid only at the position in `passed`. Releases up to 0.4.0
@@ -310,7 +310,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """By signer: its certificate as DER; None deletes it. Earlier releases ignore this field."""
     write_times: dict[str, tuple[int, int] | None] = {}
     """By topic: the stamp of a retained value that may still be redated, and when the value was written; see
-    `retained/write_times.py`. None deletes the entry. Earlier releases ignore this field."""
+    `tables/write_times.py`. None deletes the entry. Earlier releases ignore this field."""
     own_expiries: dict[OwnBundleKey, int] = {}
     """The expiry times of this device's bundles that cannot be derived from their stamps, as after the clock was set
     back (`clock_steps.py`). Releases up to 0.9.0 ignore this field."""

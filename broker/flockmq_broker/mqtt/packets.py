@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Final
 
 from flockmq_broker.base.errors import MalformedPacket
-from flockmq_broker.mesh.topic_cache import remember
+from flockmq_broker.mesh.wire.topic_cache import remember
 from flockmq_broker.mqtt import properties
 from flockmq_broker.mqtt.limits import (
     MESSAGE_BYTES_MAX,

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.base.values.payload import Payload
     from flockmq_broker.mesh.events import Event, UndeliveredMessage
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.node.fast_path import FastPath
     from flockmq_broker.node.missed_messages import GapSubscribers

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.mesh.datagrams.channel import Address, Datagram
+    from flockmq_broker.mesh.link.datagram_channel import Address, Datagram
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.node.fast_path import FastPath
     from flockmq_broker.node.turn import Turn

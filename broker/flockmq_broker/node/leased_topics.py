@@ -6,8 +6,8 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.peer.traffic_classes import timely_lifetime_ms
 from flockmq_broker.mesh.wire.expiry import Lease, with_lease
+from flockmq_broker.mesh.wire.traffic_classes import timely_lifetime_ms
 from flockmq_broker.server.extension import Extension
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ other device. So each side of a partition is right by itself, whether the publis
 subscriber gets the value while it holds, and the fallback afterwards. Neither is marked as retained, or a broker that
 bridges in would store it for ever.
 
-A lease counts from the time of publishing, which the mesh knows (`mesh/peer/peer_clock.py`). A message that arrives
+A lease counts from the time of publishing, which the mesh knows (`mesh/clocks/peer_clock.py`). A message that arrives
 after its end is dropped.
 
 Every message on such a topic passes `Leases.check_own` or `Leases.admit`. Only the leases of its owner count
@@ -23,9 +23,9 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import PublishForbidden
-from flockmq_broker.mesh.clock import wall_ms_of
-from flockmq_broker.mesh.interest.sampler import LEASE_PAUSE_MS
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.tables.sampler import LEASE_PAUSE_MS
 from flockmq_broker.mesh.wire.bundle import VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import Lease, read_lease, with_expiry, with_lease
 from flockmq_broker.node.ownership import SILENT_MS, Ownership, describe_writer

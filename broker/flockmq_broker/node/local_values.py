@@ -15,14 +15,14 @@ import msgspec
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime import wall_clock
+from flockmq_broker.mesh.clocks.machine_time import is_step
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.machine_time import is_step
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.mesh.wire.expiry import expiry_ms
 from flockmq_broker.server.extension import Extension
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
     from flockmq_broker.node.stored_values import StoredValues
 
 logger = get_logger(__name__)

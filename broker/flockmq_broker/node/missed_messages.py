@@ -15,7 +15,7 @@ import msgspec
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import Gap
 from flockmq_broker.mesh.limits import HOLES_MAX
-from flockmq_broker.mesh.repair.loss_counts import MessageCount
+from flockmq_broker.mesh.tables.loss_counts import MessageCount
 from flockmq_broker.mesh.wire.bundle import Position, Stream  # noqa: TC001 - msgspec reads them, too
 from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.node.lanes import may_travel_on

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.interest.sampler import PAUSE_MS
+from flockmq_broker.mesh.tables.sampler import PAUSE_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.retained.quotas import PROGRAMS, quota_group_of
+from flockmq_broker.mesh.retained_map.quotas import PROGRAMS, quota_group_of
 from flockmq_broker.node.statistics import RetainedStatistics
 from flockmq_broker.server.links.manager import LINKS_MAX
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap, Loss, LostWrite
-    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
     from flockmq_broker.node.statistics import MissedMessages
     from flockmq_broker.storage.delivery_log.early_expiry import Correction
 

@@ -24,7 +24,7 @@ from flockmq_broker.topics.topic_names import commands_topic, is_publishable
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 
 TOPICS_MAX: Final = 8
 """The maximum number of exclusive topics that one device can reserve: as many as it may have commands."""

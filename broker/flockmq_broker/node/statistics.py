@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.retained.retained_map import QuotaUsage
-    from flockmq_broker.mesh.statistics import MeshStatistics
+    from flockmq_broker.mesh.dispatch.statistics import MeshStatistics
+    from flockmq_broker.mesh.retained_map.retained_map import QuotaUsage
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.statistics import BridgeStatistics, BrokerStatistics, HubStatistics
 

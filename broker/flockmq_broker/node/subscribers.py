@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, TypeAlias
 from msgspec.structs import replace
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.peer.traffic_classes import is_timely
-from flockmq_broker.mesh.write_barrier import HeldMessages
+from flockmq_broker.mesh.tables.write_barrier import HeldMessages
+from flockmq_broker.mesh.wire.traffic_classes import is_timely
 from flockmq_broker.topics.delivered import Delivered, batch_of
 from flockmq_broker.topics.topic_names import is_of_other_site
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent
-    from flockmq_broker.mesh.write_barrier import WriteBarrier
+    from flockmq_broker.mesh.tables.write_barrier import WriteBarrier
 
 logger = get_logger(__name__)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from flockmq_broker.mesh.peer.peer_clock import DRIFT_DIVISOR
+from flockmq_broker.mesh.clocks.peer_clock import DRIFT_DIVISOR
 
 SUSPENDED_MS: Final = 100
 """If the publisher's wall clock gains this much on its monotonic clock between two messages, the publisher may have

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 from flockmq_broker.base.errors import InvalidOperation
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
-from flockmq_broker.mesh.write_barrier import WriteBarrier
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
+from flockmq_broker.mesh.tables.write_barrier import WriteBarrier
 from flockmq_broker.server.transport.padding import ConstantRatePacer
 from flockmq_broker.storage.delivery_log.early_expiry import Correction
 

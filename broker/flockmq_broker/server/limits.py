@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
-from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
+from flockmq_broker.mesh.wire.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.mqtt.limits import KIB, MESSAGE_BYTES_MAX, MIB
 
 # Maximum clients in one will query to the mesh, 80 bytes each: see `wills/registry.py`.

@@ -28,7 +28,7 @@ from flockmq_broker.base.files.background_writes import BackgroundWrites, RunWri
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.time_limits import time_limit, wait_for_event
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import InvalidCertificateError, WallClockReading
 from flockmq_broker.topics.contract import TABLE, delivery_policy

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC
+from flockmq_broker.mesh.tables.counting import CLIENTS_TOPIC
 
 __all__ = ["CLIENTS_TOPIC", "DIRECTORY_PREFIX", "MIGRATION_RPC_PREFIX"]
 

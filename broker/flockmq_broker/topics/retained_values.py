@@ -15,7 +15,7 @@ from flockmq_broker.topics.topic_names import is_of_other_site, topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 
 _AFTER_SLASH: Final = chr(ord("/") + 1)
 

@@ -10,7 +10,7 @@ from rich.console import Console
 
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import DAY_S, run_fleet
 

@@ -6,7 +6,7 @@ from flockmq_agent.contract.messages import encode
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.operations.counters import COUNTERS_MAX, FleetCounters
 from flockmq_agent.world.reducer import World
-from flockmq_broker.mesh.retained.read_back import ReadBack
+from flockmq_broker.mesh.retained_map.read_back import ReadBack
 from tests.agent.operations.one_device import lone_writer
 from tests.agent.world.world_inputs import SITE, clock, delivered
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.mesh.spread import log
+from flockmq_broker.mesh.tables import log
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import run_fleet
 

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from flockmq.testing import LocalFleet, run
-from flockmq_broker.mesh.peer import control_handler
+from flockmq_broker.mesh.dispatch import control_handler
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import run_fleet
 

@@ -135,7 +135,9 @@ async def test_removed_obstacles_displace_no_present_one_from_a_full_world(monke
 
 @pytest.mark.interpreted
 async def test_merged_values_of_the_fleet_do_not_count_as_those_of_one_writer(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.retained.quotas.RETAINED_WRITER_OWN_TOPICS_MAX", 30)
+    monkeypatch.setattr(
+        "flockmq_broker.mesh.retained_map.quotas.RETAINED_WRITER_OWN_TOPICS_MAX", 30
+    )
     async with swarm("a", "b") as fleet:
         for number in range(40):
             await send(fleet, "ab"[number % 2], f"set/order-{number}/add", "gauze")

@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_agent.operations import tables
 from flockmq_broker.base.files.journal import PAGE_BYTES
-from flockmq_broker.mesh.retained import quotas
+from flockmq_broker.mesh.retained_map import quotas
 from flockmq_broker.storage.store.replay import replay
 from tests.agent.operations.swarm import send, swarm
 from tests.broker.storage.store.state import journals

@@ -2,9 +2,9 @@
 
 from random import Random
 
+from flockmq_broker.mesh.admission.name_search import BOOT_MIN
 from flockmq_broker.mesh.events import DuplicateName, NameSearchResult
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.peer.name_search import BOOT_MIN
 from flockmq_broker.mesh.state_machine import Mesh
 
 

@@ -4,7 +4,7 @@ from collections import defaultdict
 from random import Random
 
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.peer.traffic_classes import timely_lifetime_ms
+from flockmq_broker.mesh.wire.traffic_classes import timely_lifetime_ms
 from sim.network import Network
 from sim.path import PathConditions
 from sim.watcher import Watcher

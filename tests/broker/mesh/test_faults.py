@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.peer.frame_builder import FrameBuilder
-from flockmq_broker.mesh.peer.peer import Peer
+from flockmq_broker.mesh.link.frame_builder import FrameBuilder
+from flockmq_broker.mesh.link.peer import Peer
 from flockmq_broker.mesh.wire.control import IHave
 from flockmq_broker.mesh.wire.frame import RESENT
 from sim import graphs
@@ -290,7 +290,7 @@ def test_bundles_held_only_in_memory_of_a_neighbour_survive_restart_of_both():
 @pytest.mark.slow
 @pytest.mark.interpreted
 def test_own_bundles_that_neighbours_hold_are_deleted_from_disk_beyond_the_limit(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.peer.control_handler.OWN_STORED_BUNDLES", 8)
+    monkeypatch.setattr("flockmq_broker.mesh.dispatch.control_handler.OWN_STORED_BUNDLES", 8)
     network = Network("ab", [("a", "b")])
     network.run(4_000)
     publish_all(network, "a", numbered(50), 5_000)
@@ -301,7 +301,7 @@ def test_own_bundles_that_neighbours_hold_are_deleted_from_disk_beyond_the_limit
 
 
 def test_bundles_that_do_not_fit_behind_a_gap_are_not_requested_repeatedly(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.spread.streams.WAITING_BUNDLES_MAX", 4)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.streams.WAITING_BUNDLES_MAX", 4)
     network = Network("abc", [("a", "b"), ("b", "c")])
     network.run(4_000)
     publish_all(network, "a", [b"past"], 500)

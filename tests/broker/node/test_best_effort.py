@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flockmq_broker.mesh.neighbours import Neighbours
+from flockmq_broker.mesh.dispatch.neighbours import Neighbours
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 

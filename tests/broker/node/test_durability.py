@@ -308,7 +308,7 @@ def pairs(payloads):
 async def test_losses_past_the_retention_limit_are_reported_and_retained_values_agree(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 20)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 20)
     monkeypatch.setattr("flockmq_broker.mesh.repair.repair.GAP_TIMEOUT_MS", 300)
 
     a = await started("a", Store(tmp_path / "a"))

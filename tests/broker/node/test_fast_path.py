@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq_broker.mesh.clocks.ticks import TICK_NS
 from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
-from flockmq_broker.mesh.ticks import TICK_NS
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.node.tick import BUSY_TURNS, DEFERRED_MAX, seconds_to_tick
 from flockmq_broker.server.links.link import Neighbour

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.users.users_file import Users, UsersAt, change_users
 from flockmq_broker.server.clients.shared_subscriptions.registry import ALONE_S

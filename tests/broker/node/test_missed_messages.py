@@ -11,7 +11,7 @@ from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.mesh.events import Gap, Loss
-from flockmq_broker.mesh.repair.loss_counts import MessageCount
+from flockmq_broker.mesh.tables.loss_counts import MessageCount
 from flockmq_broker.mesh.wire.bundle import lane_of
 from flockmq_broker.node.lanes import may_travel_on
 from flockmq_broker.node.missed_messages import NAMES_MAX, GapSubscribers
@@ -77,7 +77,7 @@ async def test_loss_is_reported_with_its_number_and_subscribers(site, monkeypatc
     await site.boot("abc", wait_s=4)
     await subscribe(site, "panel")
     await miss(site, 30)
-    monkeypatch.setattr("flockmq_broker.mesh.repair.holes.HOLE_MS", 10_000)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.holes.HOLE_MS", 10_000)
     await asyncio.sleep(40)
     assert site["a"].statistics().lost == MissedMessages(30, True, ("client panel",))
     assert problem(site["a"], "lost_for_good").startswith(

@@ -9,7 +9,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError
-from flockmq_broker.mesh.fleet_size import FleetSize
+from flockmq_broker.mesh.tables.fleet_size import FleetSize
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mqtt import packets

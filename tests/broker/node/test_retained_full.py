@@ -29,7 +29,7 @@ def full(monkeypatch):
         "RETAINED_OWN_BYTES_MAX": len(COUNT) + 1,
     }
     for name, value in sizes.items():
-        monkeypatch.setattr(f"flockmq_broker.mesh.retained.quotas.{name}", value)
+        monkeypatch.setattr(f"flockmq_broker.mesh.retained_map.quotas.{name}", value)
 
 
 async def publish(client, *messages):

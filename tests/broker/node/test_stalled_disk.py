@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_broker.mesh import write_barrier
+from flockmq_broker.mesh.tables import write_barrier
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.user_properties.alert import AlertMark
 from flockmq_broker.node.turn import FALLBACK_PASSES

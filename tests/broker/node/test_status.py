@@ -40,7 +40,7 @@ async def test_status_names_dropped_messages_and_refused_clients(tmp_path):
 
 @pytest.mark.interpreted
 async def test_status_says_that_a_mesh_has_had_too_many_device_names(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.spread.stream_table.STREAMS_MAX", 1)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.stream_table.STREAMS_MAX", 1)
 
     async def scenario():
         a = await start("a", tmp_path)

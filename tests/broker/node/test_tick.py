@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from flockmq_broker.mesh.clocks.ticks import TICK_NS
 from flockmq_broker.mesh.events import DeliveryEvent
-from flockmq_broker.mesh.peer.traffic_classes import timely_lifetime_ms
-from flockmq_broker.mesh.ticks import TICK_NS
+from flockmq_broker.mesh.tables.write_barrier import WriteBarrier
 from flockmq_broker.mesh.wire.bundle import Header, Message, lane_of
-from flockmq_broker.mesh.write_barrier import WriteBarrier
+from flockmq_broker.mesh.wire.traffic_classes import timely_lifetime_ms
 from flockmq_broker.node.fast_path import FastPath
 from flockmq_broker.node.subscribers import Subscribers
 from flockmq_broker.node.tick import BUSY_TURNS, FLOOD_TURNS, Tick, seconds_to_tick

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from tests.broker.node.virtual_fleet import SILENT_S, Program, VirtualFleet

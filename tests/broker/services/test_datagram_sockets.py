@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_broker.mesh.datagrams.channel import Datagram
+from flockmq_broker.mesh.link.datagram_channel import Datagram
 from flockmq_broker.services.datagrams.sockets import DatagramSocket
 
 

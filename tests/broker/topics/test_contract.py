@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
+from flockmq_broker.mesh.wire.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.topics import contract, topic_names
 from flockmq_broker.topics.contract import Priority, Route, classify, delivery_policy, parse
 from flockmq_broker.topics.topic_names import TopicError

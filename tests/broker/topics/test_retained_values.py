@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.topics.retained_values import retained_values
 from flockmq_broker.topics.topic_names import topic_matcher
 

@@ -32,7 +32,7 @@ CLOCK_SHOWN_MS: Final = 2_000
 """The least difference from the system's clock at which the time in use is reported. The status shows whole seconds."""
 
 QUOTA_NAMES: Final = ("programs", "flockmq", "control", "tables")
-"""Names of the quotas for retained values, in the order of `flockmq_broker.mesh.retained.quotas`."""
+"""Names of the quotas for retained values, in the order of `flockmq_broker.mesh.retained_map.quotas`."""
 _CLIENT_COUNTERS: Final = (
     "shed",
     "dropped_offline",

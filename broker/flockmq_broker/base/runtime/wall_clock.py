@@ -1,6 +1,6 @@
 """Reads the wall clock, and whether the system keeps it synchronised.
 
-A device whose clock may lag also follows the latest clock among its neighbours (`flockmq_broker/mesh/clock.py`), until
+A device whose clock may lag also follows the latest clock among its neighbours (`flockmq_broker/mesh/clocks/clock.py`), until
 its own is synchronised. The kernel is asked (`adjtimex`), since NTP daemons report to it. If it cannot be asked, the
 clock counts as not synchronised, which is the safe answer.
 """
@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.runtime.libc import libc
+from flockmq_broker.mesh.clocks.machine_time import MachineTime, Uptime
 from flockmq_broker.mesh.limits import CLOCK_SET_MS
-from flockmq_broker.mesh.machine_time import MachineTime, Uptime
 
 if TYPE_CHECKING:
     from collections.abc import Callable

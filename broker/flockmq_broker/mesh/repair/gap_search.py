@@ -14,8 +14,8 @@ from flockmq_broker.mesh.limits import REQUESTS_UNANSWERED_MAX
 from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.link.peer import Peer
+    from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
 

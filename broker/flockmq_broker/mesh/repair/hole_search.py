@@ -20,14 +20,14 @@ from flockmq_broker.mesh.limits import (
     SEARCH_PAUSE_MS,
     SEARCHES_MAX,
 )
-from flockmq_broker.mesh.spread.log import gaps_between
+from flockmq_broker.mesh.tables.log import gaps_between
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.repair.holes import Holes
+    from flockmq_broker.mesh.link.peer import Peer
     from flockmq_broker.mesh.repair.repair import GapRepair
-    from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
-    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.tables.holes import Holes
+    from flockmq_broker.mesh.tables.log import BundleLog, EncodedBundle
+    from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
     from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
 

@@ -24,9 +24,9 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, START
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.log import BundleLog
-    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.link.peer import Peer
+    from flockmq_broker.mesh.tables.log import BundleLog
+    from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
 

@@ -3,7 +3,7 @@
 This is the anti-entropy part of the protocol. The broadcast trees deliver bundles quickly; digests and requests ensure
 that none is missed.
 
-There is a gap if a neighbour is ahead of this device in a stream (`peer/peer.py`), or if a bundle waits for an earlier
+There is a gap if a neighbour is ahead of this device in a stream (`link/peer.py`), or if a bundle waits for an earlier
 one. A gap is requested after a short delay, since the missing bundle may only be late or come over another link; on a
 new link it is requested at once. Each range is requested from one neighbour at a time, and from another neighbour
 (`gap_search.py`) if nothing arrives within REPAIR_RETRY_MS.
@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_broker.mesh.leaves.link_role import SPARE
 from flockmq_broker.mesh.limits import (
     GAP_TIMEOUT_AWAY_MS,
     GAP_TIMEOUT_MS,
@@ -31,6 +30,7 @@ from flockmq_broker.mesh.limits import (
     REQUEST_RANGES_MAX,
     STREAMS_MAX,
 )
+from flockmq_broker.mesh.link.link_role import SPARE
 from flockmq_broker.mesh.repair.gap_search import GapSearch, OpenGap
 from flockmq_broker.mesh.wire.bundle import START
 from flockmq_broker.mesh.wire.control import BundleRequest
@@ -38,8 +38,8 @@ from flockmq_broker.mesh.wire.control import BundleRequest
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.link.peer import Peer
+    from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
     from flockmq_broker.mesh.wire.tags import TagFault

@@ -18,14 +18,14 @@ from flockmq_broker.mesh.limits import (
     WORK_REQUEST,
     WORK_RESEND,
 )
-from flockmq_broker.mesh.repair.loss_counts import Total
+from flockmq_broker.mesh.tables.loss_counts import Total
 from flockmq_broker.mesh.wire.control import TallyRequest, Totals
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.repair.loss_counts import LossCounts
-    from flockmq_broker.mesh.spread.log import BundleLog
-    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.link.peer import Peer
+    from flockmq_broker.mesh.tables.log import BundleLog
+    from flockmq_broker.mesh.tables.loss_counts import LossCounts
+    from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Stream
 
 

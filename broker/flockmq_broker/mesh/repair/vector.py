@@ -19,10 +19,10 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, entry_hash
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.retained.retained_map import RetainedMap
-    from flockmq_broker.mesh.spread.log import BundleLog
-    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.link.peer import Peer
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
+    from flockmq_broker.mesh.tables.log import BundleLog
+    from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import DigestEntry
 

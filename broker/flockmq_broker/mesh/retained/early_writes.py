@@ -18,12 +18,12 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.contacts import Contacts
+from flockmq_broker.mesh.clocks.machine_time import is_step
 from flockmq_broker.mesh.events import LostWrite, WritesLost
 from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
-from flockmq_broker.mesh.machine_time import is_step
-from flockmq_broker.mesh.retained.contacts import Contacts
-from flockmq_broker.mesh.retained.quotas import is_of_users, quota_group_of
+from flockmq_broker.mesh.retained_map.quotas import is_of_users, quota_group_of
 from flockmq_broker.mesh.wire.pieces import is_large
 
 if TYPE_CHECKING:

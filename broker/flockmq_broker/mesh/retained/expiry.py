@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS
-from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.recording import note_ended
+from flockmq_broker.mesh.retained_map.horizon import horizon_of
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.mesh.retained.power_cut import TrueDates
-    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
     from flockmq_broker.mesh.state import MeshState
 
 

@@ -28,7 +28,7 @@ from flockmq_broker.mesh.limits import (
     VALUE_REQUESTS_MAX,
 )
 from flockmq_broker.mesh.retained.lifetimes import has_expired, proven_published_ns, published_ns_of
-from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.retained_map.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
     BULK_PRIORITY,
     NORMAL_PRIORITY,
@@ -54,10 +54,10 @@ from flockmq_broker.mesh.wire.pieces import (
 )
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.admission.validator import BundleValidator
     from flockmq_broker.mesh.retained.merger import RetainedMerger
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.pieces import Piece
 
 

@@ -31,10 +31,10 @@ from flockmq_broker.mesh.limits import (
     TICK_MS,
     TOMBSTONES_PAUSE_MS,
 )
-from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
-from flockmq_broker.mesh.retained.map_exchange import enqueue, take
-from flockmq_broker.mesh.retained.quotas import CONTROL, quota_group_of
-from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.link.map_exchange import enqueue, take
+from flockmq_broker.mesh.retained_map.compacted_tombstones import is_valid_tombstone
+from flockmq_broker.mesh.retained_map.quotas import CONTROL, quota_group_of
+from flockmq_broker.mesh.retained_map.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
     CONTROL_PRIORITY,
     NORMAL_PRIORITY,
@@ -46,14 +46,14 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_large
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.admission.validator import BundleValidator
+    from flockmq_broker.mesh.link.map_exchange import MapExchange
+    from flockmq_broker.mesh.link.peer import Peer
     from flockmq_broker.mesh.retained.expiry import RetainedExpiry
-    from flockmq_broker.mesh.retained.map_exchange import MapExchange
     from flockmq_broker.mesh.retained.merger import RetainedMerger
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.validator import BundleValidator
 
 _WAIT_NS: Final = TOMBSTONES_PAUSE_MS * MS
 """How long to wait for evidence that an old value was deleted, after asking the fleet and after the latest answer."""

@@ -15,15 +15,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
 from flockmq_broker.mesh.retained.lifetimes import published_ns_of
 from flockmq_broker.mesh.retained.recording import store_retained
-from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.retained_map.retained_map import retained_message
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
 
 

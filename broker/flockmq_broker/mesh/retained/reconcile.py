@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.admission.will_deduplication import is_copy
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     MESSAGE_BYTES_MAX,
@@ -36,21 +37,20 @@ from flockmq_broker.mesh.limits import (
     WORK_TOMBSTONE_BUCKET,
     WORK_TOMBSTONES_PER_STEP,
 )
-from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
+from flockmq_broker.mesh.link.map_exchange import enqueue
 from flockmq_broker.mesh.retained.lifetimes import has_expired, proven_published_ns, published_ns_of
-from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.old_values import OldValues
-from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
 from flockmq_broker.mesh.retained.recording import store_proofs
 from flockmq_broker.mesh.retained.restamp import restamp_above
-from flockmq_broker.mesh.retained.retained_map import (
+from flockmq_broker.mesh.retained_map.compacted_tombstones import is_valid_tombstone
+from flockmq_broker.mesh.retained_map.ranges import DIGITS, WIDTH, contains
+from flockmq_broker.mesh.retained_map.retained_map import (
     Proof,
     RetainedEntry,
     entry_of,
     retained_message,
 )
-from flockmq_broker.mesh.spread.log import EncodedBundle
-from flockmq_broker.mesh.spread.will_deduplication import is_copy
+from flockmq_broker.mesh.tables.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     INTEGER_MAX,
@@ -75,14 +75,14 @@ from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.admission.validator import BundleValidator
+    from flockmq_broker.mesh.link.peer import Peer
     from flockmq_broker.mesh.retained.expiry import RetainedExpiry
     from flockmq_broker.mesh.retained.merger import RetainedMerger
-    from flockmq_broker.mesh.retained.ranges import Range
-    from flockmq_broker.mesh.retained.retained_map import Row, Version
+    from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.retained_map.ranges import Range
+    from flockmq_broker.mesh.retained_map.retained_map import Row, Version
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.trust.validator import BundleValidator
     from flockmq_broker.mesh.wire.bundle import Message
     from flockmq_broker.mesh.wire.control import Digest, EntryRow
     from flockmq_broker.mesh.wire.tags import Authenticator

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.events import RecordsEnded
-from flockmq_broker.mesh.retained.quotas import is_record_topic
-from flockmq_broker.mesh.retained.retained_map import Proof
+from flockmq_broker.mesh.retained_map.quotas import is_record_topic
+from flockmq_broker.mesh.retained_map.retained_map import Proof
 from flockmq_broker.mesh.wire.bundle import RELIABLE
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
-    from flockmq_broker.mesh.spread.log import EncodedBundle
+    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.tables.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
 
@@ -27,7 +27,7 @@ def store_proofs(state: MeshState, stored: EncodedBundle, messages: list[Message
     """Store a bundle as the proof of its retained value, if neighbours need a proof to accept the value.
 
     Only bundles with a single message are stored, so that a proof costs no more than its value. Origins put such
-    values into bundles of their own (`spread/origin.py`).
+    values into bundles of their own (`tables/origin.py`).
     """
     header = stored.header
     if state.authenticator is None or header.messages > 1 or header.lifetime_ms:

@@ -42,7 +42,6 @@ from flockmq_broker.mesh.limits import (
     PACKED_BODY_BYTES_MAX,
     TAG_BYTES_MAX,
 )
-from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mesh.wire.compression import DecompressionError, compress, decompress
 from flockmq_broker.mesh.wire.message import (
     FLAG_RETAINED,
@@ -54,6 +53,7 @@ from flockmq_broker.mesh.wire.message import (
     decode_messages,
     encode_messages,
 )
+from flockmq_broker.mesh.wire.topic_cache import remember
 
 __all__ = [
     "BULK_PRIORITY",

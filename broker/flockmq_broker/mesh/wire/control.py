@@ -117,7 +117,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Attachment(msgspec.Struct, array_like=True, frozen=True):
-    """Says which backbone the sender belongs to, and what it uses this link for (`leaves/attachments.py`)."""
+    """Says which backbone the sender belongs to, and what it uses this link for (`forwarding/attachments.py`)."""
 
     number: Count
     """The record's version, which rises with each change on this link, so that outdated records can be ignored."""
@@ -134,7 +134,7 @@ class Attachment(msgspec.Struct, array_like=True, frozen=True):
         tuple[Annotated[str, msgspec.Meta(max_length=ORIGIN_BYTES_MAX)], ...],
         msgspec.Meta(max_length=DETOURS_MAX),
     ] = ()
-    """The sender's neighbours that may be detours of this link (`leaves/detours.py`). Missing up to release 0.9.0."""
+    """The sender's neighbours that may be detours of this link (`forwarding/detours.py`). Missing up to release 0.9.0."""
 
 
 class BootId(msgspec.Struct, array_like=True, frozen=True):
@@ -216,7 +216,7 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
 
     floor: int
     """The clock before which tombstones count as discarded. It is 0, except to make a device of an earlier release
-    delete values (`retained/tombstone_exchange.py`)."""
+    delete values (`link/tombstone_exchange.py`)."""
     unknown: list[int]
     """Topics that the sender does not have."""
     newer: list[int]

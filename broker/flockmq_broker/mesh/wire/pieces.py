@@ -1,6 +1,6 @@
 """Fragmentation of large messages: cuts them into pieces, and joins the pieces again.
 
-A piece is an already expired message in a bundle that has not expired (`spread/origin.py`). So earlier releases forward
+A piece is an already expired message in a bundle that has not expired (`tables/origin.py`). So earlier releases forward
 pieces without delivering them. docs/developers/protocol/large-messages.md has the format.
 """
 

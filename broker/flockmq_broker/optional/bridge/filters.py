@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from flockmq_broker.mesh.topic_cache import remember
+from flockmq_broker.mesh.wire.topic_cache import remember
 from flockmq_broker.mqtt.topic_filters import covers, overlap
 from flockmq_broker.optional.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter

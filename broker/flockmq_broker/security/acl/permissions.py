@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import msgspec
 
 from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX, INCARNATION_KNOWN_MAX
-from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES, Authorisation
+from flockmq_broker.mesh.wire.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.security.acl.rights import Right, may
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.contract import (

@@ -36,7 +36,7 @@ from cryptography.exceptions import InvalidSignature
 from flockmq_broker.base.files.background_writes import RunWrite, write_now
 from flockmq_broker.base.files.secret_file import read_secret
 from flockmq_broker.base.files.state_file import StateFile
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES, TagFault
 from flockmq_broker.security.acl.permissions import (
     OriginPermissions,

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.wire.tags import UntrustedCertificateError
 from flockmq_broker.security.identity.certificates import key_number, public_key_of, verify_member
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, SIGNERS_FILE

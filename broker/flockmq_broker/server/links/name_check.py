@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_broker.base.bounded_dicts import store_newest
-from flockmq_broker.mesh.peer.name_search import boot_frame, decode_boot
+from flockmq_broker.mesh.admission.name_search import boot_frame, decode_boot
 
 if TYPE_CHECKING:
     from collections.abc import Callable

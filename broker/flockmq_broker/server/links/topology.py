@@ -27,9 +27,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlias
 
-from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
-from flockmq_broker.mesh.leaves.plan import SHORT_MS
+from flockmq_broker.mesh.forwarding.uplink_plan import SHORT_MS
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.link.link_role import UNKNOWN, WIRED, WIRELESS
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence

@@ -6,7 +6,7 @@ next beat. Everything that the connection writes passes through here, whatever p
 
 Data that would take longer than BEATS_MAX is written at once, and is visible to an observer: models, and the largest
 images. Otherwise the neighbour would give up the link, or request the same data again. The mesh sends other long
-records in parts (`peer/frame_builder.py`).
+records in parts (`link/frame_builder.py`).
 
 The padding applies to what this device writes; the neighbour decides about the other direction. If the device was busy,
 beats are late, and if the network does not accept a beat, the next one is skipped.

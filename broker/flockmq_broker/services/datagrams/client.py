@@ -18,13 +18,13 @@ import msgspec
 from flockmq_broker.base.errors import CallError, NotAdmitted, Refused
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.datagrams.receiver import POLL_MS
+from flockmq_broker.mesh.delivery.datagram_receiver import POLL_MS
 from flockmq_broker.services.datagrams.keys import fetch_keys
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
 from flockmq_broker.services.datagrams.sockets import DatagramSocket
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.datagrams.channel import Address, Datagram
+    from flockmq_broker.mesh.link.datagram_channel import Address, Datagram
     from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.identity.member import Certificate
     from flockmq_broker.security.trust import TlsAt, Trust

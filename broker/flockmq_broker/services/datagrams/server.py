@@ -17,7 +17,7 @@ from flockmq_broker.services.datagrams.keys import KeyGrant
 from flockmq_broker.services.datagrams.sockets import DatagramSocket, addresses_towards
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
+    from flockmq_broker.mesh.link.datagram_channel import Address, Channel, Datagram
     from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.identity.member import Certificate
     from flockmq_broker.security.trust import TlsAt

@@ -8,12 +8,12 @@ import socket
 import sys
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_broker.mesh.datagrams.channel import DATAGRAM_BYTES_MAX
+from flockmq_broker.mesh.link.datagram_channel import DATAGRAM_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from flockmq_broker.mesh.datagrams.channel import Address, Datagram
+    from flockmq_broker.mesh.link.datagram_channel import Address, Datagram
 
 READS_MAX: Final = 32
 """Datagrams that one socket reads in a turn, so that a flood leaves time for all else."""

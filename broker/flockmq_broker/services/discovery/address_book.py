@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.leaves.link_role import UNKNOWN
+from flockmq_broker.mesh.link.link_role import UNKNOWN
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

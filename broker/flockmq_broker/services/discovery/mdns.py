@@ -36,7 +36,7 @@ from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.completion import cancel_and_wait
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.leaves.link_role import MEDIUM_NAMES, UNKNOWN
+from flockmq_broker.mesh.link.link_role import MEDIUM_NAMES, UNKNOWN
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.transport.sockets import is_any_ipv6

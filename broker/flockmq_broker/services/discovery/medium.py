@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.leaves.link_role import NEUTRAL, WIRED, WIRELESS
+from flockmq_broker.mesh.link.link_role import NEUTRAL, WIRED, WIRELESS
 from flockmq_broker.services.datagrams.sockets import addresses_towards
 
 if TYPE_CHECKING:

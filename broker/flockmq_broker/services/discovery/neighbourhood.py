@@ -5,7 +5,7 @@ seeds and mDNS; the topology (`links/topology.py`), which chooses names; and the
 topology two further facts: a device is *away* once it was dialled without success for AWAY_S, and *on the mesh* if one
 of its messages was delivered within ON_MESH_S.
 
-A small fleet (`mesh/fleet_size.py`) spends airtime on the quickest ways. There, only a device whose file says that it
+A small fleet (`mesh/tables/fleet_size.py`) spends airtime on the quickest ways. There, only a device whose file says that it
 is wireless may become a leaf. A device chooses its links before it can count the others, so known addresses count too.
 
 Seeds are asked for their names (`introduction.py`). In a `nearest` topology, devices without a link are also asked, one
@@ -25,8 +25,8 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.events import DeliveryEvent, Event
-from flockmq_broker.mesh.fleet_size import FleetSize
-from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
+from flockmq_broker.mesh.link.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
+from flockmq_broker.mesh.tables.fleet_size import FleetSize
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
 from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource
@@ -37,7 +37,7 @@ from flockmq_broker.services.discovery.medium import Medium
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
-    from flockmq_broker.mesh.peer.peer import PeerStatistics
+    from flockmq_broker.mesh.link.peer import PeerStatistics
     from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.server.links.topology import TopologyKind

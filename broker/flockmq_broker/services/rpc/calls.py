@@ -41,7 +41,7 @@ from flockmq_broker.base.runtime.time_limits import time_limit, time_limit_at
 from flockmq_broker.base.values.json_text import write_json
 from flockmq_broker.base.values.payload import is_bytes_or_text, json_value, payload_bytes
 from flockmq_broker.base.values.seconds import timeout_ms
-from flockmq_broker.mesh.spread.unicast import check_unicast
+from flockmq_broker.mesh.forwarding.unicast import check_unicast
 from flockmq_broker.services.rpc.direct import decode_message, encode_message
 from flockmq_broker.services.rpc.limits import (
     DIRECT_BODY_BYTES_MAX,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_broker.base.runtime import wall_clock
-from flockmq_broker.mesh.machine_time import is_step
+from flockmq_broker.mesh.clocks.machine_time import is_step
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.bounded_dicts import store_newest
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS, STREAMS_MAX
 from flockmq_broker.mesh.wire.bundle import RELIABLE

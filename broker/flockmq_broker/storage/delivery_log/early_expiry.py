@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from flockmq_broker.mesh.clocks.machine_time import is_step
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS
-from flockmq_broker.mesh.machine_time import is_step
 from flockmq_broker.storage.delivery_log.losses import CursorKind
 
 if TYPE_CHECKING:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
+from flockmq_broker.mesh.tables.counting import counted_messages
 from flockmq_broker.mesh.wire.bundle import InvalidBundleError, decode_header
-from flockmq_broker.mesh.wire.counting import counted_messages
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState

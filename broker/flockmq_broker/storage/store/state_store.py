@@ -44,10 +44,10 @@ from flockmq_broker.base.files.disk_faults import describe_disk_error, is_damage
 from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.wall_clock import machine_time
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.machine_time import LastRun, Uptime, restart_between
 from flockmq_broker.mesh.events import MeshChanges
-from flockmq_broker.mesh.machine_time import LastRun, Uptime, restart_between
-from flockmq_broker.mesh.retained.quotas import is_record_topic
+from flockmq_broker.mesh.retained_map.quotas import is_record_topic
 from flockmq_broker.storage.delivery_log.clock import StoredClock, resumed_clock, stored_clock
 from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, SegmentFiles
 from flockmq_broker.storage.delivery_log.shutdown import shutdown_of

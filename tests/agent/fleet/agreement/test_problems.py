@@ -8,7 +8,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.world.summaries.agreement import AgreementCheck
-from flockmq_broker.mesh.retained.retained_map import RetainedMap
+from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 

@@ -14,7 +14,7 @@ from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.optional.sites import pages as remote_sites
 from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
 from flockmq_agent.optional.sites.remote_site import RemoteSiteView
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from tests.agent.optional.sites.fleets import obstacle, site, wishes
 from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import DEADLINE_S, until

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 import flockmq
-from flockmq_broker.mesh.retained.retained_map import RetainedMap
+from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 from flockmq_broker.node import site_filter
 from flockmq_broker.node.site_filter import SiteFilter, find_gateways, is_announcement_due
 from flockmq_broker.server.links.link import Neighbour

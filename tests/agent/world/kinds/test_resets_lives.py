@@ -18,7 +18,7 @@ from flockmq_agent.operations import counters
 from flockmq_agent.operations.counters import FleetCounters
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.state.writer_quotas import ClassQuota
-from flockmq_broker.mesh.retained.read_back import ReadBack
+from flockmq_broker.mesh.retained_map.read_back import ReadBack
 from tests.agent.operations.one_device import lone_writer
 from tests.agent.world.world_inputs import SITE, clock, delivered
 

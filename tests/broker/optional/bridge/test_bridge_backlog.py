@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.optional.bridge.client import mqtt_client
 from flockmq_broker.optional.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.optional.bridge.connection import BridgeAt, Filter

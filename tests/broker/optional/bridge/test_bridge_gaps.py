@@ -11,7 +11,7 @@ from flockmq.testing import run, until
 from flockmq.testing.network import Network
 from flockmq_broker.base.errors import CallFailed
 from flockmq_broker.mesh.repair import repair
-from flockmq_broker.mesh.spread import log as mesh_log
+from flockmq_broker.mesh.tables import log as mesh_log
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.optional.bridge.client.mqtt_client import BrokerAddress

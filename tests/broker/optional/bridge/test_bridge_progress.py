@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.wire.bundle import Header, lane_of
 from flockmq_broker.optional.bridge.filters import Filter

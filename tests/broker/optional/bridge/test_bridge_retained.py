@@ -10,7 +10,7 @@ import aiomqtt
 import pytest
 
 from flockmq_broker.base.runtime.host_lookup import HostLookup
-from flockmq_broker.mesh.clock import LARGE_MARK, LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LARGE_MARK, LOGICAL_BITS
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mqtt import packets

@@ -45,7 +45,7 @@ async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.interpreted
 async def test_migration_whose_announcement_is_late_loses_nothing(site, monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
     await site.boot("ab")
     client = await site.subscribed("a", topic_filter="#")
     await client.leave()
@@ -69,7 +69,7 @@ async def test_migration_whose_announcement_is_late_loses_nothing(site, monkeypa
 @pytest.mark.interpreted
 async def test_absorbed_session_keeps_what_it_collects_in_a_later_split(site, monkeypatch):
     """An abandoned connection keeps the absorbed session, which is the only one to get these messages."""
-    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
     await site.boot("ab")
     client = await site.subscribed("a")
     old = client._wire
@@ -89,7 +89,7 @@ async def test_absorbed_session_keeps_what_it_collects_in_a_later_split(site, mo
 @pytest.mark.interpreted
 async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monkeypatch):
     """The owner has a gap, and its first attempt to read the replica fails."""
-    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
     await site.boot("ab")
     client = await site.subscribed("a")
     await client.leave()
@@ -119,7 +119,7 @@ async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monk
 async def test_replica_is_not_overwritten_before_it_has_filled_the_owners_gap(
     site, monkeypatch, meanwhile
 ):
-    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
     await site.boot("abc")
     client, holder = await site.subscribed("a"), site.keeper_of("a")
     await client.leave()
@@ -147,8 +147,8 @@ async def test_replica_is_not_overwritten_before_it_has_filled_the_owners_gap(
 @pytest.mark.interpreted
 async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(site, monkeypatch):
     """A later merge may still bring these messages, so the history must not count them as collected."""
-    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
-    monkeypatch.setattr("flockmq_broker.mesh.repair.holes.HOLE_MS", 10_000)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.holes.HOLE_MS", 10_000)
     await site.boot("ab")
     client = await site.subscribed("a")
     await client.leave()

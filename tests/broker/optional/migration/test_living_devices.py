@@ -13,7 +13,7 @@ from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.mesh.forgetting import forget_departed
+from flockmq_broker.mesh.lifecycle.forgetting import forget_departed
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.users_file import User

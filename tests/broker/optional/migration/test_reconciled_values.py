@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry, retained_message
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry, retained_message
 
 
 def compare(site, device, payload, topic="t"):

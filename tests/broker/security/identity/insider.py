@@ -9,7 +9,7 @@ import sys
 import time
 
 from flockmq_agent.cli.start import main
-from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.tables.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, lane_of
 from flockmq_broker.mesh.wire.control import Entries, encode_control

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from flockmq_broker.base.errors import Refused
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.trust import TlsAt
 from flockmq_broker.security.users.users_file import UsersAt

@@ -16,7 +16,7 @@ import uvloop
 
 from flockmq_broker.base.runtime import host_lookup
 from flockmq_broker.base.runtime.host_lookup import HostLookup
-from flockmq_broker.mesh.peer.name_search import boot_frame
+from flockmq_broker.mesh.admission.name_search import boot_frame
 from flockmq_broker.mqtt import packets
 from flockmq_broker.optional.bridge.client.mqtt_client import Timers, connect
 from flockmq_broker.server.links.dialler import ATTEMPT_S, Dialler, LinkPresence

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
+from flockmq_broker.mesh.link.link_role import UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.server.links.topology import (
     AWAY_ON_CIRCLE_MAX,
     AWAY_REDIALLED_MAX,

@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from flockmq import Device
-from flockmq_broker.mesh.leaves.link_role import WIRELESS
+from flockmq_broker.mesh.link.link_role import WIRELESS
 from flockmq_broker.services.discovery.medium import Medium
 from tests.support.waiting import until
 

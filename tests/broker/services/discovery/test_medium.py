@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.mesh.leaves.link_role import NEUTRAL, WIRED, WIRELESS
+from flockmq_broker.mesh.link.link_role import NEUTRAL, WIRED, WIRELESS
 from flockmq_broker.services.discovery import medium
 from flockmq_broker.services.discovery.medium import Medium
 

@@ -110,7 +110,7 @@ async def test_wireless_device_finds_an_uplink_and_a_spare_and_nobody_dials_it(
     tmp_path, monkeypatch
 ):
     take_all_links_as_short(monkeypatch)
-    monkeypatch.setattr("flockmq_broker.mesh.fleet_size.FLOODED_DEVICES_MAX", 0)
+    monkeypatch.setattr("flockmq_broker.mesh.tables.fleet_size.FLOODED_DEVICES_MAX", 0)
     site = f"town-{uuid.uuid4().hex[:12]}"
     configs = [config(tmp_path, n, site=site, mdns=True, wireless=n == "r") for n in "abcr"]
     async with running(configs) as (*wired, robot):

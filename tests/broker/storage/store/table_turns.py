@@ -3,7 +3,7 @@
 from random import Random
 
 from flockmq_broker.mesh.events import MeshChanges
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 
 CLOCK = 1_800_000_000_000 << 16
 

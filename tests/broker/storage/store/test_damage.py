@@ -12,7 +12,7 @@ import pytest
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files.damaged_files import DAMAGED_MAX, damaged_files
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.mesh.wire.bundle import Header, encode_header
 from flockmq_broker.storage.store.replay import replay
 from flockmq_broker.storage.store.session_journal import SessionChanges

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.storage.delivery_log import entry as log_entry
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges

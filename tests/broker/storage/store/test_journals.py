@@ -10,7 +10,7 @@ import pytest
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files.journal import Journal
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.mqtt.limits import MIB
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges

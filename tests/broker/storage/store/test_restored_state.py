@@ -6,10 +6,10 @@ from contextlib import closing
 import pytest
 
 from flockmq_broker.base.errors import StateInUse, StoreFailed
-from flockmq_broker.mesh.clock import ClockOffset
+from flockmq_broker.mesh.clocks.clock import ClockOffset
 from flockmq_broker.mesh.events import Forgotten, MeshChanges, OwnBundle, RelayedBundle
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX, STREAMS_MAX
-from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import Proof, RetainedEntry
 from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY, Header, encode_header, lane_of
 from flockmq_broker.mesh.wire.fanout import LIMITED_FANOUT
 from flockmq_broker.mqtt.client_packets import NEVER_S

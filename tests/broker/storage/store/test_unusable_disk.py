@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_broker.base.errors import StateInUse, StoreFailed
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.storage.store.state import boot, commit, journals, written

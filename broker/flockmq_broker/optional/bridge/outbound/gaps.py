@@ -22,7 +22,7 @@ from flockmq_broker.base.errors import CallFailed, FlockmqError, MalformedPacket
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.spread.log import gaps_between
+from flockmq_broker.mesh.tables.log import gaps_between
 from flockmq_broker.mesh.wire.bundle import Position, Span, bundles_between
 from flockmq_broker.mqtt.properties import parse_message_properties
 from flockmq_broker.storage.delivery_log.losses import LossCause

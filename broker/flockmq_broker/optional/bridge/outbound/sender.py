@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
 from flockmq_broker.mesh.wire.expiry import expiry_ms, read_lease
 from flockmq_broker.mqtt.packet_connection import UNSENT_HIGH_BYTES

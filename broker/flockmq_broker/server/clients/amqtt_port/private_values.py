@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, MIB
 from flockmq_broker.topics.topic_names import topic_matcher

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.topic_cache import remember
+from flockmq_broker.mesh.wire.topic_cache import remember
 from flockmq_broker.mqtt.topic_filters import covers, first_level, overlap
 from flockmq_broker.server.admission.topic_access import (
     PUBLISH,

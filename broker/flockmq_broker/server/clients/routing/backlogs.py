@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.mqtt.user_properties.timestamp import with_time

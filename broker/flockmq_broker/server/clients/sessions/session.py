@@ -10,7 +10,7 @@ Decides: what is written next, what waits and what is dropped.
   behind them, so that no client receives an old value after a new one.
 - Replies to the client's packets go before messages, once `queues/replies.py` releases them.
 - A persistent session records each change in the journal.
-- While a write to the disk is stalled, the messages that depend on it wait (`mesh/write_barrier.py`).
+- While a write to the disk is stalled, the messages that depend on it wait (`mesh/tables/write_barrier.py`).
 
 No method raises. An acknowledgement that breaks the rules is answered as the standard requires, or ignored.
 
@@ -24,7 +24,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.write_barrier import HeldMessages
+from flockmq_broker.mesh.tables.write_barrier import HeldMessages
 from flockmq_broker.mqtt.client_packets import (
     MQTT_PACKET_BYTES_MAX,
     NEVER_S,

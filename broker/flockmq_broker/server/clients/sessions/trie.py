@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from typing import Final, Generic, TypeAlias, TypeVar
 
-from flockmq_broker.mesh.topic_cache import remember
+from flockmq_broker.mesh.wire.topic_cache import remember
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.topic_names import forbidden_character, is_of_other_site

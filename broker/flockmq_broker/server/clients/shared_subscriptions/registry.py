@@ -25,7 +25,7 @@ from hashlib import blake2b
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from flockmq_broker.mesh.wire.expiry import reduce_expiry
 from flockmq_broker.server.clients.queues.queued_message import (
     EXPIRES_SHIFT,

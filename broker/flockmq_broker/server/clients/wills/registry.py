@@ -27,7 +27,7 @@ from typing import Final
 
 from flockmq_broker.base.errors import InvalidOperation, PublishForbidden, Refused
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS, wall_ms_of
 from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import NEVER_S, Will

@@ -1,10 +1,10 @@
-"""Stores compacted tombstones (`mesh/retained/compacted_tombstones.py`), and the values that may have lost theirs.
+"""Stores compacted tombstones (`mesh/retained_map/compacted_tombstones.py`), and the values that may have lost theirs.
 
 The table `graves` keeps its released name. It has one row for each bucket of compacted tombstones. Releases up to 0.7.0
 ignore it. Each new tombstone would rewrite a bucket of up to 10 kB, so a checkpoint only appends one row to
 `waiting_tombstones`. These are merged when they are many, and at a clean stop, since releases up to 0.10.0 ignore them.
 
-The table `returned` has the old values whose deletion may have been forgotten (`mesh/retained/returned_values.py`).
+The table `returned` has the old values whose deletion may have been forgotten (`mesh/tables/returned_values.py`).
 Releases up to 0.8.0 ignore it.
 """
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.retained.compacted_tombstones import (
+from flockmq_broker.mesh.retained_map.compacted_tombstones import (
     TOMBSTONE_BYTES,
     bucket_of,
     with_tombstone,
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Iterable
 
-    from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
+    from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstone
 
 WAITING_TOMBSTONES_MAX: Final = 16_384
 """Waiting tombstones at which a merge is due: 16 for each bucket. More would slow a start after a kill, which merges

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.mesh.clock import ClockOffset, wall_ms_of
+from flockmq_broker.mesh.clocks.clock import ClockOffset, wall_ms_of
 from flockmq_broker.mesh.events import (
     Forgotten,
     OwnBundle,
@@ -32,8 +32,8 @@ from flockmq_broker.mesh.limits import (
     STREAMS_MAX,
     WILLS_KNOWN_MAX,
 )
-from flockmq_broker.mesh.retained.horizon import horizon_of
-from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
+from flockmq_broker.mesh.retained_map.horizon import horizon_of
+from flockmq_broker.mesh.retained_map.retained_map import Proof, RetainedEntry
 from flockmq_broker.mesh.wire.bundle import (
     START,
     URGENT_PRIORITY,
@@ -549,7 +549,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 return
 
     def set_provisional(self, database: sqlite3.Connection, restored: RestoredState) -> None:
-        """Store the incarnation of a boot, which has had no link yet (`mesh/incarnations.py`)."""
+        """Store the incarnation of a boot, which has had no link yet (`mesh/lifecycle/incarnations.py`)."""
         self.set_incarnation(database, restored.incarnation)
         self.set_number(database, "provisional", restored.incarnation)
         self.set_number(database, "linked", restored.linked or 0)

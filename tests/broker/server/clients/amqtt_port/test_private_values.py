@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.server.clients.amqtt_port import private_values

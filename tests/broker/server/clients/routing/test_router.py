@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from flockmq_broker.base.errors import Refused
-from flockmq_broker.mesh.write_barrier import WriteBarrier
+from flockmq_broker.mesh.tables.write_barrier import WriteBarrier
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import IDENTIFIER_SHIFT, NO_LOCAL, ConnectOptions
 from flockmq_broker.mqtt.user_properties.alert import AlertMark

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
+from flockmq_broker.mesh.wire.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.mqtt.limits import TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.mqtt.topic_filters import is_valid_filter

@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 from flockmq_broker.server.clients.wills import replaced_values
 from flockmq_broker.server.transport import byte_stream
 from tests.broker.server.clients.harness import client, running

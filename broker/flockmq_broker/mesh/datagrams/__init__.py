@@ -1,1 +1,0 @@
-"""Sends latest values as datagrams straight to the devices that subscribe to them, bypassing the links."""

@@ -1,0 +1,139 @@
+"""The sending end of datagram channels: answers interests, and sends own bundles to the subscribers.
+
+Nothing is queued or repeated. A receiver that misses bundles asks its links for them (`tables/arrivals.py`).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.clocks.peer_clock import PeerClock
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.link.datagram_channel import (
+    DATAGRAM_BYTES_MAX,
+    OVERHEAD_BYTES,
+    UNFRAGMENTED_BYTES_MAX,
+    channel_of,
+    decode_interest,
+)
+from flockmq_broker.mesh.tables.arrivals import OVERDUE_MS
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import is_packable
+from flockmq_broker.mesh.wire.fragments import FRAGMENT_HEAD_BYTES, split_record
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.link.datagram_channel import Address, Channel, Datagram
+    from flockmq_broker.mesh.tables.log import EncodedBundle
+
+CHANNELS_MAX: Final = 256
+"""The maximum number of channels: one for each device of a large site. The least recently renewed one is evicted."""
+INTEREST_MS: Final = 5_000
+"""How long an interest lasts without renewal. It outlasts a slow Wi-Fi roam, but must end, because the kernel queues
+what is sent to a host that has gone."""
+NS_PER_BYTE: Final = 10_000
+"""The rate limit of a channel, as time per byte: 100 kB/s, or fifteen times an observer's reports. It is needed because
+datagrams have no congestion control."""
+BURST_MS: Final = 200
+"""How far a burst may run ahead of a channel's rate limit: enough for two datagrams of the largest size."""
+
+
+class _Receiver:
+    """A device that has the keys of a channel, and its last interest."""
+
+    def __init__(self, channel: Channel, now_ns: int) -> None:
+        self.channel = channel
+        self.clock: PeerClock | None = None
+        self.topics: set[int] = set()
+        self.renewed_ns = self.busy_until_ns = now_ns
+        self.value_ns = -OVERDUE_MS * MS
+        self.takes_fragments = False
+        self._fragment_number = 0
+
+    def seal(self, record: bytes) -> list[Datagram]:
+        """Encrypt a record as one datagram, or as several if it is long and the receiver can reassemble fragments."""
+        if not self.takes_fragments or len(record) + OVERHEAD_BYTES <= UNFRAGMENTED_BYTES_MAX:
+            return [self.channel.seal(record)]
+        self._fragment_number = (self._fragment_number + 1) & 0xFFFFFFFF
+        fragment_bytes = UNFRAGMENTED_BYTES_MAX - OVERHEAD_BYTES - FRAGMENT_HEAD_BYTES
+        return [
+            self.channel.seal(fragment)
+            for fragment in split_record(record, self._fragment_number, fragment_bytes)
+        ]
+
+
+class DatagramSender:
+    """Sends this device's latest values as datagrams to the devices that subscribe to them."""
+
+    def __init__(self) -> None:
+        self.receivers: dict[int, _Receiver] = {}
+        """The subscribing devices, by the number of their channel."""
+        self.outgoing: list[Datagram] = []
+        """The datagrams that wait to be sent. The node sends and clears them along with each turn's frames."""
+        self.refused = 0
+        self.left_out = 0
+        """The number of subscribed bundles not sent as datagrams, because they exceeded the size or rate limit."""
+
+    def add(self, channel: Channel, now_ns: int) -> None:
+        """Add a channel. The device's old one stays until the new one is used, since the new keys may never arrive."""
+        receivers = self.receivers
+        for number, other in list(receivers.items()):
+            if other.channel.device == channel.device and other.clock is None:
+                del receivers[number]
+        if len(receivers) >= CHANNELS_MAX:
+            del receivers[min(receivers, key=lambda number: receivers[number].renewed_ns)]
+        receivers[channel.number] = _Receiver(channel, now_ns)
+
+    def remove(self, channel: Channel) -> None:
+        """Forget a channel."""
+        self.receivers.pop(channel.number, None)
+
+    def receive(self, data: bytes, address: Address, now_ns: int) -> Datagram | None:
+        """Process an interest datagram. Return its acknowledgement; None if it is invalid or values are flowing."""
+        receiver = self.receivers.get(channel_of(data))
+        if receiver is None:
+            self.refused += 1
+            return None
+        channel = receiver.channel
+        try:
+            interest = decode_interest(channel.open(data, address))
+        except frame.InvalidFrameError:
+            self.refused += 1
+            return None
+        if receiver.clock is None:
+            for other in list(self.receivers.values()):
+                if other.channel.device == channel.device and other is not receiver:
+                    self.remove(other.channel)
+        if receiver.clock is None or interest.resets:
+            receiver.clock = PeerClock(interest.sent_ns, now_ns)
+        receiver.clock.hear(interest.sent_ns, now_ns)
+        receiver.topics, receiver.renewed_ns = set(interest.topics), now_ns
+        receiver.takes_fragments = interest.takes_fragments
+        return None if now_ns - receiver.value_ns < OVERDUE_MS * MS else channel.seal(b"")
+
+    def offer(self, stored: EncodedBundle, now_ns: int) -> None:
+        """Send a new own bundle to the subscribers of its topics, if it is best-effort and expires."""
+        remaining_ms, topics = stored.remaining_ms(now_ns), stored.header.topics
+        if not (topics and 0 < remaining_ms < frame.NO_EXPIRY):
+            return
+        for receiver in self.receivers.values():
+            has_ended = now_ns - receiver.renewed_ns > INTEREST_MS * MS
+            if has_ended or receiver.clock is None or receiver.topics.isdisjoint(topics):
+                continue
+            sent_ns = receiver.clock.at_least_ns(stored.counted_from_ns(remaining_ms))
+            record = frame.encode_timed(_record(stored, remaining_ms), sent_ns, is_untimed=False)
+            size_bytes = len(record) + OVERHEAD_BYTES
+            if size_bytes > DATAGRAM_BYTES_MAX or receiver.busy_until_ns - now_ns > BURST_MS * MS:
+                self.left_out += 1
+                receiver.channel.skip()  # the receiver then takes the topic from its links again
+            else:
+                receiver.busy_until_ns = (
+                    max(receiver.busy_until_ns, now_ns) + size_bytes * NS_PER_BYTE
+                )
+                receiver.value_ns = now_ns
+                self.outgoing += receiver.seal(record)
+
+
+def _record(stored: EncodedBundle, remaining_ms: int) -> bytes:
+    if is_packable(stored.body) and (packed := stored.packed()) is not None:
+        return frame.encode_bundle(packed[0], packed[1], remaining_ms, 0, frame.PACKED)
+    return frame.encode_bundle(stored.head, stored.body, remaining_ms, 0)

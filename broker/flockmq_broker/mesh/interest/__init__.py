@@ -1,1 +1,0 @@
-"""Sends every message of a latest-value topic to the devices that read it, and occasional samples to all others."""

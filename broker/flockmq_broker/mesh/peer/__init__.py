@@ -1,1 +1,0 @@
-"""The state of one neighbour: its link, what it has, and what is queued for it."""
