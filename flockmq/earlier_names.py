@@ -85,7 +85,9 @@ _ALIASES: Final = {
     "flockmq_agent.world.view": "flockmq_agent.world.views.view",
     # A module that was renamed after its package had moved.
     "agent.payloads.counted": "flockmq_agent.contract.payloads.counters",
-    # A module that did not move with its package.
+    # Modules that did not move with their package.
+    "broker.mesh.clock": "flockmq_broker.mesh.clocks.clock",
+    "broker.mesh.origin_clocks": "flockmq_broker.mesh.clocks.origin_clocks",
     "agent.junctions.summary": "flockmq_agent.core.optional_names.junctions",
     "agent.traffic.summary": "flockmq_agent.core.optional_names.junctions",
     "flockmq_agent.apps.traffic.summary": "flockmq_agent.core.optional_names.junctions",

@@ -10,7 +10,7 @@ from collections import Counter
 from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_broker.mesh.forwarding import uplink_plan as plan
+from flockmq_broker.mesh.forwarding import uplink_plan
 from flockmq_broker.mesh.forwarding.attachments import Attachments
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
@@ -60,7 +60,7 @@ FAILOVER_MS: Final = 500
 """What a failed uplink may add to a message that is not flooded: a command's usual `age_max_ms`."""
 PLANTS: Final = {
     "blind-to-delay": PlantedBug(
-        "all links seem short", "", plan, "_rtt_ms", lambda _: lambda _: 0
+        "all links seem short", "", uplink_plan, "_rtt_ms", lambda _: lambda _: 0
     ),
     "no-repeats": PlantedBug(
         "a spare keeps nothing", "", Withheld, "add", lambda _: lambda *_: None

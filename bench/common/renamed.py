@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 if TYPE_CHECKING:
@@ -21,9 +22,16 @@ _MODULES: Final = {
     "flockmq_agent.fleet.interest.urgent_reports": "flockmq_agent.fleet.interest.news",
     "flockmq_agent.inference.models.file_digests": "flockmq_agent.inference.models.content",
     "flockmq_agent.rules": "flockmq_agent.actions.rules",
+    "flockmq_broker.mesh.delivery.datagram_receiver": "flockmq_broker.mesh.datagrams.receiver",
+    "flockmq_broker.mesh.forwarding.datagram_sender": "flockmq_broker.mesh.datagrams.sender",
+    "flockmq_broker.mesh.forwarding.uplink_plan": "flockmq_broker.mesh.leaves.plan",
+    "flockmq_broker.mesh.link.datagram_channel": "flockmq_broker.mesh.datagrams.channel",
     "flockmq_broker.mesh.wire.fanout": "flockmq_broker.mesh.wire.narrow",
 }
 """The earlier module for each present one."""
+
+_MESH: Final = "flockmq_broker.mesh"
+"""Up to release 0.14.0 this package had other folders. Its files have unique names, by which they are found."""
 
 _NAMES: Final = {
     "flockmq_agent.fleet.interest.news": {
@@ -54,21 +62,38 @@ class RenamedFinder:
     ) -> ModuleSpec | None:
         """Return how to load a module that the tables list."""
         if name in _MODULES and PathFinder.find_spec(name, path) is None:
-            return ModuleSpec(name, cast("Any", _EarlierModuleLoader()))
+            return ModuleSpec(name, cast("Any", _EarlierModuleLoader(_MODULES[name])))
+        if name.startswith(f"{_MESH}.") and PathFinder.find_spec(name, path) is None:
+            return _moved_within_mesh(name)
         if name in _NAMES and (spec := PathFinder.find_spec(name, path)):
             spec.loader = cast("Any", _PresentNamesLoader(spec.loader))
             return spec
         return None
 
 
+def _moved_within_mesh(name: str) -> ModuleSpec | None:
+    """Return an empty package for a missing folder of the mesh, and the file of the same name for a missing module."""
+    parent, _, last = name.rpartition(".")
+    if parent == _MESH:
+        return ModuleSpec(name, None, is_package=True)
+    root = Path(import_module(_MESH).__path__[0])
+    for file in root.rglob(f"{last}.py"):
+        earlier = ".".join((_MESH, *file.relative_to(root).with_suffix("").parts))
+        return ModuleSpec(name, cast("Any", _EarlierModuleLoader(earlier)))
+    return None
+
+
 class _EarlierModuleLoader:
     """Loads the earlier module in place of a missing one."""
+
+    def __init__(self, earlier: str) -> None:
+        self._earlier = earlier
 
     def create_module(self, _spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(_MODULES[module.__name__])
+        sys.modules[module.__name__] = import_module(self._earlier)
 
 
 class _PresentNamesLoader:

@@ -82,6 +82,13 @@ class Release:
         """Return a module of `flockmq_broker`."""
         return import_module(f"{self._prefix}flockmq_broker.{module}")
 
+    def retained_map(self, module: str) -> Any:
+        """Return a module of `mesh/retained_map/`, which was in `mesh/retained/` up to release 0.14.0."""
+        try:
+            return self.broker(f"mesh.retained_map.{module}")
+        except ModuleNotFoundError:
+            return self.broker(f"mesh.retained.{module}")
+
     def agent(self, module: str) -> Any:
         """Return a module of `flockmq_agent`."""
         return import_module(f"{self._prefix}flockmq_agent.{module}")

@@ -568,7 +568,7 @@ class NodeCore:
         """Return this device's clients that have recently published on a topic."""
         return writers_of(self._broker.sessions.values(), topic)
 
-    # For sending by interest (`mesh/interest/`).
+    # For sending by interest (`mesh/forwarding/muting.py`).
 
     def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
         """Downsample an own topic: devices that do not read it get one message per interval, and the last one.

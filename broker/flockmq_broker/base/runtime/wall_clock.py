@@ -1,6 +1,6 @@
 """Reads the wall clock, and whether the system keeps it synchronised.
 
-A device whose clock may lag also follows the latest clock among its neighbours (`flockmq_broker/mesh/clocks/clock.py`), until
+A device whose clock may lag also follows the latest clock among its neighbours (`mesh/clocks/clock.py`), until
 its own is synchronised. The kernel is asked (`adjtimex`), since NTP daemons report to it. If it cannot be asked, the
 clock counts as not synchronised, which is the safe answer.
 """

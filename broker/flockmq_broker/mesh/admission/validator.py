@@ -14,7 +14,7 @@ origin may not publish is delivered nowhere and changes nothing. Its bundle is f
 must stay complete, and every receiver refuses the same messages.
 
 **Replays.** In a known stream, positions distinguish old bundles from new ones. Otherwise the age of a bundle is
-derived from its origin's own stamps (`mesh/clocks/origin_clocks.py`), which the tag covers; the remaining lifetime is not
+derived from its origin's own stamps (`clocks/origin_clocks.py`), which the tag covers; the remaining lifetime is not
 covered. A bundle that is REPLAY_MARGIN_MS past its lifetime fills its position in the sequence and is not delivered. A
 best-effort bundle of that age, or of an outdated incarnation, is dropped. A device without stored state treats bundles
 created more than REPLAY_MARGIN_MS before it joined as history, not as new messages. It can tell that only for the

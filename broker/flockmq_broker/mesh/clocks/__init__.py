@@ -1,0 +1,1 @@
+"""This device's clocks, and what it knows about the clocks of others."""

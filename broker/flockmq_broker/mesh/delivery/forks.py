@@ -7,8 +7,8 @@ entered the new incarnation from an earlier position then records the rest as a 
 The origin itself fetches the branch as history (`own_branches.py`).
 
 A device with a restored disk may also have published under a lower incarnation than one that it has lost
-(`mesh/lifecycle/incarnations.py`). Devices that knew the higher one have dropped those bundles as old. They record a hole when a
-later incarnation names such a bundle as its predecessor.
+(`lifecycle/incarnations.py`). Devices that knew the higher one have dropped those bundles as old. They record a hole
+when a later incarnation names such a bundle as its predecessor.
 
 So a position is announced whenever a stream has left it for an incarnation that is not known to continue it. That
 includes one whose first bundle is in a hole, and a lost start that the origin continues. If the incarnation does

@@ -2,7 +2,7 @@
 
 The next incarnation continues the stream from before such bundles, so no gap shows (`forks.py`). Without them, a device
 that was killed would be the only one not to know of its last obstacles. After a lost disk, they may hold the last copy
-of its changes to a set (`retained_map/read_back.py`). They are delivered as history, since local programs have had them.
+of its changes to a set (`retained_map/read_back.py`). They are delivered as history, since programs have had them.
 
 While a device fetches history after its start, it asks each neighbour for whatever lies between its incarnations. That
 needs no announcement, which releases before 0.8.0 do not send. An announced branch is searched for in the whole mesh,

@@ -112,7 +112,7 @@ class Neighbours:
     def set_medium(self, medium: int, now_ns: int) -> None:
         """Set how this device is connected to the network, and announce a change to the neighbours.
 
-        A WIRELESS device may leave the relaying to one WIRED neighbour, its *uplink*, which saves airtime (`leaves/`).
+        A WIRELESS device may leave the relaying to one WIRED neighbour, its *uplink*, which saves airtime.
         A device whose medium is unknown takes neither role.
         """
         if medium != self._attachments.medium:

@@ -1,6 +1,6 @@
 """Agrees on the role of each link with its neighbour, and replaces a leaf's uplink when it fails.
 
-`plan.py` has the rule for the roles. A link is a spare only if another path joins its ends. A device whose other links
+`uplink_plan.py` chooses the roles. A link is a spare only if another path joins its ends. A device whose other links
 are all spares has nobody to relay or announce to, and one that is the only way between two parts relays like any other.
 Digests also cross spares, so no reliable bundle depends on these decisions.
 """

@@ -11,7 +11,7 @@ parent goes down, all other neighbours are grafted at once, and the duplicates t
 Differences from the paper:
 
 - Urgent lanes change no tree, and are flooded over every link unless a bundle's fan-out is limited (`wire/fanout.py`).
-- A neighbour that has muted a topic (`interest/`) is pushed only its samples, and gets no announcements of it.
+- A neighbour that has muted a topic (`muting.py`) is pushed only its samples, and gets no announcements of it.
   So a bundle with limited fan-out changes no tree: it may take another path than a heartbeat, and the two would prune
   both.
 - Bundles that were resent on request are announced and not pushed, and change no tree. So after a network split each
@@ -21,7 +21,7 @@ Differences from the paper:
 - A bundle that a timely one of its origin has overtaken changes no tree: the two may prefer different paths, and would
   prune both. While timely bundles arrive, the tree is slow and not broken, so another path is tried only now and then.
   Links with queues are given more time for that, unless that could delay a robot's scans or commands.
-- A leaf's uplink is eager for all origins, and its spares carry only flooded bundles (`leaves/`).
+- A leaf's uplink is eager for all origins, and its spares carry only flooded bundles (`attachments.py`).
 - Around leaves, a link that becomes eager first repeats the best-effort bundles that it has lately withheld, since a
   receiver drops those that a newer one has overtaken. They count as resent, but are pushed on.
 - Announcements are batched for IHAVE_DELAY_MS, and omitted if the neighbour has meanwhile shown that it has the bundle.

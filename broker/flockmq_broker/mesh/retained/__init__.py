@@ -1,1 +1,1 @@
-"""Retained values: the map that all devices share, and its reconciliation with neighbours."""
+"""The protocols for retained values: merging, expiry, and reconciliation with neighbours."""

@@ -1,0 +1,1 @@
+"""The last-writer-wins map of retained values, as a data structure. `retained/` has its protocols."""

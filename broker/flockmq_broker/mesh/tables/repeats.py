@@ -1,7 +1,7 @@
 """Deduplicates bundles that this device has delivered, and that their origin has since renumbered.
 
 An origin that finds that its disk was restored or replaced renumbers its latest bundles into a new incarnation
-(`mesh/lifecycle/incarnations.py`). It cannot know which devices already have them. They come first in that incarnation, with
+(`lifecycle/incarnations.py`). It cannot know which devices already have them. They come first in that incarnation, with
 unchanged bodies. A body contains the stamps of its messages, so one that the log holds at an earlier position is a
 duplicate. If the log has evicted the earlier copy, the bundle is delivered again.
 

@@ -134,7 +134,7 @@ class Attachment(msgspec.Struct, array_like=True, frozen=True):
         tuple[Annotated[str, msgspec.Meta(max_length=ORIGIN_BYTES_MAX)], ...],
         msgspec.Meta(max_length=DETOURS_MAX),
     ] = ()
-    """The sender's neighbours that may be detours of this link (`forwarding/detours.py`). Missing up to release 0.9.0."""
+    """The sender's neighbours that may be detours of this link (`detours.py`). Missing up to release 0.9.0."""
 
 
 class BootId(msgspec.Struct, array_like=True, frozen=True):

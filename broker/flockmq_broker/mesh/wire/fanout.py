@@ -1,7 +1,7 @@
 """Marks the bundles with *limited fan-out*, which take fewer links than others of their lane.
 
 On an urgent lane, such a bundle follows its origin's tree instead of being flooded. On a best-effort lane, it is
-withheld from the neighbours that have muted its topics (`interest/`). The header has no spare field, so its stamp
+withheld from the neighbours that have muted its topics (`muting.py`). The header has no spare field, so its stamp
 carries the mark. The integrity tag thus covers the mark, and earlier releases pass it on without heeding it.
 
 An urgent bundle with this mark may also wait for a tick, since a track report has brought its news already. An *update*

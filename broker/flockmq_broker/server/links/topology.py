@@ -14,7 +14,7 @@ are passed in. All known devices form a circle, ordered by name. These rules kee
 - Devices behind a network split are still dialled, in addition to their replacements, so their links return as soon as
   the network does.
 
-In `ring` and `nearest`, a wireless device dials two wired ones, as its uplink and its spare (`mesh/leaves/`). While
+In `ring` and `nearest`, a wireless device dials two wired ones, as its uplink and its spare (`uplink_plan.py`). While
 both are near and answer, it stays off the circle, and adds only the repair links that it needs. A repair link that has
 become a spare joins nothing, and is given up.
 

@@ -1,1 +1,1 @@
-"""The keys and sockets of datagrams. The protocol is in `mesh/datagrams/`."""
+"""The keys and sockets of datagrams. Their format is in `mesh/link/datagram_channel.py`."""

@@ -5,8 +5,9 @@ seeds and mDNS; the topology (`links/topology.py`), which chooses names; and the
 topology two further facts: a device is *away* once it was dialled without success for AWAY_S, and *on the mesh* if one
 of its messages was delivered within ON_MESH_S.
 
-A small fleet (`mesh/tables/fleet_size.py`) spends airtime on the quickest ways. There, only a device whose file says that it
-is wireless may become a leaf. A device chooses its links before it can count the others, so known addresses count too.
+A small fleet (`mesh/tables/fleet_size.py`) spends airtime on the quickest ways. There, only a device whose file says
+that it is wireless may become a leaf. A device chooses its links before it can count the others, so known addresses
+count too.
 
 Seeds are asked for their names (`introduction.py`). In a `nearest` topology, devices without a link are also asked, one
 after another, to measure their round trips; links measure their own. Errors are shown in the report, and everything is

@@ -43,7 +43,7 @@ def restart_all(network):
 
 @pytest.fixture
 def short_tail(monkeypatch):
-    for module in "peer.control_handler", "repair.previews":
+    for module in "dispatch.control_handler", "delivery.previews":
         monkeypatch.setattr(f"flockmq_broker.mesh.{module}.OWN_STORED_BUNDLES", 8)
 
 
