@@ -39,7 +39,7 @@ class Channel:
 OTHER_CALLABLES = {
     "lambda": lambda read: lambda: read(1),
     "lambda with a default": lambda read: lambda read=read: read(2),
-    "partial of a lambda": lambda read: partial(lambda channel: read(channel), 1),  # noqa: PLW0108
+    "partial of a lambda": lambda read: partial(lambda channel: read(channel), 1),  # noqa: PLW0108 - as users write it
     "callable object": Channel,
     "method of a driver": lambda read: Channel(read).value,
     "partial of such a method": lambda read: partial(Channel(read).value),
@@ -90,7 +90,7 @@ class RoverWithAllKindsOfMethods(Rover):
     def of_class(cls):
         return "quick"
 
-    decorated = (lambda method: lambda self: method(self))(Rover.quick)  # noqa: PLC3002, PLW0108
+    decorated = (lambda method: lambda self: method(self))(Rover.quick)  # noqa: PLC3002, PLW0108 - a decorator without `wraps`
 
 
 @pytest.mark.parametrize("name", ["quick", "static", "of_class", "decorated"])
