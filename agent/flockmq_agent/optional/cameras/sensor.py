@@ -28,12 +28,14 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.core.config.pretending import is_pretending
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.loop import Decision, InferenceLoop
+from flockmq_agent.optional.cameras.capture.arrivals import STOPPED_INTERVALS, Arrivals
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
@@ -48,8 +50,8 @@ from flockmq_agent.optional.cameras.scene import OBJECTS_NAME, FrameBoxes, Scene
 from flockmq_agent.optional.cameras.setting import overridden
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.check import SightCheck
-from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR, REPLACE_FILE
-from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS
+from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR, REPLACE_FILE, TOO_SLOW
+from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, allowed_pause_ms
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.optional.cameras.tracking.lens import Lens
 from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
@@ -77,8 +79,6 @@ BLIND_S: Final = 30.0
 seconds. An estimate."""
 NO_DETECTOR_S: Final = 3.0
 """How long a camera may wait for its model before that is a problem. A stored version starts sooner. An estimate."""
-STALL_FRAMES: Final = 3
-"""A slow camera has stalled after this many of its intervals, since it may lose two frames in a row."""
 
 
 def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
@@ -134,7 +134,9 @@ class CameraSensor:
         self._gate = MotionGate(options.rest_ns)
         self._sight = SightCheck(options, {})
         self._report_blindness: Callable[[str], None] = lambda _: None
-        self._blindness = Blindness(self._tell_blindness, NO_DETECTOR)
+        self._blindness = Blindness(
+            self._tell_blindness, NO_DETECTOR, Arrivals(options.frames_per_s)
+        )
         self._configure_blindness(options)
         self._view_file: ViewFile | None = None
         self._exposed_ns = 0
@@ -274,13 +276,11 @@ class CameraSensor:
         self._report_blindness(self._blindness.fault.state if self._blindness.fault else "")
 
     def _configure_blindness(self, options: Options) -> None:
-        # A raised `frozen_ms` says that the camera may send nothing for a still room.
-        frozen_ms = options.frozen_ms
         self._blindness.configure(
             deadline_ms=options.deadline_ms,
-            frozen_ms=frozen_ms,
+            frozen_ms=options.frozen_ms,
             masks=options.masks,
-            patience_ms=frozen_ms if frozen_ms and frozen_ms > PAUSE_MS else 0,
+            patience_ms=allowed_pause_ms(options.frozen_ms),  # it may send nothing for a still room
         )
 
     def keep_field(self, reading: str, field: str) -> None:
@@ -299,8 +299,16 @@ class CameraSensor:
         if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
             yield slow
         is_delivering = self._capture and self._capture.statistics().state == "delivering"
-        if is_delivering and (blind := self._sight.problem(self._scene.name or UNNAMED)):
+        if is_delivering and (blind := self._sight_problem(self._scene.name or UNNAMED)):
             yield blind
+
+    def _sight_problem(self, name: str) -> ProblemFinding | None:
+        fault = self._blindness.fault
+        if fault is None or fault.state != TOO_SLOW.state:
+            return self._sight.problem(name)
+        what = f"{name} is {fault.state}, so it counts as blind"
+        level = BAD if self._options.is_placed else NOTE
+        return ProblemFinding("sensor", what, fault.why, fault.do, level, about=name)
 
     def _missing_results(self) -> Iterator[ProblemFinding]:
         """Yield a problem if the camera reports nothing, and its detector or its file is the cause."""
@@ -418,7 +426,10 @@ class CameraSensor:
         if self._stall is not None:
             self._stall.cancel()
         if self._options.is_placed:
-            wait_s = max((self._options.frozen_ms or PAUSE_MS) / 1e3, STALL_FRAMES * gap_ns / 1e9)
+            interval_s = min(gap_ns, self._blindness.arrivals.interval_max_ns) / 1e9
+            wait_s = max(
+                (self._options.frozen_ms or PAUSE_MS) / 1e3, STOPPED_INTERVALS * interval_s
+            )
             self._stall = asyncio.get_running_loop().call_later(wait_s, self._on_stall)
 
     def _on_stall(self) -> None:

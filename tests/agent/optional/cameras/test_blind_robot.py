@@ -52,7 +52,7 @@ def lens(monkeypatch):
     lens, noise = SimpleNamespace(state=""), np.random.default_rng(0)
 
     def look():
-        time.sleep(0.05)
+        time.sleep(1.1 if lens.state == "too slow" else 0.05)
         if lens.state == "silent":
             return SourceLost("it is unplugged")
         grain = noise.integers(0, 4, (64, 64, 3), np.uint8) * (lens.state != "frozen")
@@ -114,7 +114,7 @@ async def stands_without_results(pi, why):
 async def stands_while_blind(pi, lens, camera):
     async with driving(pi):
         await next_result(pi)
-        for state in ("dark", "frozen", "silent"):
+        for state in ("dark", "frozen", "silent", "too slow"):
             lens.state = state
             await stands_without_results(pi, f"{camera} is {state}")
             lens.state = ""

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.virtual_time
 
 HALL = hall(1)
 STILL = noisy(HALL)
+FLOOR = ((0, 1, 0, 0), (1, 1, 4, 0), (1, 0.5, 6, 6), (0, 0.5, -2, 6))
 
 
 class Camera:
@@ -79,6 +80,19 @@ async def test_camera_is_silent_soon_after_its_last_picture(gap_s, keys, within_
             ((state, after_s),) = camera.changes
             assert (state, after_s < within_s) == ("silent", True)
         assert await camera.shows(frames=1) is None
+
+
+async def test_camera_that_slows_down_is_steadily_blind_until_it_speeds_up():
+    async with working() as camera:
+        assert await camera.shows(frames=3, gap_s=4) == "too slow"
+        assert all(after_s < 0.9 for _, after_s in camera.changes)
+        camera.changes.clear()
+        await camera.shows(frames=30, gap_s=4)
+        assert not camera.changes
+        assert camera.blindness.fault.why == "it has slowed down to one frame in 4.0 s"
+        await asyncio.sleep(13)
+        assert camera.state == "silent"
+        assert await camera.shows(frames=7) is None
 
 
 async def test_known_loss_is_not_awaited():
@@ -162,3 +176,27 @@ async def test_slow_detector_is_not_awaited_after_a_failure_but_may_skip_an_old_
     await asyncio.sleep(0.9)
     assert states[-1] == state
     watching.cancel()
+
+
+@pytest.mark.parametrize(
+    ("keys", "first_gap_s", "level"),
+    [
+        ({"floor": FLOOR}, 0.2, "bad"),
+        ({}, 0.2, "note"),
+        ({"floor": FLOOR}, 4, None),
+        ({"floor": FLOOR, "frozen_ms": 5_000}, 0.2, None),
+        ({"floor": FLOOR, "frames_per_s": 0.25}, 0.2, None),
+    ],
+)
+async def test_detectors_camera_may_be_slow_only_from_the_start_or_by_its_keys(
+    keys, first_gap_s, level
+):
+    sensor = CameraSensor(Options(source=0, model=str(DETECTOR), **keys), None)
+    for gap_s in [first_gap_s] * 12 + [4] * 8:
+        await asyncio.sleep(gap_s)
+        sensor._blindness.arrivals.note(time.monotonic_ns())
+        sensor._take(Frame(noisy(HALL), time.monotonic_ns()))
+    await asyncio.sleep(1.5)
+    problem = sensor._sight_problem("front")
+    assert (problem and problem.level) == level
+    assert sensor._is_stalled == (level == "bad")

@@ -40,6 +40,7 @@ from flockmq_agent.optional.cameras.capture.scaling import region_at_size
 from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
 from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
 from flockmq_agent.optional.cameras.model_pictures.recording import PictureRecording
+from flockmq_agent.optional.cameras.model_pictures.timeout import arrivals_for
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.faults import REPLACE_FILE, SILENT
@@ -85,7 +86,7 @@ class ModelPicturesPart(Part):
         """Pictures on a topic are in a recording anyway."""
         self._is_required = context.config.model_moves_robot
         self._blind_cameras = context.local_device.blind_cameras
-        self._blindness = Blindness(self._tell_model)
+        self._blindness = Blindness(self._tell_model, arrivals=arrivals_for(self._config))
         self._objects: ObjectPictures | None = None
         self._capture: Capture | None = None
         self._superseded = 0

@@ -12,9 +12,9 @@ from flockmq_agent.contract.recording import PICTURE_TOPIC
 from flockmq_agent.core.config.tables.inputs import PicturesInput, SceneInput
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.picture_files import png_size
-from flockmq_agent.optional.cameras.capture.arrivals import Arrivals
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.source import SourceKind
+from flockmq_agent.optional.cameras.model_pictures.timeout import arrivals_for
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
@@ -39,7 +39,7 @@ class RecordedPictures:
             raise ConfigError(f"[model]: {source.setting}: {error}") from None
         self._matches = topic_names.topic_matcher(topic)
         self._gate = MotionGate(0 if self._is_prepared else source.rest_ms * 1_000_000)
-        self._arrivals = Arrivals()
+        self._arrivals = arrivals_for(config)
         self._patience_ms = (config.frozen_ms or 0) if isinstance(config, SceneInput) else 0
 
     def is_picture(self, message: Delivered) -> bool:

@@ -1,4 +1,4 @@
-"""The rule that says when a camera is blind: silent, frozen, dark, late, or without its detector.
+"""The rule that says when a camera is blind: silent, too slow, frozen, dark, late, or without its detector.
 
 It is the same for a detector's camera and for a model's pictures. Each frame is judged as it arrives, so a slow model
 does not delay the verdict. A detector's camera adds the finer faults of `check.py`, such as a covered lens. These would
@@ -23,6 +23,7 @@ from flockmq_agent.optional.cameras.sight.faults import (
     NO_DETECTOR,
     RECOVERY_NS,
     SILENT,
+    TOO_SLOW,
     Fault,
 )
 from flockmq_agent.optional.cameras.sight.repeats import Repeats, stream_fault
@@ -48,13 +49,16 @@ class Blindness:
     """Whether one camera is blind. It is, until its first picture is confirmed.
 
     Args:
-        on_change: Called after `fault` has changed.
+        on_change: Called after the state of `fault` has changed.
         fault: What the camera lacks until then.
+        arrivals: Knows the rate to which the camera may slow down.
     """
 
-    def __init__(self, on_change: Callable[[], None], fault: Fault = SILENT) -> None:
+    def __init__(
+        self, on_change: Callable[[], None], fault: Fault = SILENT, arrivals: Arrivals | None = None
+    ) -> None:
         self.fault: Fault | None = fault
-        self.arrivals = Arrivals()
+        self.arrivals = arrivals or Arrivals()
         """The source notes its pictures here."""
         self._on_change = on_change
         self._lack: Fault | None = fault
@@ -120,6 +124,7 @@ class Blindness:
                 self._lack = self._overdue() or self._lack
                 self._update()
         finally:
+            self.arrivals.note_loss()
             self._lack = SILENT
             self._update()
 
@@ -143,7 +148,13 @@ class Blindness:
         return self._is_dark
 
     def _update(self) -> None:
-        fault = self._lack or self._of_picture or self._of_detector
-        if fault != self.fault:
-            self.fault = fault
+        before = self.fault and self.fault.state
+        self.fault = self._slowness() or self._lack or self._of_picture or self._of_detector
+        if (self.fault and self.fault.state) != before:
             self._on_change()
+
+    def _slowness(self) -> Fault | None:
+        """Return the fault of a camera that has slowed down. It is steady, so that a robot does not move in jerks."""
+        if not self.arrivals.is_too_slow(time.monotonic_ns(), self._patience_ns):
+            return None
+        return TOO_SLOW._replace(why=TOO_SLOW.why.format(self.arrivals.interval_ns / 1e9))

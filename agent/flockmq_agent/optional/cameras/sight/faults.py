@@ -21,6 +21,12 @@ class Fault(NamedTuple):
 SILENT: Final = Fault("silent", "no picture arrives", "check its power, cable and address")
 REPLACE_FILE: Final = "save a complete video, or a JPEG or PNG photo, as {}"
 """The advice in place of that of SILENT, if the source is a file."""
+TOO_SLOW: Final = Fault(
+    "too slow",
+    "it has slowed down to one frame in {:.1f} s",
+    "check its link, its load and the light; it recovers when it speeds up. To accept this rate, set frozen_ms "
+    "well above that interval, and restart the device",
+)
 NO_DETECTOR: Final = Fault(
     "without its detector", "its frames get no results", "check its detector"
 )
@@ -29,7 +35,9 @@ DAZZLED: Final = Fault(
     "dazzled", "much of its picture is white", "shade its lens, or shorten its exposure"
 )
 COVERED: Final = Fault(
-    "covered", "its picture has almost no detail", "uncover or clean its lens, and check the light"
+    "covered",
+    "its picture has almost no detail",
+    "uncover or clean its lens, and check the light; if it faces a bare wall, turn it away",
 )
 BLURRED: Final = Fault(
     "blurred", "its picture has no sharp edges", "uncover, clean or focus its lens"

@@ -20,6 +20,11 @@ VIDEO_PAUSE_MS: Final = 20_000
 sends one every 10 to 15 s."""
 
 
+def allowed_pause_ms(frozen_ms: int | None) -> int:
+    """Return `frozen_ms` if the user has raised it, and so accepts frames of that age; otherwise 0."""
+    return frozen_ms if frozen_ms and frozen_ms > PAUSE_MS else 0
+
+
 def stream_fault(frame: Frame, frozen_ms: int | None, deadline_ms: int) -> Fault | None:
     """Return whether a frame is frozen or late, given its camera's keys of these names."""
     if frame.pause_ms >= (frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)):
