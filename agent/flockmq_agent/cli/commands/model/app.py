@@ -186,9 +186,11 @@ def try_recording(
         ),
     ],
     recording: Annotated[
-        Path | None,
+        list[Path] | None,
         typer.Argument(
-            parser=expanded, metavar="RECORDING", help="File created by `flockmq messages record`."
+            parser=expanded,
+            metavar="RECORDING...",
+            help="Files created by `flockmq messages record`. They are replayed one after the other.",
         ),
     ] = None,
     config: Annotated[
@@ -211,14 +213,21 @@ def try_recording(
     ] = None,
     out: Annotated[
         Path | None,
-        path_option("-o", "--out", help="File to create, with a line of JSON for each run."),
+        path_option(
+            "-o",
+            "--out",
+            help="File to create. If its name ends in .npz, it gets the NumPy arrays inputs/NAME, labels/NAME and "
+            "time_ms, with a row for each complete run. A package adds outputs/NAME, and --against adds against/NAME. "
+            "Any other file gets a line of JSON for each run.",
+        ),
     ] = None,
     label: Annotated[
         list[str] | None,
         typer.Option(
             metavar="NAME=PATH",
-            help="Add the newest value at a path to each line of --out, as in steering=sensor/r1/stick/steering; "
-            "may be repeated. An export leaves out the runs in which it is missing, null or too old.",
+            help="Read a label from a path, as in steering=sensor/r1/stick/steering; may be repeated. The labels are "
+            "added to --out, and an output of the same name is scored against them. Exports and scores leave out the "
+            "runs in which a label is missing, null or too old, or has stopped arriving at its usual rate.",
         ),
     ] = None,
     size: Annotated[
@@ -229,42 +238,44 @@ def try_recording(
     deviation: Deviation = "",
     json: Json = False,
 ) -> None:
-    """Run a version on a recording, without a fleet.
+    """Run a version on recordings, without a fleet.
 
-    The recording passes through the world, inputs and model of one device, as fast as this machine can.
-    Without a package, --out gets the inputs alone, for training. Its pictures have the size, layout and scaling of the
-    recorded version. Before the first version, or with --size, --mean or --deviation, they are rows of RGB pixels.
+    Each recording passes through the world, inputs and model of one device, as fast as this machine can.
+    Without a package, --out gets the inputs alone, for training. Its images have the size, layout and scaling of the
+    first recording's version. Before the first version, or with --size, --mean or --deviation, they are rows of RGB
+    pixels. In a .npz file, unscaled images are uint8. That file needs twice its size on the disk while it is written.
+
+    A score is the mean absolute error, beside that of always predicting the labels' mean.
 
     The robot drives as it was recorded, and the outputs are those before a command's min and max. Features in Python
-    cannot be tried. A sliding window must fill anew.
+    cannot be tried. A sliding window must fill anew in each recording.
     """
+    from flockmq_agent.cli.commands.model.export_inputs import export_inputs
     from flockmq_agent.cli.commands.model.model_options import parse_model_options
     from flockmq_agent.cli.commands.model.recorded_picture import PictureForm
-    from flockmq_agent.cli.commands.model.try_recording import export_inputs
+    from flockmq_agent.cli.commands.model.trial_settings import TrialSettings
     from flockmq_agent.cli.commands.model.try_recording import try_recording as run
     from flockmq_agent.cli.output.text import print_result
 
-    labels, form = (
-        label or [],
-        PictureForm(size, parse_model_options((), (), mean, deviation).pixels),
-    )
-    if recording is None:
-        if out is None or against is not None or tolerance is not None:
-            raise typer.BadParameter(
-                "name a package and a recording; or only a recording and --out, to export inputs"
-            )
-        print_result(
-            lambda: export_inputs(expanded(package), config, labels, form, out), as_json=json
-        )
+    labels, paths = label or [], recording or []
+    form = PictureForm(size, parse_model_options((), (), mean, deviation).pixels)
+    usage = "name a package and recordings; or only recordings and --out, to export inputs"
+    is_export = out is not None and against is None and tolerance is None
+    if not paths and not is_export:
+        raise typer.BadParameter(usage)
+    settings = TrialSettings(config)
+    if not paths or settings.names_a_recording(package):
+        if out is None or not is_export:
+            raise typer.BadParameter(usage)
+        paths = [expanded(package), *paths]
+        print_result(lambda: export_inputs(paths, settings, labels, form, out), as_json=json)
         return
-    if any(form):
+    if form.is_given:
         raise typer.BadParameter(
             "a package has its own --size, --mean and --deviation; remove them"
         )
-    if labels and out is None:
-        raise typer.BadParameter("--label adds a value to the lines of --out; name that file")
     packages = [package] if against is None else [package, against]
-    print_result(lambda: run(packages, recording, config, labels, tolerance, out), as_json=json)
+    print_result(lambda: run(packages, paths, settings, labels, tolerance, out), as_json=json)
 
 
 @app.command()

@@ -34,6 +34,18 @@ class OutputRange(msgspec.Struct):
     max_at_s: float = 0.0
 
 
+class LabelScore(msgspec.Struct):
+    """How far an output is from its label. The errors have an item for each value of the output."""
+
+    runs: int
+    mean_error: list[float]
+    """The mean absolute error."""
+    baseline_error: list[float]
+    """The mean absolute error of always predicting the labels' mean."""
+    left_out: dict[str, int]
+    """How many results were not scored, by reason."""
+
+
 class VersionSummary(msgspec.Struct):
     """A summary of one model version's decisions."""
 
@@ -44,13 +56,13 @@ class VersionSummary(msgspec.Struct):
     """The range of each output that has numbers."""
     no_result: dict[str, int] = {}
     """How often the version gave no result, by reason."""
+    scores: dict[str, LabelScore] = {}
+    """The score of each output that has a label of its name."""
 
     def add(self, at_s: float, decision: ReplayedResult) -> None:
         """Count a decision."""
         if decision.problem:
-            is_counted = decision.problem in self.no_result or len(self.no_result) < PROBLEMS_MAX
-            reason = decision.problem if is_counted else "other reasons"
-            self.no_result[reason] = self.no_result.get(reason, 0) + 1
+            count_reason(self.no_result, decision.problem)
             return
         self.results += 1
         for name, array in decision.outputs.items():
@@ -109,6 +121,34 @@ class Comparison(msgspec.Struct):
         outputs = [json_values(one.outputs), json_values(other.outputs)]
         inputs = json_values((one if one.inputs else other).inputs_without_picture)
         self.differences.append(Difference(from_s, at_s, at_s, by, inputs, outputs))
+
+
+class TrialReport(msgspec.Struct):
+    """The result of trying recordings."""
+
+    versions: list[VersionSummary]
+    comparison: Comparison | None
+    """Null if only one version was tried."""
+    seconds: float = 0.0
+    """The length of the recordings."""
+    runs: int = 0
+    """How often the device would have run its model."""
+    gaps: list[str] = []
+    """A sentence for each thing that is missing in the recordings."""
+
+    def add(self, model_run: ModelRun) -> None:
+        """Count one run of the model."""
+        self.runs += 1
+        for summary, decision in zip(self.versions, model_run.decisions, strict=True):
+            summary.add(model_run.at_s, decision)
+        if self.comparison is not None:
+            self.comparison.add(model_run)
+
+
+def count_reason(counts: dict[str, int], reason: str) -> None:
+    """Count one more case of a reason, under "other reasons" if there are too many different ones."""
+    key = reason if reason in counts or len(counts) < PROBLEMS_MAX else "other reasons"
+    counts[key] = counts.get(key, 0) + 1
 
 
 def json_values(arrays: Mapping[str, Array]) -> dict[str, Any]:

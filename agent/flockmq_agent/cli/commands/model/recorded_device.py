@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
+from flockmq_agent.cli.commands.model.recorded_labels import RecordedLabels
 from flockmq_agent.cli.commands.model.recorded_picture import PictureForm, RecordedPicture
 from flockmq_agent.contract.errors import ConfigError, SettingError
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
@@ -85,6 +86,14 @@ class ModelRun(NamedTuple):
     """The recording's time, in milliseconds since 1970."""
     labels: Mapping[str, Any] = {}
     """By name: the labels that have a current value."""
+    lacking_labels: Mapping[str, str] = {}
+    """By name: why each other label has none."""
+
+    @property
+    def problem(self) -> str:
+        """Why the run lacks a result or a label; empty if it is complete."""
+        problems = (decision.problem for decision in self.decisions)
+        return next(filter(None, (*problems, *self.lacking_labels.values())), "")
 
 
 class _Record(NamedTuple):
@@ -148,7 +157,7 @@ class RecordedDevice:
         """Why the recorded device let its model give no results, such as a frozen camera; empty while it did."""
         self._needs_pictures = config.model_moves_robot
         """Whether no run may use a picture whose successor is overdue. Only a device with a version reports that."""
-        self._labels = labels
+        self._labels = RecordedLabels(labels, site, config.model.state_age_max_ms)
         for path in labels.values():
             path.watch(self._world)
         fields = self._versions[0][0]
@@ -231,7 +240,7 @@ class RecordedDevice:
         if start.is_whole:
             return 0
         paths = [path for fields, _ in self._versions for path in fields.fleet_paths]
-        for path in (*paths, *self._labels.values()):
+        for path in (*paths, *self._labels.paths.values()):
             if (path.combines_messages and path.argument.is_regular) or (
                 path.kind == "alive" and not start.knows_who_lives
             ):
@@ -267,6 +276,7 @@ class RecordedDevice:
             for message, outcome in zip(batch, outcomes, strict=True)
             if is_new_reading(message, outcome)
         ]
+        self._labels.hear(applied, self._now_ns)
         for message, outcome in zip(batch, outcomes, strict=True):
             if outcome in {Outcome.APPLIED, Outcome.FAILED}:
                 self._take_pose(message)
@@ -357,15 +367,9 @@ class RecordedDevice:
                 self._continued.discard(fields)
                 decisions.append(ReplayedResult({}, {}, error.reason))
         self._run_ns, self._floors = now_ns, self._world.floors()
-        at_s, labels = (now_ns - self._start_ns) / 1e9, dict(self._current_labels(now_ns))
-        return ModelRun(at_s, decisions, now_ns // 1_000_000, labels)
-
-    def _current_labels(self, now_ns: int) -> Iterator[tuple[str, Any]]:
-        age_max_ms = self._model.state_age_max_ms
-        for name, path in self._labels.items():
-            match = next(path.find(self._world.snapshot(), now_ns, age_max_ms), None)
-            if match is not None and match.is_fresh(age_max_ms):
-                yield name, match.value
+        labels, lacking = self._labels.current(self._world, now_ns)
+        at_s = (now_ns - self._start_ns) / 1e9
+        return ModelRun(at_s, decisions, now_ns // 1_000_000, labels, lacking)
 
     def _infer(self, fields: ValueFields, backend: Backend | None, now_ns: int) -> ReplayedResult:
         """Run one version. Raises InferenceError."""

@@ -30,6 +30,13 @@ class PictureForm(NamedTuple):
     size: tuple[int, int] | None = None
     """Width and height."""
     pixels: PixelScaling | None = None
+    prefers_uint8: bool = False
+    """Whether a scaling that changes no pixel counts as none, so that the pictures stay uint8."""
+
+    @property
+    def is_given(self) -> bool:
+        """Whether the user has chosen a size or a scaling."""
+        return bool(self.size or self.pixels)
 
 
 class RecordedPicture:
@@ -52,9 +59,14 @@ class RecordedPicture:
         self._source, self._layout, self._form = source, layout, form
         self._has_pictures = False
         self._published: TensorInfo | None = None
-        self._exported: TensorInfo | None = None
+        self.exported_tensor: TensorInfo | None = None
+        """The form of the exported pictures, once it is decided."""
         self.resized_from: tuple[int, int] | None = None
         """The height and the width of a camera's recorded pictures, if the input needs others."""
+
+    def export_as(self, tensor: TensorInfo) -> None:
+        """Export pictures in the form that those of an earlier recording have."""
+        self.exported_tensor, self._layout = tensor, picture_layout(tensor)
 
     def hear_version(self, topic: str, payload: bytes) -> None:
         """Note the picture input of a published version."""
@@ -67,8 +79,10 @@ class RecordedPicture:
         """Give the input a picture. Raises InputRefused if it is unusable, and RecordingError if no size is known."""
         self._has_pictures, recorded_size = True, self._pictures.recorded_size(message)
         if self._layout is None:
-            self._exported = self._tensor_for_export(recorded_size)
-            self._layout = picture_layout(self._exported)
+            tensor = self._tensor_for_export(recorded_size)
+            if self._form.prefers_uint8 and [*map(set, tensor.pixels)] == [{0}, {1}]:
+                tensor = tensor._replace(pixels=())
+            self.export_as(tensor)
         if self._layout is None:
             raise RecordingError(f"{self._source.setting} needs at least two rows; correct --size")
         self._pictures.take(message, self._layout[:2], now_ns)
@@ -77,8 +91,8 @@ class RecordedPicture:
 
     def exported(self, picture: Array) -> Array:
         """Return a picture as a model of the export's form gets it, without the batch dimension."""
-        assert self._exported is not None, "a picture has come"
-        return picture_as_input(picture, self._exported).squeeze(0)
+        assert self.exported_tensor is not None, "a picture has come"
+        return picture_as_input(picture, self.exported_tensor).squeeze(0)
 
     def describe_lack(self) -> str:
         """Say that the recording has no pictures, and what to do; empty if it has some."""
@@ -91,17 +105,21 @@ class RecordedPicture:
 
     def describe_export(self) -> str:
         """Describe the exported pictures."""
-        assert self._exported is not None, "a picture has come"
+        assert self.exported_tensor is not None, "a picture has come"
         values = "pixels from 0 to 255"
-        if self._exported.pixels:
-            mean, deviation = (",".join(map("{:g}".format, each)) for each in self._exported.pixels)
+        if self.exported_tensor.pixels:
+            mean, deviation = (
+                ",".join(map("{:g}".format, each)) for each in self.exported_tensor.pixels
+            )
             values = f"(pixel - {mean}) / {deviation}"
-        return f"{self._source.setting} has the shape {self._exported.shape[1:]}, and {values}"
+        return (
+            f"{self._source.setting} has the shape {self.exported_tensor.shape[1:]}, and {values}"
+        )
 
     def _tensor_for_export(self, recorded_size: tuple[int, int] | None) -> TensorInfo:
-        published, (size, pixels) = self._published, self._form
+        published, (size, pixels, _) = self._published, self._form
         layout = published and picture_layout(published)
-        if published and layout and not any(self._form):
+        if published and layout and not self._form.is_given:
             height, width = recorded_size or layout[:2]
             channels = layout.channels
             shape = (

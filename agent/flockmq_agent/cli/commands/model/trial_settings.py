@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager, redirect_stdout
+import os
+from contextlib import contextmanager, redirect_stdout, suppress
 from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -10,10 +11,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.apps.swarm.folder import SwarmFolder
+from flockmq_agent.cli.commands.messages.recording import open_recording
 from flockmq_agent.cli.commands.model.package_names import find_package
 from flockmq_agent.cli.commands.swarm.packing import pack_version
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError, RecordingError
+from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.inference.models.packages.package import read_package
@@ -42,16 +45,33 @@ class TrialSettings:
     def __init__(self, path: Path) -> None:
         self._source = SwarmFolder(path) if path.is_dir() else load(path)
 
-    def config(self, start: RecordingStart) -> Config:
-        """Return the settings of the recorded device. Raises ConfigError, RecordingError."""
+    def config(self, start: RecordingStart, name: str) -> Config:
+        """Return the settings of the device of the recording `name`. Raises ConfigError, RecordingError."""
         if not isinstance(self._source, SwarmFolder):
             return self._source
         if (recorded := start.value(DEVICE_TOPIC, _Device)) is None:
             raise RecordingError(
-                "the recording does not name its device; record without a FILTER, or give --config a device.toml"
+                f"{name} does not name its device; record without a FILTER, or give --config a device.toml"
             )
         # A board keeps the site of its invitation.
         return msgspec.structs.replace(self._source.config(recorded.device), site=recorded.site)
+
+    def names_a_recording(self, name: str) -> bool:
+        """Return whether the first of several arguments is a recording, and not a package."""
+        path = expanded(name)
+        if os.path.isdir(path):  # noqa: PTH112 - Path.is_dir raises some errors
+            return False
+        if isinstance(self._source, SwarmFolder):
+            with suppress(ConfigError):
+                self._source.models().find(name)
+                return False
+        if ".jsonl" in path.suffixes:  # also if it is missing or damaged, so that the error fits
+            return True
+        if not os.path.isfile(path):  # noqa: PTH113 - Path.is_file raises some errors
+            return os.path.exists(path)  # noqa: PTH110 - a pipe can be read only once
+        with suppress(RecordingError), open_recording(path):
+            return True
+        return False
 
     @contextmanager
     def packages(self, names: Sequence[str]) -> Iterator[list[tuple[str, Package]]]:
@@ -77,8 +97,8 @@ class TrialSettings:
         return version.stem, read_package(scratch)
 
 
-def read_labels(texts: Sequence[str], config: Config) -> dict[str, ValuePath]:
-    """Parse the values of --label. Raises ConfigError."""
+def split_labels(texts: Sequence[str]) -> dict[str, str]:
+    """Return the path of each value of --label as text, by the label's name. Raises ConfigError."""
     labels = {}
     for text in texts:
         name, _, written = map(str.strip, text.partition("="))
@@ -88,6 +108,14 @@ def read_labels(texts: Sequence[str], config: Config) -> dict[str, ValuePath]:
             )
         if name in labels:
             raise ConfigError(f"two labels are called {name}; rename one")
+        labels[name] = written
+    return labels
+
+
+def read_labels(texts: Sequence[str], config: Config) -> dict[str, ValuePath]:
+    """Parse the values of --label for a device. Raises ConfigError."""
+    labels = {}
+    for name, written in split_labels(texts).items():
         try:
             labels[name] = parse_path(written, config.device)
         except ValuePathError as error:

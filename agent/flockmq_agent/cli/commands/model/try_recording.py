@@ -1,23 +1,26 @@
-"""`flockmq model try`: runs one or two versions on a recording, and prints what they decide and where they differ."""
+"""`flockmq model try`: runs one or two versions on recordings, and prints their results, scores and differences."""
 
 from __future__ import annotations
 
-import contextlib
 import json
 import math
-import sys
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
 import numpy as np
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
-from flockmq_agent.cli.commands.messages.recording import open_recording
-from flockmq_agent.cli.commands.model.comparison import Comparison, VersionSummary, json_values
-from flockmq_agent.cli.commands.model.recorded_device import RecordedDevice, ReplayedResult
+from flockmq_agent.cli.commands.model.comparison import (
+    Comparison,
+    TrialReport,
+    VersionSummary,
+    count_reason,
+)
+from flockmq_agent.cli.commands.model.label_scores import Scorer, describe_score
 from flockmq_agent.cli.commands.model.recorded_picture import PictureForm
-from flockmq_agent.cli.commands.model.recording_start import RecordingStart
-from flockmq_agent.cli.commands.model.trial_settings import TrialSettings, read_labels
+from flockmq_agent.cli.commands.model.recording_series import RecordingSeries
+from flockmq_agent.cli.commands.model.run_files import run_file
+from flockmq_agent.cli.commands.model.trial_settings import split_labels
 from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import count_of, print_line, printable
 from flockmq_agent.contract.errors import ConfigError, ModelUnusable, RecordingError
@@ -25,15 +28,15 @@ from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS
 from flockmq_agent.inference.models.packing.builder import load
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterator, Sequence
     from pathlib import Path
 
     from flockmq_agent.cli.commands.model.comparison import Difference
     from flockmq_agent.cli.commands.model.recorded_device import ModelRun
-    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.cli.commands.model.run_files import Arrays, JsonLines
+    from flockmq_agent.cli.commands.model.trial_settings import TrialSettings
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.inference.models.packages.package import Package
-    from flockmq_agent.world.values.paths import ValuePath
 
 SHOWN_MAX: Final = 10
 """Number of differences that are printed as text, the largest ones. They fill a screen."""
@@ -41,142 +44,112 @@ VALUES_SHOWN_MAX: Final = 40
 """An input or output with more values than this, such as a grid, is only in the JSON."""
 
 
-class TrialReport(msgspec.Struct):
-    """The result of trying a recording."""
+class _Trial:
+    """Collects the runs of one or two versions: in the report, in their scores, and in the file of --out."""
 
-    versions: list[VersionSummary]
-    comparison: Comparison | None
-    """Null if only one version was tried."""
-    seconds: float = 0.0
-    """The length of the recording."""
-    runs: int = 0
-    """How often the device would have run its model."""
+    def __init__(
+        self,
+        report: TrialReport,
+        scorers: Sequence[dict[str, Scorer]],
+        file: JsonLines | Arrays | None,
+    ) -> None:
+        self._report, self._scorers, self._file = report, scorers, file
+        self.left_out: dict[str, int] = {}
+        """How many runs the file lacks, by reason."""
 
-    def add(self, model_run: ModelRun) -> None:
-        """Count one run of the model."""
-        self.runs += 1
-        for summary, decision in zip(self.versions, model_run.decisions, strict=True):
-            summary.add(model_run.at_s, decision)
-        if self.comparison is not None:
-            self.comparison.add(model_run)
+    def take(self, model_run: ModelRun) -> str:
+        """Add a run. Return why no version has a result; empty if one has."""
+        self._report.add(model_run)
+        for scorers, decision in zip(self._scorers, model_run.decisions, strict=True):
+            for name in scorers.keys() & decision.outputs.keys():
+                scorers[name].add(model_run, decision.outputs[name])
+        if self._file is not None:
+            if problem := self._file.problem_with(model_run):
+                count_reason(self.left_out, problem)
+            else:
+                self._file.write(model_run)
+        problems = [decision.problem for decision in model_run.decisions]
+        return problems[0] if all(problems) else ""
+
+    def finish(self) -> None:
+        """Add the scores to the report. Raises RecordingError if the file would be empty."""
+        for summary, scorers in zip(self._report.versions, self._scorers, strict=True):
+            summary.scores = {name: scorer.score() for name, scorer in scorers.items()}
+        if sum(self.left_out.values()) == self._report.runs:
+            reason = max(self.left_out, key=self.left_out.__getitem__)
+            raise RecordingError(f"--out would be empty, since no run is complete: {reason}")
 
 
 def try_recording(
     names: Sequence[str],
-    path: Path,
-    config_path: Path,
+    paths: Sequence[Path],
+    settings: TrialSettings,
     labels: Sequence[str],
     tolerance: float | None,
     out: Path | None,
 ) -> TrialReport:
-    """Run a recording through a device's world, inputs and model, and print the result.
+    """Run recordings through a device's world, inputs and model, and print the result.
 
     Args:
         names: One or two packages.
-        path: The recording.
-        config_path: The device's device.toml, or a swarm's folder.
+        paths: The recordings.
+        settings: The settings of the recorded devices.
         labels: The values of --label.
         tolerance: The largest difference that counts as none; None for that of the packages' samples.
-        out: A file to create, with a line of JSON for each run.
+        out: A file to create, with the inputs, outputs and labels of the runs.
 
     Raises:
-        ConfigError: The configuration is invalid, or its inputs do not fit a version.
+        ConfigError: The configuration is invalid, or its inputs do not fit a version. The labels have no use.
         ModelMissing: A package cannot be read.
         ModelUnusable: A version does not load.
-        RecordingError: The recording cannot be read or gives no result, or `out` cannot be written.
+        RecordingError: A recording cannot be read, none gives a result, or `out` cannot be written.
     """
-    settings = TrialSettings(config_path)
-    with (
-        without_info_lines() as errors,
-        open_recording(path) as recording,
-        settings.packages(names) as packages,
-    ):
+    series = RecordingSeries(paths, settings, labels, PictureForm())
+    with without_info_lines() as errors, settings.packages(names) as packages, ExitStack() as files:
         if tolerance is None:
             tolerance = max(package.draft.sample.tolerance for _, package in packages)
         report = TrialReport(
             [VersionSummary(name, package.draft.version) for name, package in packages],
             Comparison(tolerance) if len(packages) > 1 else None,
         )
-        start = RecordingStart(recording)
-        config = settings.config(start)
         backends = [(name, _load(package)) for name, package in packages]
-        device = RecordedDevice(config, backends, read_labels(labels, config), PictureForm())
-        with (
-            _writer(out) as write,
-            progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), errors),
-        ):
-            for model_run in device.run(start):
-                report.add(model_run)
-                write(model_run)
-    if not any(summary.results for summary in report.versions):
-        raise RecordingError(f"{path} gives no result: {_why_no_result(report, device, config)}")
-    report.seconds = device.seconds
-    print_line(
-        f"{config.device} runs its model {count_of(report.runs, 'time')} in {report.seconds:.1f} s"
-    )
-    if recording.cut_off:
-        print_line(f"the end of {path} is missing; the recording was interrupted there")
-    _warn_of_resizing(device)
-    for summary in report.versions:
-        _print_summary(summary)
-    if report.comparison is not None:
-        _print_comparison(report.comparison, report)
+        label_names = split_labels(labels).keys()
+        outputs = [[tensor.name for tensor in backend.outputs] for _, backend in backends]
+        scorers = [
+            {name: Scorer(name, files) for name in label_names if name in own} for own in outputs
+        ]
+        unmatched = list(_describe_unmatched(label_names, report.versions, outputs))
+        if labels and out is None and not any(scorers):
+            raise ConfigError(f"{unmatched[0]}; give the label the name of an output")
+        file = files.enter_context(run_file(out, errors)) if out else None
+        trial = _Trial(report, scorers, file)
+        with progress(lambda: (count_of(report.runs, "run"), series.fraction_read), errors):
+            series.replay(backends, trial.take)
+        trial.finish()
+    report.seconds, report.gaps = series.seconds, series.gaps
+    _print_report(report, series)
+    for line in unmatched:
+        print_line(line)
+    if file is not None and (lines := list(file.describe())):
+        print_line(f"{out} has:")
+        lines += [f"  left out {count_of(n, 'run')}: {why}" for why, n in trial.left_out.items()]
+        for line in lines:
+            print_line(printable(line))
+    for line in series.warnings():
+        print_line(line)
     return report
 
 
-def export_inputs(
-    path: Path, config_path: Path, labels: Sequence[str], form: PictureForm, out: Path
-) -> TrialReport:
-    """Write the inputs of each run on a recording to a new file, without a model. Raises as `try_recording` does."""
-    settings, summary = TrialSettings(config_path), VersionSummary("", "")
-    report = TrialReport([summary], None)
-    with open_recording(path) as recording:
-        start = RecordingStart(recording)
-        config = settings.config(start)
-        paths = read_labels(labels, config)
-        device = RecordedDevice(config, [("", None)], paths, form)
-        if any(form) and not device.pictures:
-            raise ConfigError(
-                "--size, --mean and --deviation are for pictures, but [model] takes none; remove them"
+def _describe_unmatched(
+    labels: Collection[str], versions: Sequence[VersionSummary], outputs: Sequence[Sequence[str]]
+) -> Iterator[str]:
+    """Yield a sentence for each version that has no output for some labels."""
+    for summary, own in zip(versions, outputs, strict=True):
+        if unmatched := [name for name in labels if name not in own]:
+            yield printable(
+                f"version {summary.version} has no score for {', '.join(unmatched)}, since it has no output of that "
+                f"name, only {', '.join(own)}"
             )
-        with (
-            _writer(out) as write,
-            progress(lambda: (count_of(report.runs, "run"), recording.fraction_read), sys.stderr),
-        ):
-            for model_run in device.run(start):
-                labelled = _if_labelled(model_run, paths)
-                report.add(labelled)
-                if not labelled.decisions[0].problem:
-                    write(labelled)
-    if not summary.results:
-        raise RecordingError(f"{path} gives no inputs: {_why_no_result(report, device, config)}")
-    report.seconds = device.seconds
-    print_line(
-        f"{out} has the inputs of {count_of(summary.results, 'run')} in {report.seconds:.1f} s"
-    )
-    for picture in device.pictures.values():
-        print_line(f"  {picture.describe_export()}")
-    for reason, count in summary.no_result.items():
-        print_line(f"  left out {count_of(count, 'run')}: {printable(reason)}")
-    _warn_of_resizing(device)
-    return report
-
-
-def _if_labelled(model_run: ModelRun, paths: Mapping[str, ValuePath]) -> ModelRun:
-    """Return a run as it is, or as one without inputs if it lacks a label."""
-    lacking = next((name for name in paths if name not in model_run.labels), None)
-    if lacking is None or model_run.decisions[0].problem:
-        return model_run
-    problem = f"the label {lacking} has no current value at {paths[lacking]}"
-    return model_run._replace(decisions=[ReplayedResult({}, {}, problem)])
-
-
-def _warn_of_resizing(device: RecordedDevice) -> None:
-    for height, width in filter(None, {each.resized_from for each in device.pictures.values()}):
-        print_line(
-            f"warning: the camera's pictures were recorded at {width} x {height}, and are resized again here, so they "
-            "differ from those on a device"
-        )
 
 
 def _load(package: Package) -> Backend:
@@ -191,52 +164,16 @@ def _load(package: Package) -> Backend:
     return backend
 
 
-@contextlib.contextmanager
-def _writer(path: Path | None) -> Iterator[Callable[[ModelRun], object]]:
-    """Yield a function that writes a run to a new file, or that does nothing if there is no path."""
-    if path is None:
-        yield lambda _: None
-        return
-    try:
-        with path.open("xb") as file:
-            try:
-                yield lambda model_run: file.write(_line_of(model_run))
-            finally:
-                if not file.tell():
-                    path.unlink()  # it would be in the way of the next attempt
-    except FileExistsError:
-        raise RecordingError(f"{path} exists already; choose another name") from None
-    except OSError as error:
-        raise RecordingError(f"{path} cannot be written: {error.strerror}") from None
-
-
-def _line_of(model_run: ModelRun) -> bytes:
-    line = {
-        "at_s": model_run.at_s,
-        "at_ms": model_run.at_ms,
-        "inputs": json_values(
-            next((decision.inputs for decision in model_run.decisions if decision.inputs), {})
-        ),
-        "outputs": [json_values(decision.outputs) for decision in model_run.decisions],
-        "problems": [decision.problem for decision in model_run.decisions],
-    }
-    if model_run.labels:
-        line["labels"] = model_run.labels
-    return msgspec.json.encode(line, enc_hook=dict) + b"\n"
-
-
-def _why_no_result(report: TrialReport, device: RecordedDevice, config: Config) -> str:
-    if not device.sites:
-        return "it has no messages of devices; record all topics, without a FILTER and without a prefix"
-    if config.site not in device.sites:
-        return f"it was recorded at the site {min(device.sites)}, but {config.device} belongs to {config.site}"
-    for picture in device.pictures.values():
-        if lack := picture.describe_lack():
-            return lack
-    problems = report.versions[0].no_result
-    if problems:
-        return max(problems, key=problems.__getitem__)
-    return device.missing() or "the model never runs; record for longer"
+def _print_report(report: TrialReport, series: RecordingSeries) -> None:
+    who = " and ".join(sorted(series.devices))
+    run = "runs its" if len(series.devices) == 1 else "run their"
+    print_line(f"{who} {run} model {count_of(report.runs, 'time')} in {report.seconds:.1f} s")
+    for line in series.describe():
+        print_line(line)
+    for summary in report.versions:
+        _print_summary(summary)
+    if report.comparison is not None:
+        _print_comparison(report.comparison, report)
 
 
 def _print_summary(summary: VersionSummary) -> None:
@@ -248,6 +185,9 @@ def _print_summary(summary: VersionSummary) -> None:
         )
     for reason, count in summary.no_result.items():
         print_line(f"  no result {count_of(count, 'time')}: {printable(reason)}")
+    for name, score in summary.scores.items():
+        for line in describe_score(name, score):
+            print_line(line)
 
 
 def _print_comparison(comparison: Comparison, report: TrialReport) -> None:
