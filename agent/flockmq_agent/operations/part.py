@@ -14,7 +14,8 @@ versions or clocks. This is how an obstacle travels:
 
 Steps 2 and 3 happen in one *turn* of the node, whose changes go to disk in one commit. The agent's acknowledgement
 follows that commit, so an acknowledged operation survives a crash. Counters, sets and records take the same steps,
-except that their effects are retained messages.
+except that their effects are retained messages. The names of agents and the ids of additions join the same commit
+(`flockmq_broker/node/stored_values.py`).
 
 There are three exceptions. An invalid operation changes nothing, and is reported (`refusals.py`). While the mesh's
 queues are full, the node makes the client wait, as for any other message. And while the device *catches up* on the

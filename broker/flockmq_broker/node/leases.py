@@ -4,7 +4,7 @@ A leased message names its remaining time and its fallback (`mesh/wire/expiry.py
 each topic. If it runs out before the next one arrives, the device gives the fallback to its own subscribers, and to no
 other device. So each side of a partition is right by itself, whether the publisher has died or is merely cut off. A new
 subscriber gets the value while it holds, and the fallback afterwards. Neither is marked as retained, or a broker that
-bridges in would store it for ever.
+bridges in would store it for ever. A will alone would take four to six seconds, where a lease takes `age_max_ms`.
 
 A lease counts from the time of publishing, which the mesh knows (`mesh/clocks/peer_clock.py`). A message that arrives
 after its end is dropped.

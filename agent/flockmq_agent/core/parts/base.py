@@ -4,6 +4,11 @@ A part is a class in a file of its own, with a row in `part_table.py` or `option
 the device's `PartContext` (`context.py`), and it overrides the methods that it needs. All methods are called on the
 device's event loop. Parts send each other the events of `events.py`. `supervisor.py` describes what happens if a part
 fails.
+
+A part that must call another asks for it by type: `context.parts.require(StatusPart)`, or `find` if the device may lack
+it. So mypy and import-linter see the dependency. Where the layers forbid that import, the part asks for a protocol from
+`protocols.py`. An `Observer` hears the same events as parts, and offers its *drills* through a part. These are the
+faults that the dashboard can trigger.
 """
 
 from __future__ import annotations
@@ -37,8 +42,8 @@ class Part:
     def subscribes(self) -> Iterable[str]:
         """Return the prefixes of the users' topics that the part needs in a `BatchEvent`, or for the class `other`.
 
-        The agent gets only these and flockmq's own topics, so that other messages cost it nothing. This is asked once.
-        A part that listens to `other` and names no prefix gets all topics.
+        The built-in agent gets only these and flockmq's own topics, so that other messages cost it nothing. This is
+        asked once. A part that listens to `other` and names no prefix gets all topics.
         """
         return ()
 

@@ -2,6 +2,10 @@
 
 An entry holds the model's inputs as they were when the reading arrived. A full queue drops its oldest entry. After a
 dropped entry or a long pause, the state of a streaming model is reset.
+
+For such a model, the supervisor applies a batch reading by reading. Whatever drops a reading on its way tells the
+model, which counts it by its cause and treats it as a gap. The device's own late readings still reach the model, but
+no rule.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The loop is uvloop if that is installed, else asyncio's own. uvloop is imported on demand:
 commands that run no device do not need it.
+
+Whatever shares a pass of the loop with a message delays that message. So the status and the record of a stop are built
+in steps that give way, and TLS handshakes compute in a thread. For the same reason, a device imports at its start what
+a first scan or setting needs, a backlog comes in short frames, and links share a time slice.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 glibc keeps freed memory while any higher address of its heap is in use. It also gives threads heaps of their own
 (arenas), whose tops `malloc_trim` leaves alone. Model files are read in threads, so a few rollouts of a 4 MB model left
 over 20 MB in those heaps (measured). With other C libraries, these functions have no effect.
+
+A device returns memory shortly after a change of versions, and `flockmq run` keeps all its threads on one heap. A
+program that embeds a device gets the same saving with `MALLOC_ARENA_MAX=1` in its environment.
 """
 
 from __future__ import annotations

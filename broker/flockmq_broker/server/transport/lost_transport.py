@@ -2,7 +2,7 @@
 
 A transport may not be used once it has reported its loss. But handling the peer's remaining data may take several time
 slices, or wait for a password check. So the stand-in behaves as if the peer had just closed: the stream learns of the
-end when it resumes reading.
+end when it resumes reading. The kernel keeps received data even if the peer's system has reset the connection.
 """
 
 import asyncio

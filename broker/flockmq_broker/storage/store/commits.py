@@ -16,7 +16,11 @@ With `Durability.PROCESS`, a turn is acknowledged when it is committed, and sync
 
 If a commit fails, its changes are kept and committed with the next turn. If a sync fails, the next sync is a
 checkpoint, which writes everything again. In both cases clients get their acknowledgements once the retry has
-succeeded, while callers of `committed` get the error.
+succeeded, while callers of `committed` get the error. Clients stay connected meanwhile, so no will is published and no
+message at QoS 2 is repeated.
+
+A replica at a neighbour cannot replace the sync. After a power cut, devices that first see the origin's next
+incarnation would skip the message.
 
 Source of group commit: DeWitt et al., Implementation Techniques for Main Memory Database Systems (1984).
 """

@@ -2,7 +2,9 @@
 
 Decides: what is stored of a session (that it exists, its filters, its QoS 1 and 2 messages with their state, and the
 QoS 2 ids that the client has not released), and in which form. The node takes the changes once per turn, and stores
-them together with the mesh's before anything is written to a client.
+them together with the mesh's before anything is written to a client. So a message is both passed in its stream and
+queued in its sessions, or neither. Subscribers' acknowledgements are synced within 5 s. After a power cut a message may
+therefore be repeated with DUP, which QoS 1 allows and QoS 2 recognises.
 
 Assumes: sessions report each change as it happens. On failure: changes that could not be stored are dropped, and the
 next batch describes all sessions in full. So nothing accumulates while a disk is full.

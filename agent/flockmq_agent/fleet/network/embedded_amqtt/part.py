@@ -2,7 +2,8 @@
 
 amqtt has a thread of its own, since its plugins may block. Its clients are served by the device's one MQTT server
 (`flockmq_broker/server/clients/amqtt_port/`). amqtt opens before the node starts and closes after it has stopped, so
-that its plugins miss no event.
+that its plugins miss no event. Once they have admitted a client, a message changes thread only if a plugin listens to
+it, or must decide about its topic.
 """
 
 from __future__ import annotations

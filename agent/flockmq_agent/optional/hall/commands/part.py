@@ -3,6 +3,11 @@
 Each command that leaves the device also has a will, which reaches the subscribers of releases without leases. With
 `safe` it has the safest value, since a replica of the will cannot keep up with the results. The will of a
 `[command.pause]` is its pause.
+
+A command may use a result only if the scans behind the model's inputs are fresh enough. This part checks that while the
+worker is still computing, so the command is sent as soon as the result arrives, and needs no correction. Only the
+published result needs the exact age of the inputs, so that is computed after the command is sent.
+tests/agent/optional/hall/commands/test_scan_path.py limits the bytecodes between a scan and its command.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
