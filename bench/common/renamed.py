@@ -30,8 +30,8 @@ _MODULES: Final = {
 }
 """The earlier module for each present one."""
 
-_MESH: Final = "flockmq_broker.mesh"
-"""Up to release 0.14.0 this package had other folders. Its files have unique names, by which they are found."""
+_REARRANGED: Final = "flockmq_broker.mesh", "flockmq_agent.world"
+"""Up to release 0.14.0 these packages had other folders. Their files are found by their names."""
 
 _NAMES: Final = {
     "flockmq_agent.fleet.interest.news": {
@@ -63,22 +63,23 @@ class RenamedFinder:
         """Return how to load a module that the tables list."""
         if name in _MODULES and PathFinder.find_spec(name, path) is None:
             return ModuleSpec(name, cast("Any", _EarlierModuleLoader(_MODULES[name])))
-        if name.startswith(f"{_MESH}.") and PathFinder.find_spec(name, path) is None:
-            return _moved_within_mesh(name)
+        for package in _REARRANGED:
+            if name.startswith(f"{package}.") and PathFinder.find_spec(name, path) is None:
+                return _moved_within(package, name)
         if name in _NAMES and (spec := PathFinder.find_spec(name, path)):
             spec.loader = cast("Any", _PresentNamesLoader(spec.loader))
             return spec
         return None
 
 
-def _moved_within_mesh(name: str) -> ModuleSpec | None:
-    """Return an empty package for a missing folder of the mesh, and the file of the same name for a missing module."""
+def _moved_within(package: str, name: str) -> ModuleSpec | None:
+    """Return an empty package for a missing folder, and the topmost file of the same name for a missing module."""
     parent, _, last = name.rpartition(".")
-    if parent == _MESH:
+    if parent == package:
         return ModuleSpec(name, None, is_package=True)
-    root = Path(import_module(_MESH).__path__[0])
-    for file in root.rglob(f"{last}.py"):
-        earlier = ".".join((_MESH, *file.relative_to(root).with_suffix("").parts))
+    root = Path(import_module(package).__path__[0])
+    for file in sorted(root.rglob(f"{last}.py"), key=lambda file: len(file.parts)):
+        earlier = ".".join((package, *file.relative_to(root).with_suffix("").parts))
         return ModuleSpec(name, cast("Any", _EarlierModuleLoader(earlier)))
     return None
 
