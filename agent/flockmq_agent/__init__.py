@@ -1,4 +1,4 @@
-"""The agent that runs on each device: it reads sensors, shares a world with the fleet, runs models, and acts.
+"""The built-in agent of each device: it reads sensors, shares a world with the fleet, runs models, and acts.
 
 Each entry imports only those below it:
 

@@ -1,8 +1,8 @@
-"""The MQTT broker of a device, and the mesh that joins the brokers. It imports nothing of the agent.
+"""The MQTT broker of a device, and the mesh that joins the brokers. It imports nothing of the built-in agent.
 
 Each entry imports only those below it:
 
-    api/       the names that the agent and the package `flockmq` may import
+    api/       the names that the built-in agent and the package `flockmq` may import
     services/  remote procedure calls, discovery, credentials and tracing
     node/      connects all that follows, and runs it turn by turn
     optional/  features that a swarm does not need: bridges, hubs and session migration

@@ -22,7 +22,7 @@ from flockmq_broker.api.errors import FlockmqError, InvalidOperation
 
 
 class AgentError(FlockmqError):
-    """Base class of the agent's user-facing errors. The message is one line."""
+    """Base class of the built-in agent's user-facing errors. The message is one line."""
 
 
 class ConfigError(AgentError):

@@ -1,4 +1,4 @@
-"""The broker's interface to the agent and to the package `flockmq`, which import nothing else of the broker.
+"""The broker's interface to the built-in agent and the package `flockmq`, which import nothing else of the broker.
 
 Each module here lists the names that it offers as imports below `if TYPE_CHECKING`. Editors and type checkers follow
 these imports; at run time `lazy_exports` performs each on first use. So a command that needs one constant loads neither

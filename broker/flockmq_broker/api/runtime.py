@@ -1,4 +1,4 @@
-"""Utilities that the agent shares with the broker: logs, tasks, clocks, files, durations, rate limits, eviction."""
+"""Utilities that the built-in agent also uses: logs, tasks, clocks, files, durations, rate limits, eviction."""
 
 from typing import TYPE_CHECKING
 

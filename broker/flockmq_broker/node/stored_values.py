@@ -1,4 +1,4 @@
-"""Small values that the agent stores on this device alone, atomically with what it publishes in the same turn.
+"""Small values that the built-in agent stores on this device alone, atomically with the turn's publishes.
 
 They are metadata of the delivery log, which earlier releases keep and ignore.
 """
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.routing.router import Router
 
 _PREFIX: Final = "device "
-"""The key prefix that separates the agent's stored values from the delivery log's other metadata."""
+"""The key prefix that separates the built-in agent's stored values from the delivery log's other metadata."""
 
 
 class StoredValues:
