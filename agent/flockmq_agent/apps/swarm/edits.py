@@ -12,20 +12,33 @@ import os
 import re
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flockmq_agent.apps.swarm.folder import REQUIREMENTS, named_files, texts_in
 from flockmq_agent.apps.swarm.models import model_files
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 POLL_S: Final = 0.3
 FOLDERS_PER_POLL: Final = 200
 """How many folders one poll searches for new packages, so that a data set does not make it slow. The next poll goes on
 from there. Folders that already have Python files are checked at every poll."""
 _TEST: Final = re.compile(r"test_.*|.*_test|conftest")
+
+Revisions: TypeAlias = dict[Path, tuple[int, int]]
+"""The modification time and the size of each file."""
+
+
+def revisions_of(files: Iterable[Path]) -> Revisions:
+    """Return the revisions of those files that exist."""
+    revisions = {}
+    for file in files:
+        with contextlib.suppress(OSError):
+            status = file.stat()
+            revisions[file] = status.st_mtime_ns, status.st_size
+    return revisions
 
 
 class Edit(NamedTuple):
@@ -46,7 +59,7 @@ class EditWatcher:
 
     def __init__(self, folder: Path, settings: object) -> None:
         self._folder = folder
-        self._revisions: dict[Path, tuple[int, int]] = {}
+        self._revisions: Revisions = {}
         self._device_files: set[Path] = set()
         self._label_files: set[Path] = set()
         self._devices_import_code = False
@@ -88,18 +101,13 @@ class EditWatcher:
         has_settings = not self._device_files.isdisjoint(files)
         return Edit(files, has_settings or (has_code and self._devices_import_code), has_code)
 
-    def _read_revisions(self) -> dict[Path, tuple[int, int]]:
+    def _read_revisions(self) -> Revisions:
         self._continue_search()
         models = model_files(self._folder)
         options = (file.with_suffix(".toml") for file in models)
         cases = self._folder.glob("cases*.toml")
         others = self._folder / REQUIREMENTS, *models, *options, *cases, *self._label_files
-        revisions = {}
-        for file in (*self._device_files, *self._python_files(), *others):
-            with contextlib.suppress(OSError):
-                status = file.stat()
-                revisions[file] = status.st_mtime_ns, status.st_size
-        return revisions
+        return revisions_of((*self._device_files, *self._python_files(), *others))
 
     def _continue_search(self) -> None:
         searched = list(islice(self._search, FOLDERS_PER_POLL))

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from flockmq_agent.apps.demo.process import SignalHandler, write_line
 from flockmq_agent.apps.swarm.agents import AWAY_S, AgentExitedError
 from flockmq_agent.apps.swarm.drills import perform, take_requests
-from flockmq_agent.apps.swarm.edits import POLL_S, EditWatcher
+from flockmq_agent.apps.swarm.edits import POLL_S, EditWatcher, revisions_of
 from flockmq_agent.apps.swarm.folder import SwarmFolder, control_warning
 from flockmq_agent.apps.swarm.launcher import Launcher
 from flockmq_agent.apps.swarm.pretending import pretending
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.apps.swarm.agents import AgentExit
-    from flockmq_agent.apps.swarm.edits import Edit
-    from flockmq_agent.apps.swarm.models import FolderModels
+    from flockmq_agent.apps.swarm.edits import Edit, Revisions
+    from flockmq_agent.apps.swarm.models import FolderModels, Version
 
 
 async def run_swarm(path: Path, devices: int | None, port: int | None) -> int:
@@ -42,6 +42,10 @@ async def run_swarm(path: Path, devices: int | None, port: int | None) -> int:
             if stopped_by.signal != signal.SIGINT:
                 return 128 + stopped_by.signal
     return 0
+
+
+def _revisions_of(version: Version) -> Revisions:
+    return revisions_of([*version.files, version.options_file])
 
 
 class _LiveSwarm:
@@ -64,6 +68,8 @@ class _LiveSwarm:
         self._last_problem = ""
         self._published: set[tuple[str, str]] = set()
         """Each site and model that has got its first version. The user may rename both."""
+        self._first_versions: dict[str, Revisions] = {}
+        """The files of each version that this command has published by itself, as they were then, by its stem."""
         self._log_positions: Counter[str] = Counter()
         self._operating = asyncio.Lock()
         """Keeps a button from killing the device at which a version is being published."""
@@ -135,7 +141,8 @@ class _LiveSwarm:
     async def _provide_models(self, saved_files: list[Path]) -> None:
         """Publish the lowest version of each model that has none yet, and print how to publish others.
 
-        Those are the versions whose files were just saved, or after a start the highest of each model.
+        Those are the versions whose files were just saved, or after a start the highest of each model. A version that
+        this command has published is offered only once its files have changed.
         """
         models = self._fleet.models
         self._warn_of_names(models)
@@ -159,6 +166,8 @@ class _LiveSwarm:
             numbered = map(models.numbered, models.on_rovers)
             offered = [versions[-1] for versions in numbered if versions]
         for version in offered:
+            if self._first_versions.get(version.stem) == _revisions_of(version):
+                continue
             write_line(
                 f"To publish version {version.name} of {version.model}, run this in another terminal:"
             )
@@ -170,7 +179,9 @@ class _LiveSwarm:
             version = fleet.models.lowest(model)
             write_line(f"Publishing version {version.name} of {model}.")
             async with self._operating:
+                revisions = _revisions_of(version)
                 warnings = await fleet.publish(version.stem, "--first")
+            self._first_versions[version.stem] = revisions
             for warning in warnings:
                 if warning not in self._warnings:
                     write_line(f"Warning: {warning}")

@@ -182,9 +182,27 @@ def test_each_model_is_published_and_reported_under_its_own_name(folder):
             "--wait-for",
         )
         shutil.copy(ROOT / "tests/data/models/dense.tflite", folder / "other-7.tflite")
-        output = swarm.read("runs version 7 of other", "other-7 --host")
+        output = swarm.read("runs version 7 of other")
         assert "of drive" not in output
         assert "left out" not in output
+
+
+@slow
+def test_version_that_the_swarm_has_published_is_offered_only_after_it_has_changed(folder):
+    model = (folder / "drive-1.tflite").read_bytes()
+    for file in folder.glob("drive-*"):
+        file.unlink()
+    with own_swarm(folder) as swarm:
+        swarm.read("has no drive-1", "flockmq swarm stop")
+        (folder / "drive-1.tflite").write_bytes(model)
+        output = swarm.read("runs version 1 of drive")
+        append(folder / "rover.toml", "# restarts the devices")
+        output += swarm.read("The devices and agents restart")
+        output += swarm.read("runs version 1 of drive")
+        (folder / "drive-1.toml").write_text("seed = 2")
+        output += swarm.read("Changed: drive-1.toml")
+        assert "To publish" not in output
+        swarm.read("To publish version 1 of drive", "drive-1 --host")
 
 
 @slow
