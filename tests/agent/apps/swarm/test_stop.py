@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shlex
 import sys
 import time
 
@@ -17,7 +18,8 @@ from flockmq_agent.fleet.activity.part import ActivityPart
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
-from tests.support.program import run_cli
+from tests.agent.apps.swarm.live import own_swarm
+from tests.support.program import run_cli, running
 
 POSE = "flock/v1/farm/sensor/{}/pose"
 STOPPED = {"operator": "an operator has stopped the swarm"}
@@ -187,3 +189,19 @@ async def test_stop_warns_of_a_rover_whose_agent_does_not_listen(folder):
     async with LocalFleet() as fleet:
         done = await operate(await fleet.add_device({"device": "r1", "swarm": str(folder)}), "stop")
     assert done.code == 0 and "stopped: r1\nwarning: no agent of r1 listens" in done.out
+
+
+@pytest.mark.slow
+def test_publishing_says_that_it_waits_for_a_stopped_swarm(folder):
+    create_swarm(folder / "swarm", "farm", 1)
+    with own_swarm(folder / "swarm") as swarm:
+        printed = swarm.read("runs version 1 of drive", "--wait-for", "flockmq swarm stop --host")
+        publish, stop = (
+            shlex.split(line)[1:] for line in printed.splitlines() if "--identity" in line
+        )
+        assert run_cli(*stop).code == 0
+        with running(*publish, "--health-window", 1, "--within", 120) as publishing:
+            waiting = next(line for line in publishing.stdout if line.startswith("waiting"))
+            assert "the swarm is stopped; run `flockmq swarm go`" in waiting
+            assert run_cli("swarm", "go", *stop[2:]).code == 0
+            assert publishing.stdout.read() == "1 device running it\n"

@@ -15,7 +15,8 @@ from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.local_topics import READERS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, Status, decode
-from flockmq_agent.contract.payloads.problem import READER
+from flockmq_agent.contract.payloads.problem import NO_RESULTS, READER
+from flockmq_agent.contract.payloads.resources import STOP_OFF
 from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
 from flockmq_broker.api.security import (
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
 ADOPTING: Final = {"missing": "fetching", "waiting": "waiting", "watched": "testing"}
 """The states from which a device may still come to run the version, each with its display text."""
+WINDOW_WAITS: Final = "the health window begins with the version's first result"
 
 
 def absence_in(payload: bytes) -> str:
@@ -129,6 +131,22 @@ class RolloutView:
             for problem in resources.problems:
                 if problem.kind == READER and problem.about.partition("/")[0] in {self._name, "+"}:
                     yield printable(f"{device}: {problem.what}: {problem.why}; {problem.do}")
+
+    def delays(self) -> dict[str, str]:
+        """Return a sentence for each cause that keeps the model of a device in its health window from running."""
+        delays: dict[str, str] = {}
+        for device, status in sorted(self.current_statuses().items()):
+            if status.state != "watched" or (resources := self._consumers.get(device)) is None:
+                continue
+            if resources.stop and resources.stop != STOP_OFF:
+                why = "the swarm is stopped; run `flockmq swarm go` when it is safe to drive"
+                delays["stop"] = f"{WINDOW_WAITS}, and {why}"
+                continue
+            for problem in resources.problems:
+                if problem.what.endswith(NO_RESULTS):
+                    why = printable(f"{problem.what}: {problem.why}; {problem.do}")
+                    delays.setdefault(problem.what, f"{WINDOW_WAITS}; on {device}, {why}")
+        return delays
 
     def check_manifest(self, digest: str) -> None:
         """Raise `ModelUnusable` if the published manifest has another digest. An empty `digest` matches any."""

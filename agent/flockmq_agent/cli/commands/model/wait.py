@@ -4,13 +4,14 @@ Manifest and statuses are retained, so none is missed. If another version is pub
 the new version. The wait ends early if a device has rejected the version and no device is still adopting it.
 
 Devices that only read the model's results check each version against their rules, commands and inputs. The wait prints
-what they find.
+what they find. It also says why a health window cannot begin, as in a stopped swarm.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.cli.commands.model.rollout_view import ADOPTING, RolloutView
@@ -102,18 +103,26 @@ async def wait_for_version(
         ModelUnusable: Too few devices run the version in time, or they run another version.
         NoDevice: No device answers, or the connection breaks.
     """
-    rollout = RolloutView(name)
+    rollout, told_causes = RolloutView(name), set[str]()
+    describe = partial(rollout.describe, name, devices)
     async with connect(target) as client:
         await client.subscribe(READERS_TOPIC, f"flock/v1/{site}/resources/+")
         for topic in _topics_of(site, name):
             await client.subscribe(topic)
         try:
-            with progress(lambda: rollout.describe(name, devices)):
+            with ExitStack() as progress_line:
+                progress_line.enter_context(progress(describe))
                 clock = asyncio.get_running_loop().time
                 until_s = clock() + wait_s
                 async with time_limit_at(until_s) as limit:
                     async for message in client.messages:
                         rollout.update(message.topic, message.payload)
+                        for cause, delay in rollout.delays().items():
+                            if cause not in told_causes:
+                                told_causes.add(cause)
+                                progress_line.close()
+                                print_line(f"waiting: {delay}")
+                                progress_line.enter_context(progress(describe))
                         if len(rollout.running()) >= devices:
                             if not rollout.unchecked():
                                 break
@@ -131,10 +140,10 @@ async def wait_for_version(
         return running
     published = rollout.manifest
     version = f"version {printable(published.version)}" if published else "no version"
+    others = (
+        rollout.describe_others() or f"no other device has reported a status within {wait_s:g} s"
+    )
     raise ModelUnusable(
-        f"{version} of {name} is published, and {len(rollout.running())} of {devices} devices run it; "
-        + (
-            rollout.describe_others()
-            or f"no other device has reported a status within {wait_s:g} s"
-        )
+        f"{version} of {name} is published, and {running} of {devices} devices run it; "
+        + "; ".join([others, *rollout.delays().values()])
     )
