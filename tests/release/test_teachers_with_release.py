@@ -2,9 +2,6 @@
 
 import asyncio
 import json
-import sys
-import tomllib
-from contextlib import asynccontextmanager
 
 import aiomqtt
 import pytest
@@ -23,39 +20,12 @@ from tests.agent.optional.offloading.classifiers import (
     teacher,
 )
 from tests.agent.optional.offloading.fleet import offered
-from tests.support.program import started
-from tests.support.releases import environment
+from tests.release.old_devices import old_device
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
-OLD_DEVICE = """
-import asyncio, json, sys, flockmq, flockmq_agent
-
-async def main():
-    async with flockmq.Device(json.loads(sys.argv[1])) as device:
-        print(device.port, flockmq_agent.__file__, flush=True)
-        await asyncio.Event().wait()
-
-asyncio.run(main())
-"""
 ASKS = CAMERA + asking('teacher = "large"\nteacher_share = 1')
 SHARES = '[share]\nmodels = ["large"]\n'
-
-
-@asynccontextmanager
-async def old_device(folder, tables, beside):
-    """Run a device `old` of the release, and yield its port."""
-    settings = tomllib.loads(tables)
-    settings["model" if "model" in settings else "share"]["unsigned"] = True
-    node = beside.device.node
-    settings |= {"device": "old", "state": str(folder / "old"), "broker": {"port": 0}}
-    settings["neighbour"] = [{"name": node.device, "host": "127.0.0.1", "port": node.port}]
-    env = environment("0.8.0", folder / "release")
-    command = [sys.executable, "-P", "-c", OLD_DEVICE, json.dumps(settings)]
-    with started(command, env=env, cwd=folder) as process:
-        port, source = (await asyncio.to_thread(process.stdout.readline)).split()
-        assert source.startswith(str(folder))
-        yield int(port)
 
 
 async def upload_once_followed(workbench, draft, device):
@@ -73,7 +43,7 @@ async def upload_once_followed(workbench, draft, device):
 async def test_old_helper_gets_a_tensor_that_is_prepared_by_the_teachers_package(tmp_path, call):
     workbench = Workbench(tmp_path, call)
     versions = teacher(workbench), student(workbench)
-    async with workbench.device(ASKS) as camera, old_device(tmp_path, SHARES, camera):
+    async with workbench.device(ASKS) as camera, old_device("0.8.0", tmp_path, SHARES, camera):
         for draft in versions:
             await upload_once_followed(workbench, draft, camera)
         await offered(camera.device, "large", "old")
@@ -90,7 +60,7 @@ async def test_old_caller_is_answered_by_a_helper_that_offers_jpeg(tmp_path, cal
     versions = alike, student(workbench)
     async with (
         workbench.device(SHARES, "gateway") as gateway,
-        old_device(tmp_path, ASKS, gateway) as port,
+        old_device("0.8.0", tmp_path, ASKS, gateway) as port,
         aiomqtt.Client("127.0.0.1", port) as client,
     ):
         for draft in versions:

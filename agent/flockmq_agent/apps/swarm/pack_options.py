@@ -35,6 +35,7 @@ class PackOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     size: tuple[_Side, _Side] | None = None
     mean: _Colours = ""
     deviation: _Colours = ""
+    channels: str = ""
     softmax: bool = False
     length: Annotated[int, Meta(ge=1, le=4 * 1024 * 1024)] | None = None
     state: tuple[str, ...] = ()

@@ -149,6 +149,8 @@ class TensorInfo(NamedTuple):
     """For an output: whether the package turns the file's logits into probabilities."""
     is_unscaled: bool = False
     """Whether the file has a scale that is not applied, since the model's package declares the integers."""
+    is_bgr: bool = False
+    """For an input that takes a picture: whether the model's package puts blue first and red last."""
 
     @property
     def float_bytes(self) -> int:

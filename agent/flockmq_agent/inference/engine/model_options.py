@@ -2,7 +2,7 @@
 
 import zlib
 from collections.abc import Sequence
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -21,6 +21,7 @@ _Deviations: TypeAlias = Annotated[
     tuple[Annotated[float, Meta(gt=0)], ...], Meta(min_length=1, max_length=3)
 ]
 PixelScaling: TypeAlias = tuple[_Means, _Deviations]
+ChannelOrder: TypeAlias = Literal["rgb", "bgr"]
 
 
 class Classes(msgspec.Struct, frozen=True):
@@ -69,7 +70,7 @@ class ModelOptions(
     """Maps an input's name to its fixed shape, if the model file must keep that shape dynamic."""
     classes: Classes | None = None
     pixels: PixelScaling | None = None
-    """Mean and deviation for (pixel - mean) / deviation. Each has one value, or three for red, green and blue."""
+    """Mean and deviation for (pixel - mean) / deviation. Each has one value, or three in the model's channel order."""
     joined: Annotated[tuple[_Name, ...], Meta(max_length=TENSORS_MAX)] = ()
     """For a model in stages: the inputs that the device with the last stage fills."""
     softmax: Annotated[int, Meta(ge=0, lt=TENSORS_MAX)] | None = None
@@ -78,6 +79,11 @@ class ModelOptions(
     """Whether a tensor is quantised with more than 8 bits. This keeps out release 0.8.0, which ignores such scales."""
     integers: tuple[str, ...] = ()
     """The tensors that the manifest declares as integers of more than 8 bits. `Draft.options` derives this."""
+    channels: ChannelOrder | None = None
+    """The order of an image's colours; None means RGB, or the order of a detector's format.
+
+    Releases up to 0.14.0 do not know this field, so they refuse a version that has it.
+    """
 
     @property
     def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:
@@ -94,8 +100,9 @@ class ModelOptions(
         return detected if self.state is StateKind.NONE else self.state
 
     def describe_inputs(self, inputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
-        """Return a file's inputs with the scaling of pictures."""
-        return tuple(tensor._replace(pixels=self.pixels or ()) for tensor in inputs)
+        """Return a file's inputs with the scaling and the channel order of images."""
+        pixels, is_bgr = self.pixels or (), self.channels == "bgr"
+        return tuple(tensor._replace(pixels=pixels, is_bgr=is_bgr) for tensor in inputs)
 
     def describe_outputs(self, outputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
         """Return a file's outputs with the class names, and with a mark on the one that has the softmax."""

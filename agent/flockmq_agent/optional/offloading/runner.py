@@ -13,8 +13,6 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-import msgspec
-
 from flockmq_agent.optional.offloading.limits import REFRESH_S, REMOTE_WORKERS_MAX
 from flockmq_agent.optional.offloading.privacy import PrivacyRefusedError
 from flockmq_agent.optional.offloading.scheduling.missed_answers import MISSES_MAX, Miss
@@ -539,7 +537,7 @@ class JobRunner:
         """Return the interface of the shared model that a request names; empty if there is none."""
         served = self.served(call.payload.decode(errors="replace"), own=False)
         interface = served.interface if served is not None else None
-        return b"" if interface is None else msgspec.json.encode(interface)
+        return b"" if interface is None else interface.encode()
 
 
 def _check_version(job: InferenceJob, report: StageReport) -> None:

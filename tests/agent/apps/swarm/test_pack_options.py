@@ -13,6 +13,7 @@ from flockmq_agent.apps.swarm.template import create_swarm
 from flockmq_agent.cli.commands.model.app import pack
 from flockmq_agent.cli.commands.swarm.packing import pack_version
 from flockmq_agent.contract.errors import AgentError
+from flockmq_agent.inference.engine.model_options import ModelOptions
 from flockmq_agent.inference.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tools.tflite_builder import Builder
@@ -102,6 +103,18 @@ def test_picture_of_floats_is_refused_until_the_file_says_how_to_scale_it(folder
     assert (draft.options.pixels, draft.rollout.latency_factor_max) == (((0,), (255,)), 0)
 
 
+def test_file_sets_the_channel_order_and_is_warned_of_a_missing_deviation(folder, capsys):
+    save_pilot(folder, colour_means(LAST), SCALING + 'channels = "bgr"')
+    assert packed(folder).options.channels == "bgr"
+    assert "warning" not in capsys.readouterr().out
+    (folder / "drive-1.toml").write_text("mean = 0")
+    assert packed(folder).options == ModelOptions(pixels=((0,), (1,)))
+    assert "warning: mean is set without deviation" in capsys.readouterr().out
+    (folder / "drive-1.toml").write_text(SCALING + 'channels = "brg"')
+    with pytest.raises(AgentError, match=r"channels brg .* rgb or bgr; .* keys of drive-1\.toml"):
+        packed(folder)
+
+
 def test_scaling_that_erases_a_quantised_picture_is_refused(folder):
     save_pilot(folder, colour_means(LAST, np.int8, (1, -128)), SCALING)
     with pytest.raises(AgentError, match=r"almost the same number.* from 0 to 255"):
@@ -127,6 +140,7 @@ def test_pilot_that_scales_its_bytes_itself_keeps_getting_them(folder, capsys):
         ('format = "keras"', "keras"),
         ('labels = "lost.txt"', "lost.txt"),
         ("size = 128", '"size"'),
+        ("channels = 3", '"channels"'),
         ("mean = 0.5", "mean and deviation"),
     ],
 )

@@ -78,8 +78,9 @@ def scores(line):
     [
         (MEANS, "--mean 1,2,3 --deviation 255", (4, 6, 3), (0, 1)),
         (MEANS_OF_PLANES, "--deviation 2", (3, 4, 6), (1, 2)),
+        (MEANS, "--mean 1,20,90 --deviation 255 --channels bgr", (4, 6, 3), (0, 1)),
     ],
-    ids=["channels last", "channels first"],
+    ids=["channels last", "channels first", "BGR"],
 )
 async def test_pictures_on_a_topic_give_the_devices_results(drive, model, options, shape, axes):
     live = []
@@ -103,6 +104,7 @@ async def test_pictures_on_a_topic_give_the_devices_results(drive, model, option
     resized = drive.tried("drive", "--size", 10, 8, "--deviation", 255)[0]["inputs"]["input"]
     assert np.shape(resized) == (8, 10, 3)
     assert 0.5 < np.max(resized) <= 1
+    assert "mean is set without deviation" in drive.run("drive", "--mean", 0).out
 
 
 @pytest.mark.slow

@@ -4,9 +4,12 @@ import msgspec
 import pytest
 
 from flockmq_agent.cli.commands.model import wait as model_wait
+from flockmq_agent.cli.commands.model.rollout_view import RolloutView
 from flockmq_agent.cli.commands.model.wait import wait_for_version
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.contract.messages import ModelStatus
+from flockmq_agent.contract.messages import ModelStatus, Resources
+from flockmq_agent.contract.payloads.problem import NO_RESULTS, Problem
+from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_broker.topics.contract import parse
 from tests.agent.inference.models.devices import one
@@ -19,6 +22,7 @@ STATUS = msgspec.json.encode(
     )
 )  # fmt: skip
 """Published on a topic without a valid device."""
+DARK = Problem("sensor", f"the camera is dark, so the model {NO_RESULTS}")
 
 
 async def story(tmp_path, devices, wait_s, *, cases=()):
@@ -46,6 +50,27 @@ async def test_statuses_of_a_former_site_are_not_listed(tmp_path):
         fleet = await fetch_retained(at, ["flock/v1/+/model-status/+/+"])
     assert former not in fleet.retained
     assert former in fleet.of_all_sites
+
+
+@pytest.mark.parametrize(
+    ("state", "report", "reason"),
+    [
+        ("watched", {"stop": STOP_ON}, "the swarm is stopped"),
+        ("watched", {"stop": STOP_OFF, "problems": (DARK,)}, "on a, the camera is dark"),
+        ("watched", {"stop": STOP_OFF, "problems": (Problem("disk", "it is full"),)}, None),
+        ("active", {"stop": STOP_ON}, None),
+    ],
+)
+def test_cause_is_named_if_a_health_window_cannot_begin(state, report, reason):
+    rollout = RolloutView("occupancy")
+    rollout.digest = "0" * 64
+    rollout.update(
+        "flock/v1/home/model-status/a/occupancy", STATUS.replace(b"active", state.encode())
+    )
+    rollout.update(
+        "flock/v1/home/resources/a", msgspec.json.encode(Resources(0, 0, 0, None, 1, **report))
+    )
+    assert [reason in delay for delay in rollout.delays().values()] == [True] * bool(reason)
 
 
 @pytest.mark.slow

@@ -183,6 +183,34 @@ async def test_package_names_the_classes_and_scales_the_pixels(workbench):
         await sees(pi)
 
 
+async def test_same_file_sees_other_colours_with_another_channel_order(workbench):
+    rgb, bgr = ssd(workbench), ssd(workbench, options="--channels bgr")
+    async with workbench.device(DRIVER + camera()) as pi:
+        for version, kinds in (rgb, ["person"]), (bgr, []), (rgb, ["person"]):
+            assert not await pi.publish(version)
+            await sees(pi, *kinds)  # it finds only what is red
+
+
+@pytest.mark.parametrize(
+    ("format_", "order", "packed", "first"),
+    [
+        ("yolo", "rgb", None, 255),
+        ("yolo", "bgr", "bgr", 0),
+        ("yolox", "bgr", "bgr", 0),
+        ("yolox", "rgb", "rgb", 255),
+    ],
+)
+def test_channel_order_replaces_that_of_the_format(workbench, format_, order, packed, first):
+    draft = workbench.version(GRAPHS[format_](), f"--format {format_} --channels {order}")
+    model = DetectionModel(ModelDescription.of_version(draft), ModelSettings(format_))
+    pixels = np.empty(draft.inputs[0].shape, np.uint8)
+    model.fill(np.full((*pixels.shape[2:], 3), RED, np.uint8), pixels)
+    assert (draft.options.channels, pixels[0, :, 0, 0].tolist()) == (
+        packed,
+        [first, 0, 255 - first],
+    )
+
+
 async def test_camera_goes_back_to_a_version_that_lacks_one_of_its_kinds(workbench):
     first, second = ssd(workbench), yolo(workbench)
     async with workbench.device(camera("unsigned = true")) as pi:

@@ -26,7 +26,15 @@ from flockmq_agent.optional.offloading.wire.messages import StageReport
 from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
 from tests.agent.optional.cameras.detection_graphs import GRAPHS
-from tests.agent.optional.cameras.scripted import DETECTOR, GREEN, SIDE, Scripted, endless, scene
+from tests.agent.optional.cameras.scripted import (
+    DETECTOR,
+    GREEN,
+    RED,
+    SIDE,
+    Scripted,
+    endless,
+    scene,
+)
 from tests.agent.optional.offloading.fleet import devices, offered
 from tests.support.program import output_of
 from tests.support.waiting import DEADLINE_S, until
@@ -204,6 +212,24 @@ def test_frames_are_prepared_by_the_package_that_the_helper_runs(tmp_path, is_pu
     sensor.use(helper(running if is_published else later, invoke, running))
     assert first_sightings(sensor)[:2] == ["a", "c"]
     assert darkest[0] == [-5, -10, -15]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("of_helper", "of_fleet", "red"), [("bgr", "rgb", 2), ("rgb", "bgr", 0)])
+def test_frames_have_the_channel_order_of_the_helpers_version(tmp_path, of_helper, of_fleet, red):
+    running, run = yolo_version(tmp_path, "1", "a b c", "--channels", of_helper)
+    published, _ = yolo_version(tmp_path, "2", "a b c", "--channels", of_fleet)
+    options = {"source": SOURCE, "frames_per_s": 240.0, "detector": "objects", "frames_min": 1}
+    source = Scripted(endless(lambda: scene((0, 3, RED))), period_s=0.01)
+    sensor, brightest = CameraSensor(msgspec.convert(options, Options), source.open), []
+
+    def invoke(values):
+        brightest.append(values.max(axis=(0, 2, 3)).argmax())
+        return run(values)
+
+    sensor.use(helper(published, invoke, running))
+    first_sightings(sensor)
+    assert brightest[0] == red
 
 
 @pytest.mark.slow

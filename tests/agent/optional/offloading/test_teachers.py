@@ -72,6 +72,24 @@ async def test_teacher_gets_the_picture_and_names_the_classes_by_its_own_package
         assert not camera.problems
 
 
+@pytest.mark.parametrize("sends_jpeg", [True, False])
+@pytest.mark.parametrize(("own", "other"), [("rgb", "bgr"), ("bgr", "rgb"), ("bgr", "bgr")])
+async def test_teacher_of_the_same_size_gets_its_own_channel_order(
+    workbench, monkeypatch, own, other, sends_jpeg
+):
+    if not sends_jpeg:
+        monkeypatch.setattr(served_model, "load_codec", lambda: False)
+    large = classifier(16, [2, 1, 0] if other == "bgr" else [0, 1, 2])
+    models = (
+        [workbench.version(large, f"--name large {SIGNED} --channels {other}", list(COLOURS))],
+        workbench.version(classifier(16, [1, 1, 1]), f"{SIGNED} --channels {own}", list(COLOURS)),
+    )
+    async with camera_and_gateway(workbench, CAMERA + ALWAYS, *models) as (camera, _):
+        for colour in COLOURS:
+            result = await classify(camera, colour)
+            assert (result["by"], result["best"]) == ("gateway", colour)
+
+
 async def test_teacher_gets_the_original_of_each_file_in_a_burst(workbench):
     tables = f"{CAMERA}queue = 30\n{ALWAYS}"
     models = [teacher(workbench)], student(workbench)

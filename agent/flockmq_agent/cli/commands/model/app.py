@@ -19,6 +19,7 @@ from flockmq_agent.cli.arguments import (
 )
 from flockmq_agent.cli.commands.model.options import (
     Bases,
+    Channels,
     Constants,
     Days,
     DetectorFormat,
@@ -118,6 +119,7 @@ def pack(
     size: ImageSizeOption = None,
     mean: Mean = "",
     deviation: Deviation = "",
+    channels: Channels = "",
     length: Length = None,
     state: States = None,
     constant: Constants = None,
@@ -137,7 +139,10 @@ def pack(
     with which the files are compared. Each device runs it before it uses the version.
     """
     from flockmq_agent.cli.commands.model import pack as model
-    from flockmq_agent.cli.commands.model.model_options import parse_model_options
+    from flockmq_agent.cli.commands.model.model_options import (
+        parse_model_options,
+        warn_of_missing_deviation,
+    )
     from flockmq_agent.cli.commands.model.pack import DetectorOptions, ExampleOptions
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -152,7 +157,7 @@ def pack(
         error_factor_max=error_factor,
     )
     own_cases = () if cases is None else read_cases(cases)
-    model_options = parse_model_options(state or (), constant or (), mean, deviation)
+    model_options = parse_model_options(state or (), constant or (), mean, deviation, channels)
     description = VersionDescription(
         name, version, task, rollout, low, high, seed, tolerance, own_cases, model_options
     )
@@ -160,8 +165,10 @@ def pack(
     detector_options = DetectorOptions(format, labels, size)
     lists = base or (), cut or (), stage or ()
     example_options = ExampleOptions(examples, features)
-    print_result(
-        lambda: model.pack(
+
+    def run() -> object:
+        warn_of_missing_deviation(mean, deviation)
+        return model.pack(
             files,
             description,
             folder,
@@ -170,9 +177,9 @@ def pack(
             example_options,
             length,
             softmax=softmax,
-        ),
-        as_json=json,
-    )
+        )
+
+    print_result(run, as_json=json)
 
 
 @app.command("try")
@@ -241,9 +248,10 @@ def try_recording(
     """Run a version on recordings, without a fleet.
 
     Each recording passes through the world, inputs and model of one device, as fast as this machine can.
-    Without a package, --out gets the inputs alone, for training. Its images have the size, layout and scaling of the
-    first recording's version. Before the first version, or with --size, --mean or --deviation, they are rows of RGB
-    pixels. In a .npz file, unscaled images are uint8. That file needs twice its size on the disk while it is written.
+    Without a package, --out gets the inputs alone, for training. Its images have the size, layout, channel order and
+    scaling of the first recording's version. Before the first version, or with --size, --mean or --deviation, they are
+    rows of RGB pixels. In a .npz file, unscaled images are uint8. That file needs twice its size on the disk while it
+    is written.
 
     A score is the mean absolute error, beside that of always predicting the labels' mean.
 
@@ -251,7 +259,10 @@ def try_recording(
     cannot be tried. A sliding window must fill anew in each recording.
     """
     from flockmq_agent.cli.commands.model.export_inputs import export_inputs
-    from flockmq_agent.cli.commands.model.model_options import parse_model_options
+    from flockmq_agent.cli.commands.model.model_options import (
+        parse_model_options,
+        warn_of_missing_deviation,
+    )
     from flockmq_agent.cli.commands.model.recorded_picture import PictureForm
     from flockmq_agent.cli.commands.model.trial_settings import TrialSettings
     from flockmq_agent.cli.commands.model.try_recording import try_recording as run
@@ -268,7 +279,12 @@ def try_recording(
         if out is None or not is_export:
             raise typer.BadParameter(usage)
         paths = [expanded(package), *paths]
-        print_result(lambda: export_inputs(paths, settings, labels, form, out), as_json=json)
+
+        def export() -> object:
+            warn_of_missing_deviation(mean, deviation)
+            return export_inputs(paths, settings, labels, form, out)
+
+        print_result(export, as_json=json)
         return
     if form.is_given:
         raise typer.BadParameter(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
 from flockmq_agent.core.interfaces.backend import StateKind
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import Backend, TensorInfo
+    from flockmq_agent.inference.engine.model_options import ChannelOrder
     from flockmq_agent.inference.models.manifest import Draft
 
 KEEP: Final = "keep"
@@ -35,9 +37,9 @@ for values from -1 to 1 gives 2 if the model takes pixels as they are."""
 
 
 def parse_model_options(
-    states: Sequence[str], constants: Sequence[str], mean: str, deviation: str
+    states: Sequence[str], constants: Sequence[str], mean: str, deviation: str, channels: str = ""
 ) -> ModelOptions:
-    """Parse the values of --state, --constant, --mean and --deviation. Raises ModelUnusable."""
+    """Parse the values of --state, --constant, --mean, --deviation and --channels. Raises ModelUnusable."""
     fed = [_pair("--state", state, f"OUTPUT=INPUT, or {KEEP}") for state in states if state != KEEP]
     fixed = [_pair("--constant", constant, "INPUT=VALUE") for constant in constants]
     names = [name for _, name in fed] + [name for name, _ in fixed]
@@ -56,7 +58,28 @@ def parse_model_options(
         feedback={name: output for output, name in fed},
         constants={name: _number(f"--constant {name}", value) for name, value in fixed},
         pixels=pixels,
+        channels=_channel_order(channels),
     )
+
+
+def warn_of_missing_deviation(mean: str, deviation: str) -> None:
+    """Print a warning if pixels are shifted but not scaled, and the user may have forgotten the scaling."""
+    if mean and not deviation:
+        print_line(
+            "warning: mean is set without deviation, so the pixels are not scaled; set deviation as in the training, "
+            "such as 255 for values from 0 to 1, or to 1 if the model needs no scaling"
+        )
+
+
+def _channel_order(text: str) -> ChannelOrder | None:
+    match text.strip().lower():
+        case "":
+            return None
+        case "rgb":
+            return "rgb"
+        case "bgr":
+            return "bgr"
+    raise ModelUnusable(f"--channels {text} is not a channel order; write rgb or bgr")
 
 
 def _pair(option: str, text: str, form: str) -> tuple[str, str]:
@@ -80,9 +103,19 @@ def _colours(option: str, text: str) -> tuple[float, ...]:
     words = text.strip("[]()").replace(",", " ").split()
     if len(words) not in {1, 3}:
         raise ModelUnusable(
-            f"{option} {text} has {len(words)} numbers; write one such as 127.5, or three for red, green and blue"
+            f"{option} {text} has {len(words)} numbers; write one such as 127.5, or one for each of three channels"
         )
     return tuple(_number(option, word) for word in words)
+
+
+def check_channels(options: ModelOptions, inputs: Sequence[TensorInfo]) -> None:
+    """Raise ModelUnusable if the options ask for BGR, and none of a model's inputs takes a colour image."""
+    layouts = filter(None, map(picture_layout, inputs))
+    if options.channels == "bgr" and all(layout.channels == 1 for layout in layouts):
+        raise ModelUnusable(
+            f"--channels is for colour images of a fixed size, but the model takes {describe_tensors(inputs)}; "
+            "add --size, or remove it"
+        )
 
 
 def check_pixels(options: ModelOptions, inputs: Sequence[TensorInfo]) -> None:
@@ -158,6 +191,8 @@ def softmax_position(options: ModelOptions, backend: Backend) -> int:
 
 def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
     """Yield what an operator must know about a version's inputs, state and results."""
+    if order := draft.options.channels:
+        yield f"the model gets images as {order.upper()}; devices need flockmq 0.15.0 or later for this version"
     if draft.detection.format:
         for tensor in published_tensors(backend.outputs)[1]:
             yield (

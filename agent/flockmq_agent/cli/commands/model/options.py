@@ -95,7 +95,17 @@ Mean = Annotated[
         "Without both options, only an input of uint8 takes pictures, as they are.",
     ),
 ]
-Deviation = Annotated[str, typer.Option(metavar="NUMBER[,G,B]", help="See --mean.")]
+Deviation = Annotated[
+    str, typer.Option(metavar="NUMBER[,G,B]", help="See --mean. With --mean alone, it is 1.")
+]
+Channels = Annotated[
+    str,
+    typer.Option(
+        metavar="rgb|bgr",
+        help="Order in which the model takes an image's colours; by default rgb, or the order of --format. "
+        "Three values of --mean and --deviation follow this order. Devices up to release 0.14.0 refuse bgr.",
+    ),
+]
 IgnoreReaders = Annotated[
     bool,
     typer.Option(

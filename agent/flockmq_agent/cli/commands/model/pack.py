@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.model_options import (
+    check_channels,
     check_pixels,
     describe_model_options,
     read_classes,
@@ -129,8 +130,11 @@ def pack(
         draft, contents = pack_files(described, models)
         if detector.format:
             draft = load_hook("describe detector")(draft, detector, models)
+        elif draft.options.channels == "rgb":
+            draft = draft.with_options(channels=None)  # the default, which every release can run
         draft, backend = _with_classes(draft, contents, detector)
         check_pixels(draft.options, backend.inputs)
+        check_channels(draft.options, backend.inputs)
         trials = {
             kind: check_sample(draft, kind, data, f"the {kind} file")
             for kind, data in contents.items()

@@ -112,6 +112,8 @@ class RecordedPicture:
                 ",".join(map("{:g}".format, each)) for each in self.exported_tensor.pixels
             )
             values = f"(pixel - {mean}) / {deviation}"
+        if self.exported_tensor.is_bgr:
+            values += ", in the order BGR"
         return (
             f"{self._source.setting} has the shape {self.exported_tensor.shape[1:]}, and {values}"
         )
@@ -125,7 +127,9 @@ class RecordedPicture:
             shape = (
                 (channels, height, width) if layout.channels_first else (height, width, channels)
             )
-            return TensorInfo((1, *shape), "float32", pixels=published.pixels)
+            return TensorInfo(
+                (1, *shape), "float32", pixels=published.pixels, is_bgr=published.is_bgr
+            )
         sides = size[::-1] if size else recorded_size or (layout and layout[:2])
         if not sides:
             raise RecordingError(

@@ -184,6 +184,8 @@ class RolloutView:
             return f"{device} is {absence}"
         if (status := self.statuses.get(device)) is None:
             return f"{device} has reported no status"
+        if "unreadable" in status.refused and status.manifest != self.digest:
+            return f"{device} cannot read a published version, so upgrade flockmq on it"
         return printable(f"{device}: {status.version} {status.state} {status.reason}").rstrip()
 
     def describe_others(self) -> str:

@@ -10,7 +10,10 @@ from msgspec.structs import replace
 
 from flockmq_agent.apps.swarm.pack_options import CAMERA_KEYS, PackOptions, as_keys
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
-from flockmq_agent.cli.commands.model.model_options import parse_model_options
+from flockmq_agent.cli.commands.model.model_options import (
+    parse_model_options,
+    warn_of_missing_deviation,
+)
 from flockmq_agent.cli.commands.model.pack import DetectorOptions, ExampleOptions, pack
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import AgentError, ConfigError, ModelUnusable
@@ -115,17 +118,19 @@ def _pack(version: Version, options: PackOptions, detector: DetectorOptions, pac
         latency_factor_max=options.latency_factor,
         error_factor_max=options.error_factor,
     )
+    mean, deviation = _typed(options.mean), _typed(options.deviation)
     description = VersionDescription(
         version.model, version.name, options.task or version.model, rollout,
         options.low, options.high, options.seed, options.tolerance,
         read_cases(Path(options.cases)) if options.cases else (),
-        parse_model_options(options.state, options.constant, _typed(options.mean), _typed(options.deviation)),
+        parse_model_options(options.state, options.constant, mean, deviation, options.channels),
     )  # fmt: skip
     pack(
         version.files, description, package, options.base, options.cut, options.stage, detector,
         ExampleOptions(_path(options.examples), options.features),
         options.length, softmax=options.softmax, is_temporary=True,
     )  # fmt: skip
+    warn_of_missing_deviation(mean, deviation)
 
 
 def _fitted(options: PackOptions, version: Version, picture_keys: Sequence[str]) -> PackOptions:

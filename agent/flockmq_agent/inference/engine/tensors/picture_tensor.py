@@ -1,4 +1,4 @@
-"""Gives an RGB picture the layout and the scaling that a model's package describes."""
+"""Gives an RGB picture the layout, the channel order and the scaling that a model's package describes."""
 
 from __future__ import annotations
 
@@ -60,6 +60,8 @@ def picture_as_input(picture: Array, tensor: TensorInfo) -> Array:
     picture = resized(picture, (height, width))  # it may have been made for another version
     if channels == 1:
         picture = np.rint(picture @ LUMA).astype(np.uint8)
+    elif tensor.is_bgr:
+        picture = np.take(picture, (2, 1, 0), axis=2)
     if tensor.pixels:
         mean, deviation = _scaling_of_row(tensor.pixels, width, channels)
         picture = picture.astype(np.float32)

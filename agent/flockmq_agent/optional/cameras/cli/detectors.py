@@ -131,6 +131,8 @@ def describe_detector(
         detection=Detection(format=model.format, labels=names),
         own_keys=options.own_keys or msgspec.UNSET,
     )
+    if draft.options.channels == "rgb" and not model.is_bgr:
+        draft = draft.with_options(channels=None)  # the format's order, which every release can run
     if contradiction := model.contradiction:
         problem = f"{name} {contradiction.why}; {contradiction.do}"
         right = right_names(model.names, stated)

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray, InputArray
-    from flockmq_agent.inference.engine.model_options import PixelScaling
+    from flockmq_agent.inference.engine.model_options import ChannelOrder, PixelScaling
     from flockmq_agent.inference.engine.runtimes.stated_classes import StatedClasses
     from flockmq_agent.inference.models import manifest
     from flockmq_agent.optional.cameras.capture.reader import Frame, Picture
@@ -106,6 +106,8 @@ class ModelDescription(NamedTuple):
     """Whether the camera's `labels` may rename the package's classes, as a camera that asks other devices may."""
     own_keys: tuple[str, ...] = ()
     """See `Draft.own_keys`."""
+    channels: ChannelOrder | None = None
+    """The channel order in its package; None leaves it to the format."""
 
     @classmethod
     def of_version(
@@ -123,6 +125,7 @@ class ModelDescription(NamedTuple):
             version.detection,
             version.options.pixels,
             own_keys=version.own_keys or (),
+            channels=version.options.channels,
         )
 
 
@@ -142,6 +145,9 @@ class DetectionModel:
         self.pixels = Pixels(traits.mean, traits.deviation) if traits else settings.pixels
         if description.pixels:
             self.pixels = Pixels(*description.pixels)
+        self.is_bgr = traits is not None and traits.is_bgr
+        if description.channels:
+            self.is_bgr = description.channels == "bgr"
         self.frame_size: FrameSize | None = None
         """The frames that the model wants; None before it is loaded."""
         self.names: Mapping[int, str] = {}
@@ -222,7 +228,7 @@ class DetectionModel:
         target = into[0]
         if not _has_colours_last(into.shape):
             target = target.transpose(1, 2, 0)
-        if self._traits is not None and self._traits.is_bgr:
+        if self.is_bgr:
             target = target[..., ::-1]
         place(picture, self.placing, target)
 

@@ -119,4 +119,5 @@ class RemoteSource(ModelSource):
             version.pixels,
             may_be_renamed="labels" not in version.own_keys,
             own_keys=version.own_keys,
+            channels=version.channels,
         )

@@ -109,13 +109,13 @@ def add_labels(
         )
     kind = next(kind for kind in SOURCE_KINDS if kind in files)
     backend = load(files[kind], f"the {kind} file", kind, draft.options)
-    at = _output(backend, options.output)
+    at, inputs = _output(backend, options.output), draft.options.describe_inputs(backend.inputs)
     features = {
         label: np.array(
             [
                 _run(backend, example, at, path)
                 for path in paths
-                for example in read_examples(path, backend.inputs, (low, high))
+                for example in read_examples(path, inputs, (low, high))
             ]
         )
         for label, paths in find_examples(options.folder).items()

@@ -29,6 +29,11 @@ def describe_input_mismatch(own: ModelInterface, other: ModelInterface, *, is_pi
     """Say why the other model cannot take the own model's input, which may be known to be a picture, as it is."""
     if other.input.shape != own.input.shape:
         return f"it takes an input of shape {other.input.shape}, but this device's model takes {own.input.shape}"
+    own_order, other_order = ((each.channels or "rgb").upper() for each in (own, other))
+    if other_order != own_order:
+        return (
+            f"it takes images as {other_order}, but this device's model takes them as {own_order}"
+        )
     ours, theirs = _black_and_white(own), _black_and_white(other)
     if ours is None or theirs is None or not (is_picture or own.pixels or other.pixels):
         return ""

@@ -86,4 +86,4 @@ class DetectorFrame(JobAdapter):
 
 
 def _preparation(interface: ModelInterface) -> object:
-    return interface.input.shape, interface.pixels, interface.detection.format
+    return interface.input.shape, interface.pixels, interface.channels, interface.detection.format

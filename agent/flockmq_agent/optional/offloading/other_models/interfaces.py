@@ -11,8 +11,6 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-import msgspec
-
 from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
 from flockmq_agent.optional.offloading.wire.model_interface import INTERFACE_SERVICE, ModelInterface
 from flockmq_broker.api.errors import CallError, Refused
@@ -71,7 +69,7 @@ class HelperInterfaces:
             reply = await self._calls.call(
                 device, INTERFACE_SERVICE, name.encode(), timeout=FETCH_S, binary=True
             )
-            interface = msgspec.json.decode(reply, type=ModelInterface)
+            interface = ModelInterface.decode(reply)
         except (CallError, Refused, ValueError, RecursionError):  # msgspec raises ValueErrors
             return
         finally:

@@ -7,7 +7,7 @@ import numpy as np
 
 from flockmq_agent.contract.payloads.base import Version
 from flockmq_agent.core.interfaces.backend import Array, TensorInfo
-from flockmq_agent.inference.engine.model_options import Classes, PixelScaling
+from flockmq_agent.inference.engine.model_options import ChannelOrder, Classes, PixelScaling
 from flockmq_agent.inference.engine.runtimes.stated_classes import NOTHING_STATED, StatedClasses
 from flockmq_agent.inference.engine.tensors.image_input import PictureLayout, picture_layout
 from flockmq_agent.inference.engine.tensors.named_arrays import array_for
@@ -19,6 +19,9 @@ from flockmq_agent.inference.models.manifest import Detection, Manifest, Tensor
 from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
 
 INTERFACE_SERVICE: Final = "infer-interface"
+CHANNELS_MARKER: Final = b"needs 0.15.0 "
+"""Precedes the JSON of an interface with `channels`. Releases up to 0.14.0 would ignore that field, and send the
+colours in the wrong order. They cannot read such an answer, so they do not ask the model."""
 
 
 class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -34,6 +37,7 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     """What the file of a detector states about its classes. Helpers up to release 0.13.0 do not tell it."""
     own_keys: tuple[str, ...] = ()
     """See `Draft.own_keys`; likewise."""
+    channels: ChannelOrder | None = None
 
     @classmethod
     def of(cls, manifest: Manifest, stated: StatedClasses = NOTHING_STATED) -> Self:
@@ -41,13 +45,22 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
         (taken,), (output,), options = manifest.inputs, manifest.outputs, manifest.options
         return cls(
             manifest.version, taken, output, options.pixels, options.classes, manifest.detection, stated,
-            manifest.own_keys or (),
+            manifest.own_keys or (), options.channels,
         )  # fmt: skip
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Read an answer of the service. Raises ValueError, RecursionError."""
+        return msgspec.json.decode(data.removeprefix(CHANNELS_MARKER), type=cls)
+
+    def encode(self) -> bytes:
+        """Return the answer of the service."""
+        return (CHANNELS_MARKER if self.channels else b"") + msgspec.json.encode(self)
 
     @property
     def input_info(self) -> TensorInfo:
-        """The input, with the scaling of pictures."""
-        return self.input.info._replace(pixels=self.pixels or ())
+        """The input, with the scaling and the channel order of images."""
+        return self.input.info._replace(pixels=self.pixels or (), is_bgr=self.channels == "bgr")
 
     @property
     def layout(self) -> PictureLayout | None:
