@@ -1,0 +1,129 @@
+"""Unchanged swarm folders of earlier releases work with today's device and `rover_control`."""
+
+import contextlib
+import json
+import os
+import re
+import subprocess
+import sys
+
+import numpy as np
+import onnx.parser
+import pytest
+
+from bench.common.archives import unpack
+from flockmq import Device
+from sim.devices.releases import COMMITS
+from tests.agent.apps.swarm.live import RunningAgent, own_swarm
+from tests.agent.optional.cameras.scripted import film
+from tests.project.docs.pages import edit
+from tests.support.paths import ROOT
+from tests.support.ports import free_ports
+
+pytestmark = pytest.mark.slow
+
+PILOT = """<ir_version: 8, opset_import: ["": 13]>
+pilot (float[1, 120, 160, 3] image) => (float[1, 2] command)
+<float[1, 2] weights = {0.01, 0.01}, float[1, 2] offsets = {-0.5, 0.3}> {
+    light = ReduceMean<keepdims = 0>(image)
+    change = Mul(light, weights)
+    command = Add(change, offsets)
+}"""
+BY_PILOT = "steering -0.5, throttle 0.3"
+
+
+def git(*arguments):
+    done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        pytest.skip("needs the history of the repository")
+    return done.stdout
+
+
+def folder_of(release, parent):
+    unpack(git("archive", COMMITS[release], "deploy/swarm"), parent)
+    return parent / "deploy/swarm"
+
+
+def run_its_test(folder):
+    command = [sys.executable, "-m", "pytest"]
+    return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False).stdout
+
+
+@pytest.fixture
+def car(tmp_path):
+    """The folder that "Steer by the camera" of 0.14.0 leads to, without its videos and pilot."""
+    folder = folder_of("0.14.0", tmp_path)
+    page = git("show", f"{COMMITS['0.14.0']}:docs/guide/steer.md").decode()
+    hardware, functions, test = re.findall(r"(?s)```python\n(.*?)```", page)
+    settings, options = re.findall(r"(?s)```toml\n(.*?)```", page)
+    for file in *folder.glob("drive-*"), folder / "cases.toml":
+        file.unlink()
+    for name, text in {
+        "stick.txt": "",
+        "hardware.py": hardware,
+        "test_swarm.py": test,
+        "drive-1.toml": options,
+        "rover.toml": (folder / "rover.toml").read_text().partition("[floor]")[0] + settings,
+    }.items():
+        (folder / name).write_text(text)
+    agent = folder / "agent.py"
+    edit(agent, "STEP_S = 0.5", "STEP_S = 0.05")
+    edit(agent, "            repeat(report_rocks, mqtt, control),\n", "")
+    for function in functions.strip().split("\n\n\n"):
+        head = function.partition("(")[0]
+        edit(agent, re.search(rf"(?s){head}\(.*?(?=\n\n\n)", agent.read_text())[0], function)
+    return folder
+
+
+@pytest.mark.parametrize("release", ["0.13.0", "0.14.0"])
+def test_rover_passes_its_test_of_driving_and_slowing_down(tmp_path, release):
+    assert "1 passed" in run_its_test(folder_of(release, tmp_path))
+
+
+@pytest.mark.timeout(300)
+def test_car_of_0_14_0_drives_by_pilot_and_by_hand_and_passes_its_test(car):
+    noise = np.random.default_rng(1).integers(40, 210, (10, 30, 40, 3), np.uint8)
+    for number in range(1, 6):
+        film(car / f"r{number}.mp4", list(noise.repeat(8, 1).repeat(8, 2)), 10, codec="mp4v")
+    (car / "drive-1.onnx").write_bytes(onnx.parser.parse_model(PILOT).SerializeToString())
+    with own_swarm(car, "--devices", 1) as swarm:
+        swarm.read(BY_PILOT)
+        (car / "stick.new").write_text("0.1 0.2")
+        (car / "stick.new").replace(car / "stick.txt")
+        swarm.read("steering 0.1, throttle 0.2")
+        (car / "stick.txt").write_text("")
+        swarm.read(BY_PILOT)
+    assert "1 passed" in run_its_test(car)
+
+
+class CarsAgent(RunningAgent):
+    async def give(self, command):
+        result = json.dumps({"outputs": {"command": [command]}})
+        await self._device.node.publish("flock/v1/home/inference/r1/drive", result.encode())
+
+
+@pytest.mark.parametrize("restart", ["agent", "device"])
+async def test_car_of_0_14_0_waits_for_a_hanging_joystick_after_a_restart(car, restart):
+    def let_joystick_hang():
+        os.mkfifo(car / "pipe")
+        (car / "stick.txt").unlink()
+        (car / "stick.txt").hardlink_to(car / "pipe")
+
+    settings = {"device": "r1", "state": str(car / "state"), "broker": {"port": free_ports(1)}}
+    if restart == "agent":
+        let_joystick_hang()
+    async with contextlib.AsyncExitStack() as devices:
+        device = await devices.enter_async_context(Device(settings))
+        async with CarsAgent(car, device) as agent:
+            if restart == "device":
+                await agent.drive_until([0.9, 0.9], "steering 0.9")
+                await devices.aclose()
+                await agent.read("waiting for the device")
+                let_joystick_hang()
+                agent._device = await devices.enter_async_context(Device(settings))
+            await agent.drive_until([-0.5, 0.3], "a sensor's read hangs")
+            assert BY_PILOT not in agent.output
+            (car / "stick.txt").unlink()
+            (car / "stick.txt").touch()
+            (car / "pipe").write_text("")
+            await agent.drive_until([-0.5, 0.3], BY_PILOT)
