@@ -20,6 +20,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     problems_of,
 )
 from tests.broker.server.clients.harness import connect_packet
+from tests.support.ipv6 import needs_ipv6
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
@@ -137,15 +138,7 @@ async def test_advice_for_amqtts_port_holds_for_a_file_that_states_only_that(
             pass
 
 
-def has_ipv6():
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        return False
-    return True
-
-
-@pytest.mark.skipif(not has_ipv6(), reason="needs ::1")
+@needs_ipv6
 async def test_loopback_includes_ipv6(tmp_path):
     async def answer(port, request):
         reader, writer = await asyncio.open_connection("::1", port)

@@ -13,9 +13,10 @@ from flockmq_broker.server.transport.deadlines import Deadline
 from flockmq_broker.server.transport.sockets import is_any_ipv6
 from tests.broker.node.fleet import chain, established
 from tests.broker.server.clients.harness import FakeNode, client, connect_packet, running, socket_to
+from tests.support.ipv6 import needs_ipv6
 
 
-@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+@needs_ipv6
 @pytest.mark.parametrize("host", ["::", "0:0:0:0:0:0:0:0"])
 async def test_listener_on_the_unspecified_ipv6_address_accepts_ipv4(host: str) -> None:
     node = FakeNode()
