@@ -52,6 +52,20 @@ def test_installer_passes_shellcheck():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
+@pytest.mark.parametrize(("version", "is_updated"), [("0.3.9", True), ("0.3.23", False)])
+def test_old_picamera2_is_updated(machine, tmp_path, version, is_updated):
+    package = "/usr/lib/python3/dist-packages/picamera2"
+    about = f"{package}-{version}.egg-info"
+    done(
+        machine.shell(f"mkdir -p {package} {about} && echo 'Version: {version}' >{about}/PKG-INFO")
+    )
+    told = done(machine.install("--camera", make_wheel(tmp_path, "1")))
+    assert any("python3-picamera2" in call for call in machine.calls()) == is_updated
+    assert ("needs picamera2 0.3.23" in told) == is_updated  # this apt-get changes nothing
+
+
+@pytest.mark.slow
 def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     done(machine.shell("groupadd apex"))  # that of a PCIe Coral
     before = machine.files()

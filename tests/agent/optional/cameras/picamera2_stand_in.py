@@ -26,6 +26,7 @@ class Bench:
         period_s: The time between frames.
         opened: The cameras that are open now.
         set: The controls that were set last.
+        stream_keys: The keys that this version of picamera2 knows.
     """
 
     def __init__(self):
@@ -36,6 +37,7 @@ class Bench:
         self.period_s = 0.0
         self.opened = []
         self.set = {}
+        self.stream_keys = {"format", "size", "stride", "preserve_ar"}
 
     def module(self):
         """Return the module `picamera2`."""
@@ -69,7 +71,7 @@ class _Picamera2:
 
     def create_preview_configuration(self, main={}, raw={}):  # noqa: B006 - as there
         for stream in (main, raw):
-            bad = stream.keys() - {"format", "size", "stride", "preserve_ar"}
+            bad = stream.keys() - self.bench.stream_keys
             if bad:
                 raise ValueError(f"Bad key {bad}")
         usual = {"format": "XBGR8888", "size": (640, 480), "preserve_ar": True}

@@ -113,6 +113,14 @@ def test_camera_that_cannot_be_opened_leaves_no_files_open(bench):
     assert open_files() <= before
 
 
+def test_old_picamera2_is_explained(bench):
+    bench.stream_keys.remove("preserve_ar")
+    sys.modules["picamera2"].Picamera2.cancel_all_and_flush = None  # it came with 0.3.20
+    with pytest.raises(SourceLost, match=r"0\.3\.23 or newer.*apt install python3-picamera2"):
+        opened()
+    assert bench.opened == []
+
+
 def test_usb_camera_is_left_to_opencv(bench):
     bench.delivered = "YUYV"
     with pytest.raises(SourceLost, match="its pictures are YUYV"):

@@ -32,6 +32,11 @@ SILENT_S: Final = 5.0
 """Read time-out after which the camera is reopened. A module delivers many frames a second, also in the dark."""
 RGB: Final = "BGR888"
 """The pixel format for RGB: libcamera names the bytes in reverse order."""
+TOO_OLD: Final = (
+    "it needs picamera2 0.3.23 or newer; run `sudo apt update && sudo apt install python3-picamera2`, and restart the "
+    "device"
+)
+"""Earlier versions refuse `preserve_ar`. `deploy/pi/install` checks for the same version."""
 
 
 class PiCameraSource:
@@ -77,7 +82,7 @@ class PiCameraSource:
             try:
                 self._start()
             except BaseException:
-                self.close()
+                self._camera.close()
                 raise
         except (RuntimeError, ValueError, OSError) as error:
             raise SourceLost(f"it cannot be opened: {error.__cause__ or error}") from None
@@ -93,11 +98,17 @@ class PiCameraSource:
         size = (width + width % 2, height + height % 2)  # picamera2 accepts only even numbers
         main = {"format": RGB, "size": size, "preserve_ar": False}
         raw = {"size": half[::-1]}
-        camera.configure(camera.create_preview_configuration(main=main, raw=raw))
+        try:
+            configuration = camera.create_preview_configuration(main=main, raw=raw)
+        except ValueError as error:
+            if "preserve_ar" in str(error):
+                raise SourceLost(TOO_OLD) from None
+            raise
+        camera.configure(configuration)
         pixel_format = camera.camera_configuration()["main"]["format"]
         if pixel_format != RGB:
             raise RuntimeError(
-                f"its pictures are {pixel_format}, as from a USB camera; write its number as source"
+                f"its pictures are {pixel_format}, as from a USB camera; write its number instead of picamera"
             )
         if "ScalerCrop" in camera.camera_controls:
             _, whole, _ = camera.camera_controls["ScalerCrop"]
