@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import json
+import math
 import random
 import socket
 import threading
@@ -319,3 +320,44 @@ def test_usb_camera_gets_its_resolution_or_names_the_nearest(monkeypatch):
     assert state[cv2.CAP_PROP_FRAME_HEIGHT] == 720
     with pytest.raises(SourceLost, match=r"write \[1280, 1080\]"):
         opencv.OpenCvSource(source_of(0), 64, 64, resolution=(1920, 1080))
+
+
+class UsbDriver:
+    """A camera of 30 frames a second on a simulated clock. A frame needs a buffer that was free when it began."""
+
+    def __init__(self):
+        self.now, self.exposed = 0.0, 0
+        """In frames: the time, and when the grabbed frame was complete."""
+        self._free_since = []
+        self._holds = False
+
+    def isOpened(self):  # noqa: N802 - as in OpenCV
+        return True
+
+    def set(self, key, value):
+        assert key == cv2.CAP_PROP_BUFFERSIZE
+        self._free_since = [0.0] * value
+
+    def get(self, key):
+        return 30 if key == cv2.CAP_PROP_FPS else 0
+
+    def grab(self):
+        if self._holds:
+            self._free_since.append(self.now)
+        self.exposed = max(self.exposed, math.ceil(self._free_since.pop(0))) + 1
+        self.now, self._holds = max(self.now, self.exposed), True
+        return True
+
+
+@pytest.mark.parametrize(("work", "interval_max"), [(0.2, 1), (0.9, 1), (1.5, 2), (15, 18)])
+def test_usb_camera_gives_its_full_rate_and_no_stale_frame(monkeypatch, work, interval_max):
+    driver = UsbDriver()
+    monkeypatch.setattr(cv2, "VideoCapture", lambda *_: driver)
+    monkeypatch.setattr(opencv, "time", SimpleNamespace(monotonic=lambda: driver.now / 30))
+    source = opencv.OpenCvSource(source_of(0), 64, 64)
+    for _ in range(20):
+        before = driver.exposed
+        assert source.grab()
+        assert driver.now - driver.exposed <= 1
+        assert driver.exposed - before <= interval_max
+        driver.now += work

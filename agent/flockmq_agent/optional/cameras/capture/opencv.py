@@ -62,6 +62,8 @@ USUAL_FPS: Final = 25.0
 """The frame rate assumed for a source that does not state a plausible one."""
 FPS_RANGE: Final = (1.0, 240.0)
 """Plausible frame rates."""
+USB_BUFFERS: Final = 2
+"""The driver fills one buffer while OpenCV holds the other. With only one, some cameras deliver half their rate."""
 THREADS_MAX: Final = 4
 """Decoder threads for all cameras together, though each camera gets at least one. Four threads decode 4K on small
 boards. An estimate."""
@@ -132,6 +134,9 @@ class OpenCvSource:
         fps = self._number(cv2.CAP_PROP_FPS)
         fps = fps if FPS_RANGE[0] <= fps <= FPS_RANGE[1] else USUAL_FPS
         self.period_s = 1 / fps if source.kind is SourceKind.FILE else 0.0
+        self._buffered_s = USB_BUFFERS / fps if source.kind is SourceKind.DEVICE else math.inf
+        """The time in which a USB camera fills its buffers. After a longer pause, they hold stale frames."""
+        self._grabbed_s = math.inf
         threads = _threads(pixels * fps, cameras)
         is_video = self._number(cv2.CAP_PROP_FOURCC) != SINGLE_THREADED
         # MJPEG over HTTP has no timestamps, and FFmpeg makes some up.
@@ -147,9 +152,13 @@ class OpenCvSource:
 
         OpenCV reports a damaged packet just like the end, so only repeated failures or a time-out count as the end.
         """
+        is_stale = time.monotonic() - self._grabbed_s > self._buffered_s
+        if is_stale and not all(self._capture.grab() for _ in range(USB_BUFFERS)):
+            return False
         until_s = time.monotonic() + READ_MS / 1000
         for _ in range(self._attempts):
             if self._capture.grab():
+                self._grabbed_s = time.monotonic()
                 if self._has_timestamps:  # OpenCV gives 0 for a frame without a timestamp
                     self.stamp_ns = round(self._number(cv2.CAP_PROP_POS_MSEC) * 1e6) or None
                 return True
@@ -250,7 +259,7 @@ def open_capture(source: Source, threads: int) -> cv2.VideoCapture | PhotoCaptur
                 return photo
     if source.kind is SourceKind.DEVICE:
         capture = cv2.VideoCapture(source.where, cv2.CAP_V4L2)
-        capture.set(cv2.CAP_PROP_BUFFERSIZE, 1)  # deliver the newest frame, not four old ones
+        capture.set(cv2.CAP_PROP_BUFFERSIZE, USB_BUFFERS)
     else:
         limits = [
             *(cv2.CAP_PROP_OPEN_TIMEOUT_MSEC, OPEN_MS),
