@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.text.typed_values import whole_numbers
 from flockmq_agent.core.config.error_messages import ValidationExplainer
 from flockmq_agent.core.config.tables.inputs import PICTURE_TABLES, ObjectsInput
 from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
@@ -40,7 +41,7 @@ class PictureSource:
             )
         kind: Any = next(kind for key, kind in PICTURE_TABLES.items() if key in table)
         try:
-            self.config = msgspec.convert(table, kind)
+            self.config = msgspec.convert(whole_numbers(table), kind)
         except msgspec.ValidationError as error:
             mistake = ValidationExplainer(kind, {}).explain(str(error))
             raise ConfigError(f"[model]: {self.setting}: {mistake}") from None

@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.sensor_options import read_options
+from flockmq_agent.core.config.tables.camera_keys import CameraKeys, Points, Side
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
 from flockmq_agent.core.interfaces.images import Intrinsics  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.optional.cameras.geometry.point_checks import calibration_flaw, fatal_flaw
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 Fraction = Annotated[float, Meta(ge=0, le=1)]
-Side = Annotated[int, Meta(ge=32, le=4096)]
-Points = tuple[tuple[float, float], ...]
 
 OBSTACLES: Final = "obstacles"
 """The name of a counter that every device has, so no line may use it."""
@@ -28,7 +27,7 @@ REGIONS_MAX: Final = 32
 """Maximum zones, lines or masks of a camera. Each costs some microseconds per object and frame. An estimate."""
 
 
-class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Options(CameraKeys, frozen=True):
     """The keys in `[sensor]` of a camera.
 
     A camera with `floor` or `height_m` watches no ground that it cannot see. These checks have limits:
@@ -45,15 +44,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     which repeats. Prefer RTSP to MJPEG over HTTP, whose lag is unknown. H.264 arrives one frame late. Write `#`,
     `/` and `?` in a password as `%23`, `%2F` and `%3F`. FFmpeg decodes inside the device's process, so use only
     cameras that you trust. `{device}` in a path stands for the device's id, unless a file has that very name."""
-    film: str = ""
-    """A video or photo that repeats in place of `source` while the hardware is pretended (`FLOCKMQ_PRETEND=1`): in
-    `swarm run`, `LocalSwarm` and a swarm's Compose file. `{device}` stands for the device's id. `rotate` turns it too.
-    A board never reads it. A phone's JPEG or video plays upright, as in a viewer. An HDR film takes some seconds to
-    begin, and looks pale with OpenCV 4.11."""
-    resolution: tuple[Side, Side] | None = None
-    """Width and height that a USB camera must deliver; default: its driver's choice, usually 640 x 480."""
-    rotate: Literal[0, 90, 180, 270] = 0
-    """Degrees by which frames are turned clockwise. All points and `view_deg` refer to the turned image."""
     model: str = ""
     """Path of a detection model; empty: `detector` is used alone."""
     format: Literal[
@@ -108,16 +98,12 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     lost_ms: Annotated[int, Meta(ge=0, le=600_000)] = 300
     """Time without a detection until an object no longer counts in readings: one missed frame at five a second. Raise
     it where things stand and are often hidden."""
-    frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
-    """Maximum frames per second that the model processes."""
     rest_ms: Annotated[int, Meta(ge=0, le=20_000)] | None = None
     """Maximum time for which the model rests while nothing moves; default: 5000. A calibrated camera has the default 0,
     and so examines every frame. Somebody who hardly differs from the background can be missed for this long. Mask what
     keeps changing, such as a clock."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
-    delay_ms: Annotated[int, Meta(ge=0, le=5_000)] = 0
-    """The constant time from a frame's exposure to its arrival, which no timestamp shows."""
     frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] | None = None
     """How long a camera may repeat a picture before it counts as frozen; default: 1,400, or 20,000 for a video with
     timestamps. An encoder may repeat a still room until its next key frame; with one every second, write 1400. A higher
@@ -130,12 +116,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     ] = ("left", "ahead", "right")
     """Names of the image's vertical strips, from left to right. A camera with four, or without a name, also publishes
     the reading of a road junction."""
-    zones: dict[str, Points] = {}
+    zones: dict[str, Points] = msgspec.field(default_factory=dict)
     """Polygons by name, as fractions of the image: x and y from the top left. Readings count the objects in each."""
-    lines: dict[str, Points] = {}
+    lines: dict[str, Points] = msgspec.field(default_factory=dict)
     """Polylines by name. Looking along a line, an object that crosses it from left to right counts as coming in."""
-    masks: tuple[Points, ...] = ()
-    """Polygons that are blacked out, both for the model and in saved images."""
     floor: tuple[tuple[float, float, float, float], ...] = ()
     """The floor points: four or more points on the ground. Each has x and y as fractions of the image, from the
     top left, and then x and y in metres. A fixed camera's are on the map. On a device that moves they are relative to
@@ -158,7 +142,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     view_deg: Annotated[float, Meta(gt=0, lt=180)] = 40.0
     """The vertical angle of view, from which the camera estimates an obstacle's distance by the height of its box. That
     needs a level camera and an object in full view. Positions on the map follow from `floor` or `height_m`."""
-    heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = {}
+    heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = msgspec.field(default_factory=dict)
     """The real height of each kind, as in `{ forklift = 2.2 }`. It gives the distance of an obstacle, and the place on
     the map of an object whose foot is hidden. Default: 1.5 for distances; on the map, a person has 1.7."""
     mean: Annotated[float, Meta(ge=-1_000, le=1_000)] = 127.5
@@ -216,10 +200,15 @@ def check_geometry(options: Options, *, is_floor_new: bool = True) -> None:
     """
     _check_regions("zones", options.zones)
     _check_regions("lines", options.lines)
-    _check_regions("masks", {str(number): mask for number, mask in enumerate(options.masks, 1)})
+    check_masks(options)
     flaw_of = calibration_flaw if is_floor_new else fatal_flaw
     if options.floor and (flaw := flaw_of(options.floor, options.lens)):
         raise SensorError(f"floor in [sensor] {flaw}; see docs/guide/commission.md")
+
+
+def check_masks(keys: CameraKeys) -> None:
+    """Raise SensorError if a camera's masks cannot be used."""
+    _check_regions("masks", {str(number): mask for number, mask in enumerate(keys.masks, 1)})
 
 
 def _check_measures(options: Mapping[str, Any]) -> None:

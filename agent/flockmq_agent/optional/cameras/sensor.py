@@ -29,17 +29,17 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.payloads.problem import BAD, NOTE
-from flockmq_agent.core.config.pretending import is_pretending
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.loop import Decision, InferenceLoop
+from flockmq_agent.optional.cameras.capture.advice import advice_for
 from flockmq_agent.optional.cameras.capture.arrivals import STOPPED_INTERVALS, Arrivals
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
+from flockmq_agent.optional.cameras.capture.opening import camera_opener, checked_source
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
-from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
-from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
+from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
 from flockmq_agent.optional.cameras.detection.detector import Detector
 from flockmq_agent.optional.cameras.detection.letterbox import Masks, refitted
 from flockmq_agent.optional.cameras.frame_rate import FrameRate
@@ -50,7 +50,7 @@ from flockmq_agent.optional.cameras.scene import OBJECTS_NAME, FrameBoxes, Scene
 from flockmq_agent.optional.cameras.setting import overridden
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.check import SightCheck
-from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR, REPLACE_FILE, TOO_SLOW
+from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR, TOO_SLOW
 from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, allowed_pause_ms
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.optional.cameras.tracking.lens import Lens
@@ -87,20 +87,12 @@ def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
     Raises:
         SensorError: An option is invalid, OpenCV or picamera2 is not installed, or a file does not exist.
     """
-    chosen = _with_own_source(read_camera_options(options), device)
+    chosen = read_camera_options(options)
+    chosen = replace(chosen, source=checked_source(chosen.source, chosen, device))
     kind = source_of(chosen.source).kind
-    if chosen.resolution and kind is not SourceKind.DEVICE:
-        raise SensorError("resolution in [sensor] is only for USB cameras; remove it")
     if chosen.pictures != "off":
         opener_for(SourceKind.FILE)  # OpenCV also encodes the images
     return CameraSensor(chosen, opener_for(kind))
-
-
-def _with_own_source(options: Options, device: str) -> Options:
-    """Return the options with the source that this device reads. Raises SensorError."""
-    resolution = None if options.film and is_pretending() else options.resolution
-    source = own_source(options.source, options.film, device)
-    return replace(options, source=source, resolution=resolution)
 
 
 class CameraSensor:
@@ -320,9 +312,7 @@ class CameraSensor:
             capture_state = self._capture.statistics().state
             if capture_state == "delivering":
                 do = "its frames arrive, so check its detector, and the devices that run it"
-            elif capture_state == "away" and self._source.kind is SourceKind.FILE:
-                do = REPLACE_FILE.format(self._source.shown)
-            else:
+            elif capture_state != "away" or not (do := advice_for(self._source, "source")):
                 return
             yield ProblemFinding("sensor", f"{name} is silent", report.last_problem, do, about=name)
 
@@ -396,14 +386,14 @@ class CameraSensor:
 
     def _opener(self) -> Open:
         """Return the function that opens the source, given the width and height of the model's input."""
-        side = WHOLE_SIDE_MAX if self.pictures or self.watcher else 0
-        opener = partial(
-            self._open_source, self._source, placing=self._detector.model.placing, whole_side=side
+        return camera_opener(
+            self._open_source,
+            self._source,
+            self._options,
+            cameras=len(_CAMERAS),
+            placing=self._detector.model.placing,
+            whole_side=WHOLE_SIDE_MAX if self.pictures or self.watcher else 0,
         )
-        if self._source.kind is not SourceKind.PI_CAMERA:
-            opener = partial(opener, cameras=len(_CAMERAS), resolution=self._options.resolution)
-        degrees = self._options.rotate
-        return partial(RotatedSource, opener, degrees) if degrees else opener
 
     def _take(self, frame: Frame) -> None:
         """Pass a new frame to the model, or repeat the last detections if it shows nothing new."""

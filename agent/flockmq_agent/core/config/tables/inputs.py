@@ -7,6 +7,7 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
+from flockmq_agent.core.config.tables.camera_keys import CameraKeys
 from flockmq_agent.core.config.tables.types import ConfigTable
 
 NEAREST_MAX: Final = 256
@@ -14,6 +15,8 @@ NEAREST_MAX: Final = 256
 DEFAULT_COLUMNS: Final = ("x", "y", "vx", "vy", "present")
 
 Crop: TypeAlias = float | tuple[float, float, float, float]
+RestMs: TypeAlias = Annotated[int, Meta(ge=0, le=3_600_000)]
+FrozenMs: TypeAlias = Annotated[int, Meta(ge=100, le=3_600_000)]
 
 
 class ConstantInput(ConfigTable, frozen=True):
@@ -76,7 +79,7 @@ class SamplesInput(ConfigTable, frozen=True):
 
 
 class PictureInput(ConfigTable, frozen=True, kw_only=True):
-    """The keys that all inputs with pictures have."""
+    """The keys that `pictures` and `objects` share."""
 
     crop: Crop | None = None
     """The part of the picture that the model gets: `[left, top, right, bottom]`, as fractions of its size from its top
@@ -84,37 +87,40 @@ class PictureInput(ConfigTable, frozen=True, kw_only=True):
     classifiers of photos were trained with 0.875. Default: the whole picture."""
 
 
-class SceneInput(PictureInput, frozen=True, kw_only=True):
-    """The keys of the inputs whose pictures show the same scene again and again."""
+class CameraInput(CameraKeys, frozen=True):
+    """The frames of a camera, as in `inputs.image = { camera = 0 }`, or `{ camera = "picamera", rotate = 180 }`.
 
-    rest_ms: Annotated[int, Meta(ge=0, le=3_600_000)] = 0
-    """Maximum time for which the model rests while the picture does not change; its last result is then repeated. A
-    change is measured against the last picture that it got, so slow changes add up. With 0, or if another device
-    decides (`decide_at`), it gets every picture."""
-    frozen_ms: Annotated[int, Meta(ge=100, le=3_600_000)] | None = None
-    """How long a picture may be repeated before it counts as frozen, as in `[sensor]`. Raise it for a simulator, whose
-    pictures have no noise."""
+    A frame is turned, cropped and masked. It is then stretched to the model's size, and scaled as
+    `flockmq model pack --mean` has stated. Its `delay_ms` counts towards `deadline_ms` in `[model]`.
 
-
-class CameraInput(SceneInput, frozen=True):
-    """The frames of a camera, as in `inputs.image = { camera = 0 }`.
-
-    A frame is stretched to the model's size, as RGB or grey, and scaled as `flockmq model pack --mean` has stated.
+    A Pi's camera module delivers its whole field of view. Other programs often get a cropped mode of the sensor, so a
+    model that was trained with them sees a wider view here. DonkeyCar uses the 640 x 480 mode of a Camera Module 2,
+    which `crop = [0.305, 0.305, 0.695, 0.695]` should match. That is computed from the sensor's modes, and untested.
     """
 
     camera: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
-    """A `source` as in `[sensor]`. A camera of this machine cannot also be used there."""
-    frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
-    """Maximum frames per second that the model gets."""
-    film: str = ""
-    """A video or photo that repeats in place of `camera` while the hardware is pretended, like `film` in `[sensor]`."""
+    """A `source` as in `[sensor]`: a USB camera's number, `picamera` for a Pi's ribbon camera, an address or a file. A
+    camera of this machine cannot also be used there."""
+    crop: Crop | None = None
+    """The part of the turned image that the model gets, as for [`pictures`](#inputs-pictures)."""
+    rest_ms: RestMs = 0
+    """Maximum time for which the model rests while the image does not change, as for `pictures`."""
+    frozen_ms: FrozenMs | None = None
+    """How long a frame may be repeated, as for `pictures`; default: 1,400, or 20,000 for a video stream."""
 
 
-class PicturesInput(SceneInput, frozen=True):
+class PicturesInput(PictureInput, frozen=True):
     """JPEG or PNG files on a topic, as in `inputs.image = { pictures = "local/door/snapshot" }`, used as frames."""
 
     pictures: Annotated[str, Meta(min_length=1)]
     """The topic filter. A topic below `local/` keeps the pictures on this device."""
+    rest_ms: RestMs = 0
+    """Maximum time for which the model rests while the picture does not change; its last result is then repeated. A
+    change is measured against the last picture that it got, so slow changes add up. With 0, or if another device
+    decides (`decide_at`), it gets every picture."""
+    frozen_ms: FrozenMs | None = None
+    """How long a picture may be repeated before it counts as frozen; default: 1,400. Raise it for a simulator, whose
+    pictures have no noise. A higher value also lets the source slow down, until its timeout is that long."""
 
 
 class ObjectsInput(PictureInput, frozen=True):
@@ -179,3 +185,9 @@ PICTURE_TABLES: Final = {"camera": CameraInput, "pictures": PicturesInput, "obje
 def is_picture_table(table: object) -> bool:
     """Return whether a value of `inputs` is one of `PICTURE_TABLES`."""
     return isinstance(table, dict) and not table.keys().isdisjoint(PICTURE_TABLES)
+
+
+def lacks_picture_source(table: dict[str, object]) -> bool:
+    """Return whether a table that is none of `PICTURE_TABLES` has a key that suggests it was meant as one."""
+    keys = {"source", "pictures", "objects", *CameraInput.__struct_fields__}
+    return any(key.lower() in keys for key in table)

@@ -9,12 +9,23 @@ import numpy as np
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.optional.cameras.capture.reader import FrameSize, Opened, Picture
 
 
 def rotated(picture: Picture, degrees: int) -> Picture:
     """Return a view of an image that is turned clockwise by a multiple of 90 degrees."""
     return np.rot90(picture, -degrees // 90)
+
+
+def crop_before_rotation(crop: Crop, degrees: int) -> Crop:
+    """Return where a region of the turned image lies in the camera's own. A square in the centre stays in place."""
+    if not isinstance(crop, tuple):
+        return crop
+    left, top, right, bottom = crop
+    for _ in range(degrees // 90):
+        left, top, right, bottom = top, 1 - right, bottom, 1 - left
+    return left, top, right, bottom
 
 
 class RotatedSource:

@@ -25,7 +25,6 @@ from flockmq_agent.core.config.tables.inputs import (
     CameraInput,
     ObjectsInput,
     PicturesInput,
-    SceneInput,
 )
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SightEvent
@@ -34,16 +33,19 @@ from flockmq_agent.inference.engine.tensors.picture_tensor import Original
 from flockmq_agent.inference.local.built_in_inputs import BuiltInInputs
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
 from flockmq_agent.inference.part import InferencePart
+from flockmq_agent.optional.cameras.capture.advice import advice_for
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
+from flockmq_agent.optional.cameras.capture.opening import camera_opener, checked_source
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
-from flockmq_agent.optional.cameras.capture.scaling import region_at_size
-from flockmq_agent.optional.cameras.capture.source import SourceKind, own_source, source_of
+from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
 from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
 from flockmq_agent.optional.cameras.model_pictures.recording import PictureRecording
+from flockmq_agent.optional.cameras.model_pictures.region import MaskedRegion
 from flockmq_agent.optional.cameras.model_pictures.timeout import arrivals_for
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
+from flockmq_agent.optional.cameras.options import check_masks
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
-from flockmq_agent.optional.cameras.sight.faults import REPLACE_FILE, SILENT
+from flockmq_agent.optional.cameras.sight.faults import SILENT
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
 
@@ -89,6 +91,7 @@ class ModelPicturesPart(Part):
         self._blindness = Blindness(self._tell_model, arrivals=arrivals_for(self._config))
         self._objects: ObjectPictures | None = None
         self._capture: Capture | None = None
+        self._region: MaskedRegion | None = None
         self._superseded = 0
         """The frames that the capture had replaced by newer ones when it passed on the last."""
         self._files: deque[tuple[Delivered, int]] = deque()
@@ -100,25 +103,22 @@ class ModelPicturesPart(Part):
         """Whether the device asks other models, which take other sizes."""
         try:
             if isinstance(self._config, CameraInput):
-                self._source = source_of(
-                    own_source(self._config.camera, self._config.film, context.config.device)
-                )
-                self._open = opener_for(self._source.kind)
-                if self._keeps_originals:
-                    self._open = partial(self._open, whole_side=SIDE_MAX)
+                self._prepare_camera(self._config, context.config.device)
             elif isinstance(self._config, PicturesInput):
                 self._subscribe(context, self._config)
             else:
                 self._objects = self._watch_objects(context, self._config)
         except SensorError as error:
-            reason = (
-                str(error).replace("source in [sensor]", "camera").replace(" in [sensor]:", ":")
-            )
+            reason = str(error).replace("source in [sensor]", "camera").replace(" in [sensor]", "")
             raise ConfigError(f"[model]: {self._setting}: {reason}") from None
-        if isinstance(self._config, SceneInput):
-            assert context.config.model is not None
-            deadline_ms = context.config.model.deadline_ms
-            self._blindness.configure(deadline_ms=deadline_ms, frozen_ms=self._config.frozen_ms)
+        assert context.config.model is not None
+        if not isinstance(self._config, ObjectsInput):
+            self._configure_blindness = partial(
+                self._blindness.configure,
+                deadline_ms=context.config.model.deadline_ms,
+                frozen_ms=self._config.frozen_ms,
+            )
+            self._configure_blindness()
         self._tell_model()
 
     def listens(self) -> Listeners:
@@ -136,8 +136,7 @@ class ModelPicturesPart(Part):
         fault, camera = self._blindness.fault, f"the camera of {self._setting}"
         if self._capture is not None and (capture := self._capture.statistics()).state == "away":
             what, why = f"{camera} is {SILENT.state}", capture.last_problem
-            is_file = self._source.kind is SourceKind.FILE
-            do = REPLACE_FILE.format(self._source.shown) if is_file else SILENT.do
+            do = advice_for(self._source, "camera") or SILENT.do
             yield ProblemFinding("sensor", what, why, do, about=self._setting)
         elif self._is_required and self._size_for_version() and (what := self._describe_blind()):
             why, do = (fault.why, fault.do) if fault and not self._objects else ("", SEE_CAMERA)
@@ -176,17 +175,29 @@ class ModelPicturesPart(Part):
         layout = None if info is None else self._inputs.picture_layout(info)
         return None if layout is None else (layout.height, layout.width)
 
+    def _prepare_camera(self, camera: CameraInput, device: str) -> None:
+        """Check a camera's keys, and import its library. Raises SensorError."""
+        check_masks(camera)
+        self._source = source_of(checked_source(camera.camera, camera, device))
+        self._open = camera_opener(
+            opener_for(self._source.kind),
+            self._source,
+            camera,
+            crop=camera.crop,
+            whole_side=SIDE_MAX if self._keeps_originals else 0,
+        )
+
     async def _watch(self, camera: CameraInput) -> None:
         """Capture frames, and open the camera anew for a version that takes another size."""
         while True:
             if (size := self._size()) is not None:
-                opener = partial(self._open, self._source, size[1], size[0], crop=camera.crop)
+                opener = partial(self._open, size[1], size[0])
                 self._superseded = 0
                 self._capture = Capture(
                     self._source.shown,
                     opener,
                     camera.frames_per_s,
-                    self._on_frame,
+                    partial(self._on_frame, camera),
                     arrivals=self._blindness.arrivals,
                 )
                 self._capture.start()
@@ -198,17 +209,21 @@ class ModelPicturesPart(Part):
                 if capture is not None:
                     await capture.close()
 
-    def _on_frame(self, frame: Frame) -> None:
+    def _on_frame(self, camera: CameraInput, frame: Frame) -> None:
         before = self._superseded
         if self._capture is not None:
             self._superseded = self._capture.statistics().superseded
         self._model.note_readings(self._superseded - before)
+        if self._region is None or self._region.aspect != frame.aspect:
+            self._region = MaskedRegion(camera, frame.aspect)
+            self._configure_blindness(masks=self._region.polygons)
+        frame = frame._replace(picture=self._region.masks.apply(frame.picture))
         original = None
         if frame.whole is not None:
-            at_size = partial(region_at_size, frame.whole, crop=self._config.crop)
-            original = Original(at_size, frame.whole.nbytes)
+            original = Original(partial(self._region.cut_from, frame.whole), frame.whole.nbytes)
         self._judge(frame)
-        self._take(frame.picture, frame.captured_ns - frame.lag_ns, original)
+        exposed_ns = frame.captured_ns - frame.lag_ns - camera.delay_ms * 1_000_000
+        self._take(frame.picture, exposed_ns, original)
 
     def _judge(self, frame: Frame) -> None:
         self._blindness.see(frame)

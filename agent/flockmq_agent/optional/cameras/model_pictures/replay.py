@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.recording import PICTURE_TOPIC
-from flockmq_agent.core.config.tables.inputs import PicturesInput, SceneInput
+from flockmq_agent.core.config.tables.inputs import ObjectsInput, PicturesInput
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.picture_files import png_size
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
@@ -40,7 +40,7 @@ class RecordedPictures:
         self._matches = topic_names.topic_matcher(topic)
         self._gate = MotionGate(0 if self._is_prepared else source.rest_ms * 1_000_000)
         self._arrivals = arrivals_for(config)
-        self._patience_ms = (config.frozen_ms or 0) if isinstance(config, SceneInput) else 0
+        self._patience_ms = 0 if isinstance(config, ObjectsInput) else config.frozen_ms or 0
 
     def is_picture(self, message: Delivered) -> bool:
         """Return whether a message has a picture for the input."""

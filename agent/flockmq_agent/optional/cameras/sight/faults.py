@@ -19,8 +19,6 @@ class Fault(NamedTuple):
 
 
 SILENT: Final = Fault("silent", "no picture arrives", "check its power, cable and address")
-REPLACE_FILE: Final = "save a complete video, or a JPEG or PNG photo, as {}"
-"""The advice in place of that of SILENT, if the source is a file."""
 TOO_SLOW: Final = Fault(
     "too slow",
     "it has slowed down to one frame in {:.1f} s",
