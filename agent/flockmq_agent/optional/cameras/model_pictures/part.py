@@ -13,6 +13,7 @@ blind camera is only a note in the status, and pictures on a topic may be as rar
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import deque
 from functools import partial
@@ -109,7 +110,8 @@ class ModelPicturesPart(Part):
             else:
                 self._objects = self._watch_objects(context, self._config)
         except SensorError as error:
-            reason = str(error).replace("source in [sensor]", "camera").replace(" in [sensor]", "")
+            reason = str(error).replace("source in [sensor]", "camera")
+            reason = re.sub(r"^(\S+) in \[sensor\]", r"\1", reason)  # the key is this input's own
             raise ConfigError(f"[model]: {self._setting}: {reason}") from None
         assert context.config.model is not None
         if not isinstance(self._config, ObjectsInput):
