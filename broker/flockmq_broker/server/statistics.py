@@ -31,9 +31,8 @@ class Counters:
     refused: int = 0  # QoS 0 publishes dropped, or clients disconnected: the node was full
     wills_refused: int = 0  # clients refused because all wills together are too long
     logins_refused: int = 0  # wrong or missing user name or password, or refused by a plugin
-    logins_put_off: int = (
-        0  # passwords not checked (throttled): too many at once, or too many wrong
-    )
+    # Passwords not checked (throttled): too many at once, or too many wrong.
+    logins_put_off: int = 0
     last_login_refused: str = ""  # the latest of either kind: the reason and the address
     plugin_failures: int = 0  # questions on which a plugin of amqtt raised or timed out
     last_plugin_failure: str = ""

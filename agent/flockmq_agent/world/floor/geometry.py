@@ -131,9 +131,8 @@ def _meet(first: tuple[Point, Point], second: tuple[Point, Point], *, adjacent: 
         back = (one[0] - shared[0]) * (other[0] - shared[0]) + (one[1] - shared[1]) * (
             other[1] - shared[1]
         )
-        return (
-            cross_product(shared, one, other) == 0 and back > 0
-        )  # the outline doubles back on itself
+        # The outline doubles back on itself.
+        return cross_product(shared, one, other) == 0 and back > 0
     sides = (
         cross_product(a, b, c),
         cross_product(a, b, d),

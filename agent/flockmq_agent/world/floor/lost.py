@@ -52,8 +52,8 @@ from flockmq_agent.world.floor.cautious import (
 )
 from flockmq_agent.world.floor.coverage import distance_m, hides, is_within
 from flockmq_agent.world.floor.fusion import ObservedTrack
-from flockmq_agent.world.floor.index import Circle
-from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.index import Circle, Patch
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.scatter import Scatter
 from flockmq_agent.world.floor.track_history import (
     EDGE_M,
@@ -67,8 +67,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Unplaced
-    from flockmq_agent.world.floor.index import Patch
-    from flockmq_agent.world.floor.observing import Observing
 
 EMPTY_NS: Final = 1_000_000_000
 """How long a lost object's place must look empty before robots may go on: as long as a missed track counts."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.world.floor.cautious import detected_ns, detected_place, from_tracks
 from flockmq_agent.world.floor.observing import POSE_REPORT
-from flockmq_agent.world.floor.own_pose import body_id
+from flockmq_agent.world.floor.own_pose import OwnPose, body_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.fusion import ObservedTrack
-    from flockmq_agent.world.floor.own_pose import OwnPose
 
 
 class OwnBody:

@@ -74,9 +74,8 @@ def _read_payload(form: Form, text: str) -> object:
     try:
         return form.read(text.rstrip("\0").rstrip())
     except ValueError:
-        if text.endswith(
-            "\0"
-        ):  # heartbeats and records have always taken it as a text of their own
+        if text.endswith("\0"):
+            # Heartbeats and records have always taken it as a text of their own.
             with suppress(ValueError):
                 return form.read(text)
         raise

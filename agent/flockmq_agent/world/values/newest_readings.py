@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.api.runtime import to_builtins
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from flockmq_agent.world.snapshot import Snapshot
 
 

@@ -11,7 +11,7 @@ remedy. This module does no I/O and keeps no state.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -35,8 +35,6 @@ from flockmq_agent.world.views.view import last_measured
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.snapshot import Snapshot
 

@@ -72,9 +72,8 @@ class ConnectionTable:
         # One buffer for all connections, since the callback that fills it also empties it. A buffer for each read,
         # which asyncio would allocate, costs 256 KiB of fresh memory each time.
         self.read_buffer = memoryview(bytearray(READ_BYTES))
-        self._lingering: dict[
-            ByteStream, asyncio.Transport
-        ] = {}  # lingering after being sent the reason for closing, oldest first
+        # Lingering after being sent the reason for closing, oldest first.
+        self._lingering: dict[ByteStream, asyncio.Transport] = {}
         # WebSocket handshakes, the oldest first.
         self.upgrades: dict[object, asyncio.Transport] = {}
         self._one_removed = asyncio.Event()
@@ -194,9 +193,8 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self._transport: asyncio.Transport | None = None
         self._descriptor = -1
         self._is_closed = False
-        self._acks_are_delayed = (
-            True  # whether the kernel delays TCP ACKs: see `runtime/quickack.py`
-        )
+        # Whether the kernel delays TCP ACKs: see `runtime/quickack.py`.
+        self._acks_are_delayed = True
         self._has_written = False  # whether anything was written since the last read
         self._is_paused = False  # whether nothing is read, since packets wait for this device
         self._delay = ReadDelay()
@@ -499,9 +497,8 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self._transport, self._descriptor = LostTransport(lost, self._end), -1
         try:
             if exc is not None:
-                if not self.is_tls and (
-                    rest := read_rest(lost)
-                ):  # with TLS, it has been read already
+                if not self.is_tls and (rest := read_rest(lost)):
+                    # With TLS, it has been read already.
                     self.data_received(rest)
                 # A board that has restarted resets its old connection only when something is sent there.
                 self._silent_s = self._loop.time() - self._last_received_s

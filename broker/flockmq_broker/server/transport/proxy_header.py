@@ -18,9 +18,8 @@ _V1_SIGNATURE: Final = b"PROXY "
 _V1_BYTES_MAX: Final = 107
 _V2_SIGNATURE: Final = b"\r\n\r\n\0\r\nQUIT\n"
 SIGNATURES: Final = (_V1_SIGNATURE, _V2_SIGNATURE)
-_V2_START: Final = struct.Struct(
-    "!12xBBH"
-)  # version and command, address family, length of the rest
+# Version and command, address family, length of the rest.
+_V2_START: Final = struct.Struct("!12xBBH")
 _V2_LOCAL: Final = 0x20
 _V2_PROXY: Final = 0x21
 _V2_UNIX: Final = 3

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import amqtt
 from amqtt.broker import Broker
-from amqtt.contexts import ListenerType
+from amqtt.contexts import BrokerConfig, ListenerType
 from amqtt.errors import BrokerError
 from amqtt.plugins.topic_checking import TopicAccessControlListPlugin, TopicTabooPlugin
 from amqtt.session import Session as AmqttSession
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
     from amqtt.adapters import ReaderAdapter, WriterAdapter
-    from amqtt.contexts import BrokerConfig
 
     from flockmq_broker.server.clients.amqtt_port.listeners import Listeners
     from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored

@@ -69,21 +69,18 @@ class InFlightWindow:
         # The limit by the client's pace. Shared messages do not count: they have their own, and may take minutes.
         self._paced_max = self.messages_max
         self._is_paced = False
-        self._timed_id = (
-            0  # the packet id of the message that filled the window; 0: none is being timed
-        )
+        # The packet id of the message that filled the window; 0: none is being timed.
+        self._timed_id = 0
         self._timed_s = 0.0  # the monotonic time at which it was sent
-        self.on_first_full: Callable[[], None] | None = (
-            None  # called once, when the paced window fills
-        )
+        # Called once, when the paced window fills.
+        self.on_first_full: Callable[[], None] | None = None
         self.mqtt5 = False  # the MQTT version in which the frames are encoded
         # By packet id: the acknowledgement callbacks of messages from shared subscriptions.
         self.shared: dict[int, Callable[[], None]] = {}
         self._client_id = client_id
         self._journal = journal
-        self.serials: dict[
-            int, int
-        ] = {}  # journal serials by packet id, if the session is persistent
+        # Journal serials by packet id, if the session is persistent.
+        self.serials: dict[int, int] = {}
         # Encoded packets by packet id; None once the client has sent PUBREC and only the id is still in use.
         self._frames: dict[int, bytes | None] = {}
         # Packet ids to resend after a reconnect, in reverse order. This is a list, since a deque takes 0.7 KB per

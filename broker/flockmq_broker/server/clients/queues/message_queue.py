@@ -48,9 +48,8 @@ class MessageQueue:
     def __init__(self, client_id: str, limits: Limits, journal: SessionJournal | None) -> None:
         self.messages: deque[QueuedMessage] = deque()
         self.size_bytes = 0
-        self._since_s = (
-            0.0  # monotonic time since which the queue is non-empty; 0: before the start
-        )
+        # Monotonic time since which the queue is non-empty; 0: before the start.
+        self._since_s = 0.0
         self._client_id = client_id
         self._limits = limits
         self._journal = journal

@@ -118,9 +118,8 @@ def _restrict(
         access.is_blocked = False
         session.resend()
         if has_changed:
-            router.shared_subscriptions.client_connected(
-                session
-            )  # work queues count their members again
+            # Work queues count their members again.
+            router.shared_subscriptions.client_connected(session)
     router.flush_session(session)
 
 

@@ -105,9 +105,8 @@ class Session:
         self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
         self.cursor: LogCursor | None = None  # the log cursor for those messages
         self.pauses = 0  # while above 0, the backlog in the log is not read: see `Router.pause`
-        self.is_contested = (
-            False  # whether its connection may be abandoned: another device has the client
-        )
+        # Whether its connection may be abandoned: another device has the client.
+        self.is_contested = False
         self.tracker: DeliveryTracker | None = None  # only if the session can migrate
         self.pasts: list[PastReplay] = []  # running `$past/` replays
         # Topics on which a retained message was sent from the queue, and so may have followed a newer value.

@@ -44,9 +44,8 @@ class SessionExpiry:
         self._journal = journal
         self._remove = remove
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._restored: set[Session] = (
-            set()
-        )  # sessions whose time away before the start is not yet counted
+        # Sessions whose time away before the start is not yet counted.
+        self._restored: set[Session] = set()
         self._clock_check: asyncio.TimerHandle | None = None
 
     def start(self, sessions: Iterable[Session]) -> None:

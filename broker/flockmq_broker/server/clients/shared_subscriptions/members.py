@@ -49,9 +49,8 @@ def next_steps(steps: MemberHistory, count: int, clock: int, lead: int) -> Membe
     if steps and steps[-1][1] == count:
         return steps
     steps, start = list(steps), clock + lead
-    if (
-        steps and steps[-1][0] > clock + lead * 3 // 4
-    ):  # the last step is not in effect yet, so this one replaces it
+    if steps and steps[-1][0] > clock + lead * 3 // 4:
+        # The last step is not in effect yet, so this one replaces it.
         start = steps.pop()[0]
     steps.append((start, count))
     while len(steps) > 1 and (steps[1][0] < clock - _HISTORY_SPAN or len(steps) > STEPS_MAX):

@@ -13,7 +13,7 @@ from flockmq_broker.server.clients.shared_subscriptions.notice import (
     MovedMessage,
     SharedSubscriptionNotice,
 )
-from flockmq_broker.server.clients.shared_subscriptions.shared_message import ANYBODY
+from flockmq_broker.server.clients.shared_subscriptions.shared_message import ANYBODY, SharedMessage
 from flockmq_broker.server.clients.shared_subscriptions.subscription import LATE_S, MOVED_MAX
 
 if TYPE_CHECKING:
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageIds
-    from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
     from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 
 REPORTED_BYTES_MAX: Final = 100_000

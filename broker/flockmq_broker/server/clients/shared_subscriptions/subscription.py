@@ -236,9 +236,8 @@ class SharedSubscription:
         `late` means that it arrived by repair, so others may have claimed or finished it.
         """
         message_id = message.message_id
-        if (
-            message_id in self.messages.by_id or self._early.get(message_id) == _DONE
-        ):  # duplicates may follow
+        if message_id in self.messages.by_id or self._early.get(message_id) == _DONE:
+            # Duplicates may follow.
             return
         early = self._early.pop(message_id, None)
         if not message.qos:
@@ -436,9 +435,8 @@ class SharedSubscription:
     def _end(self, message_id: MessageId) -> bool:
         """Drop a message that is done. Returns False if this device does not have it."""
         was_present = self._forget(message_id)
-        if (
-            not was_present or message_id[1] < self._complete_since
-        ):  # it may still arrive, or arrive again
+        if not was_present or message_id[1] < self._complete_since:
+            # It may still arrive, or arrive again.
             self._note_early(message_id, _DONE)
         return was_present
 

@@ -20,24 +20,21 @@ _DELAY_SHIFT: Final = 8
 class RegisteredWill(NamedTuple):
     """A will and the client that registered it."""
 
-    session: (
-        str  # the session name; for a neighbour's client, prefixed with the neighbour and a NUL
-    )
+    # The session name; for a neighbour's client, prefixed with the neighbour and a NUL.
+    session: str
     client_id: str
     will: Will
     keep_alive_s: int
     serial: int  # in the journal
     number: int = 0  # the will's id, by which devices recognise duplicate publishes
     restored: bool = False  # loaded from the store at the last start
-    output: SessionOutput | None = (
-        None  # the client's connection, if any; a program in this process has none
-    )
+    # The client's connection, if any; a program in this process has none.
+    output: SessionOutput | None = None
     connected: int = 0  # the hybrid clock when its client connected
     lost: int = 0  # the hybrid clock when the client was last seen; 0: before the start
     connected_s: float | None = None  # the monotonic time when its client connected here
-    last_seen_s: float = (
-        0.0  # a monotonic time after which the client was not seen on its connection
-    )
+    # A monotonic time after which the client was not seen on its connection.
+    last_seen_s: float = 0.0
     salt: int = 0  # part of the will's id, since serials start again after a restart
 
     @property
