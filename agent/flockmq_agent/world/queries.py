@@ -19,13 +19,13 @@ from flockmq_agent.world.views.earlier_views import earlier_fields
 from flockmq_agent.world.views.retained_values import RetainedValues
 from flockmq_agent.world.views.tables import Tables
 from flockmq_agent.world.views.view import Heard, View
+from flockmq_broker.api.node import MS
 from flockmq_broker.api.topics import RESULT_MS, classify, parse
 
 MergeT = TypeVar("MergeT", bound=Merge)
 
 _DIGEST_BYTES: Final = 16
 """128 bits, so that two different worlds never have the same digest by accident."""
-_MS: Final = 1_000_000
 
 
 class WorldQueries:
@@ -157,7 +157,7 @@ class WorldQueries:
             return
         ids = parse(topic)
         _, heard = self.store.view_item(name, ids, view_key(ids))
-        if heard and (name == "sensor" or now_ns - heard.heard_ns < RESULT_MS * _MS):
+        if heard and (name == "sensor" or now_ns - heard.heard_ns < RESULT_MS * MS):
             yield topic, register.payload, 0
 
     def newest_clock(self, topic: str) -> int:

@@ -5,15 +5,13 @@ so that no model or rule acts on them. Their registers stay, because the name ma
 """
 
 from collections.abc import Container, Iterator
-from typing import Final
 
 from flockmq_agent.contract.messages import DEVICE_OWNED_CLASSES, Obstacle, Payload
 from flockmq_agent.world.crdt.registers import Register
 from flockmq_agent.world.state.store import WorldStore, view_key
 from flockmq_agent.world.views.view import Seen
+from flockmq_broker.api.node import MS
 from flockmq_broker.api.topics import classify, parse
-
-_MS: Final = 1_000_000
 
 
 class Revocation:
@@ -78,7 +76,7 @@ class Revocation:
                 and isinstance(event, Obstacle)
                 and event.state == "present"
             ):
-                key, published_ns = (ids["device"], ids["id"]), entry.weight[0] - event.ttl_ms * _MS
+                key, published_ns = (ids["device"], ids["id"]), entry.weight[0] - event.ttl_ms * MS
                 store.floor.set_obstacle(
                     key, Seen(*key, event, entry.register.version[1]), published_ns
                 )

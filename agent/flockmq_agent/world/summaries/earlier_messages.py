@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -10,14 +10,13 @@ from flockmq_agent.contract.messages import decode
 from flockmq_agent.contract.payloads.floor import TrackReport
 from flockmq_agent.contract.recording import NEWEST_TOPIC, PAYLOAD_BYTES_MAX, EarlierMessage
 from flockmq_agent.world.views.view import Heard
+from flockmq_broker.api.node import MS
 from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq_agent.world.reducer import World
-
-_MS: Final = 1_000_000
 
 
 def earlier_messages(world: World, topic_filter: str, now_ns: int) -> list[tuple[str, bytes, int]]:
@@ -26,7 +25,7 @@ def earlier_messages(world: World, topic_filter: str, now_ns: int) -> list[tuple
         return []
     payload = msgspec.json.encode(
         [
-            EarlierMessage(topic, payload.decode(errors="replace"), max(0, now_ns - at_ns) // _MS)
+            EarlierMessage(topic, payload.decode(errors="replace"), max(0, now_ns - at_ns) // MS)
             for topic, payload, at_ns in _newest(world)
         ]
     )
@@ -46,8 +45,8 @@ def _newest(world: World) -> Iterator[tuple[str, bytes, int]]:
     for topic, entry in store.track_reports.items():
         report = decode("tracks", entry.register.payload)
         assert isinstance(report, TrackReport)
-        yield topic, entry.register.payload, entry.weight[0] - report.ttl_ms * _MS
+        yield topic, entry.register.payload, entry.weight[0] - report.ttl_ms * MS
     for topic, register in world.revocation.trusted_obstacles():
         if newest := world.obstacle_event(topic):
             event, expires_ns = newest
-            yield topic, register.payload, expires_ns - event.ttl_ms * _MS
+            yield topic, register.payload, expires_ns - event.ttl_ms * MS
