@@ -20,6 +20,8 @@ from agent.traffic import trace
 import flockmq.agent.device, flockmq.agent.interfaces.sensor, flockmq.broker.errors, flockmq.messages
 from flockmq.agent.crdt import orset
 import flockmq_agent.optional.junctions.sensor, flockmq_agent.world.crdt.orset
+from flockmq_agent.world.view import Heard
+assert Heard is flockmq.Heard
 assert agent.device is flockmq.agent.device is flockmq_agent.device
 assert broker.errors is flockmq.broker.errors
 assert flockmq.agent.interfaces.sensor.Sensor is flockmq.Sensor
