@@ -54,6 +54,7 @@ class HttpPart(Part):
             sites,
             learns=config.learning is not None,
             plan=self._plan,
+            current=context.parts.current,
         )
         routes = [
             health.add_to,

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from flockmq_broker.security.signing.model_envelope import (
         ENVELOPE_BYTES_MAX,
         ManifestSignatureError,
+        is_superseded,
         manifest_in,
         one_line,
         read_envelope,

@@ -37,7 +37,7 @@ STOP_OFF: Final = "off"
 STOP_ON: Final = "on"
 """`stop` of a rover that an operator has stopped."""
 STOP_UNHEARD: Final = "unheard"
-"""Like `STOP_ON`, but no client of the device subscribes to its stop signal."""
+"""Like `STOP_ON`, but no connected agent subscribes to the stop signal by its name."""
 
 
 class ModelUse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

@@ -17,7 +17,6 @@ next counter by at most a day.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 from collections import defaultdict
@@ -27,6 +26,8 @@ from secrets import randbelow
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import NoDevice
+from flockmq_agent.core.signed_documents.resigning import sign_again
+from flockmq_agent.core.signed_documents.retained import retain
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
 from flockmq_broker.api.errors import IdentityUnusable
 from flockmq_broker.api.runtime import time_limit, wall_ms
@@ -45,8 +46,6 @@ WAIT_S: Final = 10.0
 ATTEMPTS: Final = 8
 """Maximum rounds of publishing. A further round is needed only if another operator published concurrently. The value is
 an estimate, not measured."""
-IN_FLIGHT_MAX: Final = 100
-"""Maximum number of unacknowledged publishes. 300 sites need 11,000 messages, and the broker may be 30 ms away."""
 SAVED_AFTER: Final = 300
 """Number of changes after which Mosquitto saves to disk, as configured by `flockmq fleet backbone`. 300 sites make this
 many changes in a minute."""
@@ -108,11 +107,12 @@ class BackboneSession:
     async def publish(self, values: Mapping[str, bytes]) -> None:
         """Make the broker retain these signed documents, or newer ones that another operator has published.
 
-        `values` has the same topic for each site.
+        `values` has the same topic for each site. If the operator's key is new, earlier documents follow them.
 
         Raises:
             NoDevice: The broker does not retain the documents.
         """
+        values = {**values, **dict(await sign_again(self.signer, values.keys()))}
         filters = {re.sub(r"^flock/v1/[^/]+/", "flock/v1/+/", topic) for topic in values}
         for _ in range(ATTEMPTS):
             retained_now = await self.read(*filters)
@@ -173,7 +173,9 @@ async def open_backbone_session(
                 f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known sites: "
                 f"{', '.join(sorted(known_sites)) or 'none'}"
             )
-        yield BackboneSession(client, retained, Signer(access.identity, retained), chosen)
+        yield BackboneSession(
+            client, retained, Signer(access.identity, retained, at_backbone=True), chosen
+        )
 
 
 def _sites_in(retained: Iterable[str]) -> set[str]:
@@ -189,13 +191,6 @@ async def retained_at_backbone(client: Connection, *filters: str) -> dict[str, b
         NoDevice: The broker does not answer as Mosquitto does.
     """
     return {message.topic: message.payload for message in await _drain(client, *filters)}
-
-
-async def retain(client: Connection, values: Sequence[tuple[str, bytes]]) -> None:
-    """Publish (topic, payload) pairs as retained values, IN_FLIGHT_MAX at a time."""
-    for at in range(0, len(values), IN_FLIGHT_MAX):
-        some = values[at : at + IN_FLIGHT_MAX]
-        await asyncio.gather(*(client.publish(*pair, retained=True) for pair in some))
 
 
 async def save(client: Connection) -> None:

@@ -14,9 +14,10 @@ from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import get_logger, write_file
 from flockmq_broker.api.security import ManifestSignatureError, write_envelope
-from flockmq_broker.api.topics import parse
+from flockmq_broker.api.topics import is_id, parse, setting_topic
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
     from flockmq_agent.core.signed_documents.selection import Document
@@ -43,6 +44,14 @@ def last_published(identity: Path, topic: str) -> Document | None:
         with suppress(OSError, ManifestSignatureError):
             return read_document(None, topic, write_envelope(file.read_bytes()))
     return None
+
+
+def setting_topics(identity: Path, site: str) -> Iterator[str]:
+    """Yield the topic of each setting that the operator has published in a site."""
+    for file in sorted((identity / SETTINGS_FOLDER).glob(f"{site}.*.json")):
+        device, _, name = file.stem.removeprefix(f"{site}.").rpartition(".")
+        if is_id(name) and (not device or is_id(device)):
+            yield setting_topic(site=site, name=name, device=device)
 
 
 def remember_setting(identity: Path | None, topic: str, payload: bytes) -> None:

@@ -20,11 +20,13 @@ from flockmq_broker.api.topics import is_of_other_site, parse
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from flockmq_agent.core.signed_documents.access import FleetAccess
+    from flockmq_agent.core.signed_documents.access import Connection, FleetAccess
 
 WAIT_S: Final = 10.0
 """Timeout for a device's answer. A device publishes its report every second, and accepts a publish within a round trip
 unless it is very busy."""
+IN_FLIGHT_MAX: Final = 100
+"""Maximum number of unacknowledged publishes. 300 sites need 11,000 messages, and the broker may be 30 ms away."""
 CONFLICT_S: Final = 0.5
 """How long to watch for a concurrently published value. Messages cross a mesh in less time."""
 
@@ -95,8 +97,19 @@ def _snapshot(report: _Report, values: dict[str, bytes]) -> FleetSnapshot:
     return FleetSnapshot(report.site, report.device, own, follows, others, inputs)
 
 
+async def retain(client: Connection, values: Sequence[tuple[str, bytes]]) -> None:
+    """Publish (topic, payload) pairs as retained values, IN_FLIGHT_MAX at a time."""
+    for at in range(0, len(values), IN_FLIGHT_MAX):
+        some = values[at : at + IN_FLIGHT_MAX]
+        await asyncio.gather(*(client.publish(*pair, retained=True) for pair in some))
+
+
 async def publish_retained(
-    access: FleetAccess, topic: str, payload: bytes, what: str = "version"
+    access: FleetAccess,
+    topic: str,
+    payload: bytes,
+    what: str = "version",
+    further: Sequence[tuple[str, bytes]] = (),
 ) -> list[bytes]:
     """Publish a retained value, and wait until the device has it.
 
@@ -105,6 +118,7 @@ async def publish_retained(
         topic: The topic.
         payload: The value.
         what: The word for the value in the error message.
+        further: Topics and values to retain right after it.
 
     Returns:
         Other values seen on the topic, just before or after.
@@ -117,6 +131,7 @@ async def publish_retained(
     async with access.connect() as client:
         await client.subscribe(topic)
         await client.publish(topic, payload, retained=True)
+        await retain(client, further)
         try:
             async with time_limit(WAIT_S) as limit:
                 async for message in client.messages:

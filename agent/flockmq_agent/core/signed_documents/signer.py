@@ -8,12 +8,14 @@ device. It names the document that it replaces. An operator who loses against a 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.core.signed_documents.history import PastVersion
-from flockmq_agent.core.signed_documents.kinds import format_key, key_of, kind_of
+from flockmq_agent.contract.local_topics import OPERATOR_KEYS_TOPIC, SETTINGS_TOPIC, VERSIONS_TOPIC
+from flockmq_agent.core.signed_documents.history import OperatorKey, PastVersion
+from flockmq_agent.core.signed_documents.kinds import MODEL, SETTING, format_key, key_of, kind_of
 from flockmq_agent.core.signed_documents.own_documents import last_published
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.api.runtime import wall_ms
@@ -49,9 +51,11 @@ SIGNED_TOPICS: Final = (
 )
 """All topics with documents signed by an operator's key. A device that has seen a newer key on any of them refuses the
 older key on all of them."""
+SIGNER_TOPICS: Final = (*SIGNED_TOPICS, SETTINGS_TOPIC, VERSIONS_TOPIC, OPERATOR_KEYS_TOPIC)
+"""The topics that a `Signer` needs from a device."""
 
 
-class _SettingReport(msgspec.Struct):
+class _Report(msgspec.Struct):
     history: list[PastVersion]
     unconfirmed: PastVersion | None = None
 
@@ -79,18 +83,22 @@ class Signer:
 
     Args:
         identity: The operator's identity folder; None to neither sign nor verify.
-        retained: The retained values of a device or the backbone on SIGNED_TOPICS, and of a device on
-            `DocumentKind.report_topic`.
+        retained: The values of a device on SIGNER_TOPICS, or of the backbone on SIGNED_TOPICS.
+        at_backbone: Whether the values are those of the backbone.
 
     Raises:
         IdentityUnusable: The path is not an identity folder.
     """
 
-    def __init__(self, identity: Path | None, retained: Mapping[str, bytes]) -> None:
+    def __init__(
+        self, identity: Path | None, retained: Mapping[str, bytes], *, at_backbone: bool = False
+    ) -> None:
         self.identity = identity
+        self._at_backbone = at_backbone
         self._retained = retained
         self._trust = trust_of(identity, retained)
-        self._key: ModelKey | None = None
+        self.key: ModelKey | None = None
+        """The operator's key, once it has signed something."""
 
     def read(self, topic: str, payload: bytes) -> Document | None:
         """Verify and decode a document. Return None if it is not signed for this topic, or its signer is revoked."""
@@ -101,6 +109,31 @@ class Signer:
     def current(self, topic: str) -> Document | None:
         """Return the document that is published now, if there is one."""
         return self.read(topic, self._retained.get(topic, b""))
+
+    def documents(self) -> dict[str, Document]:
+        """Return all documents that are published now, by topic."""
+        current = {topic: self.current(topic) for topic in self._retained if needs_signature(topic)}
+        return {topic: document for topic, document in current.items() if document is not None}
+
+    def is_accepted(self, topic: str, document: Document) -> bool:
+        """Return whether a document is the last one that the device has accepted on its topic.
+
+        The backbone accepts all, since only an operator's certificate can write there, and a signing key cannot.
+        """
+        history = self._report(topic).history
+        return self._at_backbone or (
+            bool(history) and history[-1].sha256 == document.version.sha256
+        )
+
+    def newest_key_at_device(self, operator: str) -> tuple[int, bytes] | None:
+        """Return the number and the public key of the newest key that the device has seen from an operator."""
+        with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
+            report = self._retained.get(OPERATOR_KEYS_TOPIC, b"{}")
+            newest = msgspec.json.decode(report, type=dict[str, OperatorKey]).get(operator)
+            # The report is not signed, so it must not use up the operator's key numbers.
+            if newest is not None and _is_plausible(newest.number):
+                return newest.number, newest.key
+        return None
 
     def replaces(self, topic: str) -> str:
         """Return the digest of the current document on a topic; empty if there is none."""
@@ -115,7 +148,7 @@ class Signer:
     def missed(self, topic: str) -> Document | None:
         """Return the operator's own last document if its counter exceeds all those that the device knows."""
         own = None if self.identity is None else last_published(self.identity, topic)
-        if own is None or not _is_plausible(own.version):
+        if own is None or not _is_plausible(own.version.counter):
             return None
         return own if own.version.counter > self.highest_counter(topic) else None
 
@@ -131,16 +164,9 @@ class Signer:
         operators. So the counters in the device's history count too. Legitimate counters stay below the microseconds
         since 1970. Far higher ones are ignored, because a stolen key may have used a counter that cannot be exceeded.
         """
-        report = self._retained.get(kind_of(topic).report_topic, b"{}")
-        reports: dict[str, list[PastVersion] | _SettingReport] = {}
-        with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
-            reports = msgspec.json.decode(
-                report, type=dict[str, list[PastVersion] | _SettingReport]
-            )
-        past = reports.get(key_of(topic), [])
-        history = past.history if isinstance(past, _SettingReport) else past
-        plausible = [version.counter for version in history if _is_plausible(version)]
-        if isinstance(past, _SettingReport) and past.unconfirmed is not None:
+        past = self._report(topic)
+        plausible = [version.counter for version in past.history if _is_plausible(version.counter)]
+        if past.unconfirmed is not None:
             # A new device has no history, so it must exceed whatever that work may have replaced.
             plausible.append(min(past.unconfirmed.counter, wall_ms() * 1_000))
         return max([self.counter(topic, self._retained.get(topic, b"")), *plausible])
@@ -183,12 +209,14 @@ class Signer:
         """Sign like `sign`, for the class of a topic or for a kind of request."""
         if self.identity is None:
             return write_envelope(data)
-        if self._key is None:
-            self._key = ModelKey(self.identity, now_ms)
-            for other, payload in self._retained.items():
-                if needs_signature(other) and self.read(other, payload) is not None:
-                    self._key.supersede(other, payload)
-        return self._key.sign(data, kind)
+        if self.key is None:
+            self.key = ModelKey(self.identity, now_ms)
+            for topic, document in self.documents().items():
+                self.key.supersede(topic, document.payload)
+            # Another operator may have replaced all that the newest key has signed.
+            if newest := self.newest_key_at_device(self.key.operator):
+                self.key.supersede_key(*newest)
+        return self.key.sign(data, kind)
 
     def check_conflicts(self, topic: str, payload: bytes, others: Iterable[bytes]) -> None:
         """Check that a published document has not lost against a concurrent one.
@@ -213,9 +241,28 @@ class Signer:
             kind = kind_of(topic)
             raise kind.error(_format_message(kind.has_won, topic, winner))
 
+    def _report(self, topic: str) -> _Report:
+        """Return what the device reports about the documents on a topic."""
+        past = self._reports[kind_of(topic).name].get(key_of(topic), [])
+        return past if isinstance(past, _Report) else _Report(past)
 
-def _is_plausible(version: PastVersion) -> bool:
-    return version.counter < (wall_ms() + DAY_MS) * 1_000
+    @cached_property
+    def _reports(self) -> dict[str, dict[str, list[PastVersion] | _Report]]:
+        """The device's reports, by the name of their kind and then by key."""
+        return {
+            kind.name: _read_report(self._retained.get(kind.report_topic, b"{}"))
+            for kind in (MODEL, SETTING)
+        }
+
+
+def _read_report(report: bytes) -> dict[str, list[PastVersion] | _Report]:
+    with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
+        return msgspec.json.decode(report, type=dict[str, list[PastVersion] | _Report])
+    return {}
+
+
+def _is_plausible(number: int) -> bool:
+    return number < (wall_ms() + DAY_MS) * 1_000
 
 
 def _format_message(text: str, topic: str, document: Document) -> str:

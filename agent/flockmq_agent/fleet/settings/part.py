@@ -7,7 +7,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, SETTINGS_TOPIC
+import msgspec
+
+from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, OPERATOR_KEYS_TOPIC, SETTINGS_TOPIC
 from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.interfaces.commissioning import (
     STOP_SETTING,
@@ -77,7 +79,14 @@ class SettingsPart(Part, OverridesConfig):
         return {} if self._settings is None else self._settings.in_force()
 
     def current(self, topic_filter: str) -> CurrentValues:
-        """Return the report of all settings to a client that subscribes to SETTINGS_TOPIC."""
+        """Return the report of all settings, or of the operators' keys, to a client that subscribes to it."""
+        if topic_filter == OPERATOR_KEYS_TOPIC and self._trust is not None:
+            keys = {
+                operator: {"number": number, "key": key, "serial": serial}
+                for operator, (number, key, serial) in self._trust.newest_keys().items()
+                if not self._trust.is_revoked(serial)
+            }
+            return [(OPERATOR_KEYS_TOPIC, msgspec.json.encode(keys), 1)]
         if topic_filter != SETTINGS_TOPIC:
             return []
         report = b"{}" if self._settings is None else self._settings.report()

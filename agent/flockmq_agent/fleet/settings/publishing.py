@@ -21,9 +21,10 @@ from flockmq_agent.core.interfaces.commissioning import (
 from flockmq_agent.core.signed_documents.backbone import open_backbone_session
 from flockmq_agent.core.signed_documents.kinds import SETTING, key_of
 from flockmq_agent.core.signed_documents.own_documents import remember_setting
+from flockmq_agent.core.signed_documents.resigning import sign_again
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
-from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
+from flockmq_agent.core.signed_documents.signer import SIGNER_TOPICS, Signer
 from flockmq_agent.fleet.settings.hall_checks import checked_hall
 from flockmq_agent.fleet.settings.report import KnownSetting
 from flockmq_agent.fleet.settings.setting import (
@@ -93,7 +94,7 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
         FlockmqError: The identity cannot be used.
     """
     value = _checked(change)
-    fleet = await fetch_retained(access, [*SIGNED_TOPICS, SETTINGS_TOPIC, DEVICES])
+    fleet = await fetch_retained(access, [*SIGNER_TOPICS, DEVICES])
     if SETTINGS_TOPIC not in fleet.retained:
         raise NoDevice(
             f"{fleet.device} on {access} runs an earlier release without settings; connect to another device"
@@ -111,7 +112,8 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
         # `go` adds only 1 to the last stop that it knows, so a later stop beyond a partition outlasts it.
         counter = max(counter, wall_ms())
     payload = await asyncio.to_thread(_sign, signer, topic, change, value, counter, unconfirmed)
-    others = await publish_retained(access, topic, payload, "setting")
+    earlier = await sign_again(signer, [topic])
+    others = await publish_retained(access, topic, payload, "setting", earlier)
     await asyncio.to_thread(remember_setting, access.identity, topic, payload)
     signer.check_conflicts(topic, payload, others)
     return SettingResult(change.name, fleet.site, counter, change.device or None)

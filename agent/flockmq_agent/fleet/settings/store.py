@@ -7,8 +7,9 @@ the last value from another operator applies again. Without identities, a device
 Saved work is the exception, since an earlier zone or calibration could start a machine. It stays, marked as
 unconfirmed, until another operator signs a successor. `unconfirmed.py` brings it to the devices that never had it.
 
-Values appear in `Snapshot.settings`, and are retained on `local/flockmq/setting/{name}`. An invalid setting is logged
-and ignored. A value that cannot be stored still takes effect, and the write is retried until it succeeds.
+Values appear in `Snapshot.settings`, and are retained on `local/flockmq/setting/{name}`. A refused setting is a problem
+for as long as the mesh retains it. A value that cannot be stored still takes effect, and the write is retried until it
+succeeds.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from flockmq_agent.core.signed_documents.selection import (
     read_document,
 )
 from flockmq_agent.fleet.settings.hall_checks import checked_hall
+from flockmq_agent.fleet.settings.refusals import RefusedSettings
 from flockmq_agent.fleet.settings.report import KnownSetting
 from flockmq_agent.fleet.settings.setting import SETTINGS_MAX, WHEN_FULL, Setting, read_setting
 from flockmq_agent.fleet.settings.unconfirmed import UnconfirmedWork
@@ -121,8 +123,7 @@ class SettingStore:
         """The names of settings whose new value is not exposed yet."""
         self._task: asyncio.Task[None] | None = None
         """The task that processes the queue."""
-        self._refused: dict[str, tuple[bytes, str]] = {}
-        """The payload and the flaw of each invalid hall that the mesh retains."""
+        self._refused = RefusedSettings(self._node.device, self._node.retained_value)
         self._late_writes = WriteRetrier()
         self._unconfirmed = None if trust is None else UnconfirmedWork(local_device.site, trust)
         self._load_stored()
@@ -206,12 +207,7 @@ class SettingStore:
                     "signed", f"the setting {name} has no effect on flockmq", f"flockmq reads only {OWN_SETTINGS}",
                     "unless a program of yours reads it, set it to null", NOTE, about=about,
                 )  # fmt: skip
-        for key, (payload, flaw) in self._refused.items():
-            if self._node.retained_value(self._topic(key)) == payload:
-                yield ProblemFinding(
-                    "hall", f"the setting {format_key(key)} is refused, so the previous hall stays in force", flaw,
-                    "correct it, and run `flockmq hall set`", about=f"setting {key}",
-                )  # fmt: skip
+        yield from self._refused.problems()
 
     def _load_stored(self, ended: Iterable[str] = ()) -> None:
         """Load the winning stored setting for each key that has no current one.
@@ -324,25 +320,21 @@ class SettingStore:
             if classify(topic).name == "outdone":  # queued, so that it follows the winning setting
                 self._documents.conflicts.take(topic, payload)
             elif payload:
+                self._refused.discard(topic, payload)
                 try:
-                    if is_hall(_name_of(key)):
-                        await self._check(key, read_document(self._trust, topic, payload))
+                    if is_hall(
+                        _name_of(key)
+                    ):  # in a thread, since a large one would delay commands
+                        document = read_document(self._trust, topic, payload)
+                        await asyncio.to_thread(_check_hall, key, document)
                     # The operator may have been revoked during that check.
                     await self._apply(key, read_document(self._trust, topic, payload))
                 except (SettingError, ManifestSignatureError, DocumentRefusedError) as error:
                     logger.warning("%s: setting %s: %s", self._node.device, key, error)
+                    self._refused.add(topic, payload, error)
             elif self._trust is not None:  # the mesh has dropped a revoked operator's setting
                 self._restore(key, b"")
             self._expose_changes()
-
-    async def _check(self, key: str, document: Document) -> None:
-        """Check a hall in a thread, since a large one would delay commands. Raises SettingError."""
-        self._refused.pop(key, None)
-        try:
-            await asyncio.to_thread(_check_hall, key, document)
-        except SettingError as error:
-            self._refused[key] = document.payload, str(error)
-            raise
 
     def _decode(self, name: str, document: Document) -> _CurrentSetting:
         """Decode a setting from its signed bytes, and check that it matches its topic.
@@ -367,6 +359,13 @@ class SettingStore:
             return
         if current is not None and not current.is_confirmed and self._awaiting(key, new.version):
             return  # an earlier value, from a device that never had the revoked operator's
+        if (
+            current is not None
+            and current.is_confirmed
+            and current.version.sha256 == new.version.sha256
+        ):
+            await self._apply_signature(key, document)
+            return
         try:
             self._rules.was_accepted(key, document)
         except SupersededError:
@@ -383,6 +382,21 @@ class SettingStore:
         self._expose_changes()
         who = document.version.operator or "a program"
         self._note(f"{who} set {format_key(key)} to {new.setting.shown}")
+        await self._store(key, document)
+
+    async def _apply_signature(self, key: str, document: Document) -> None:
+        """Handle another signature of the current setting. The topic must retain one that new devices accept."""
+        if self._trust is None or (new := document.signature) is None:
+            return
+        if not self._trust.is_superseded(new):
+            self._current[key] = self._decode(key, document)
+            await self._store(key, document)
+            return
+        old = self._trust.signature_of(self._topic(key), self._current[key].payload)
+        if old.keys[-1] > new.keys[-1]:  # a strict order, so that no two devices undo each other
+            self._restore(key, document.payload)
+
+    async def _store(self, key: str, document: Document) -> None:
         store = partial(self._rules.store, key, document, counts_at_once=True)
         await self._late_writes.write(key, store, f"setting {key} would be lost at a restart")
 

@@ -1,4 +1,4 @@
-"""The part that collects the reasons for which a robot must stand, and retains them on `local/flockmq/stop`.
+"""The part that collects the reasons for which a robot must stop, and retains them on `local/flockmq/stop`.
 
 Without this signal, an agent could only wait until the model's next result is overdue. A rover also tells the fleet
 whether an operator's stop is in force, by which `flockmq swarm stop` knows that it has arrived.
@@ -50,7 +50,8 @@ class StopSignalPart(Part):
             return resources
         state = STOP_OFF
         if OPERATOR_CAUSE in self._reasons:
-            state = STOP_ON if self._local_device.node.has_subscribers(STOP_TOPIC) else STOP_UNHEARD
+            is_heard = self._local_device.node.has_exact_subscriber(STOP_TOPIC)
+            state = STOP_ON if is_heard else STOP_UNHEARD
         return msgspec.structs.replace(resources, stop=state)
 
     def problems(self) -> Iterator[ProblemFinding]:

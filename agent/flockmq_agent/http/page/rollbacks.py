@@ -18,8 +18,11 @@ from flockmq_broker.api.runtime import cancel_and_wait
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from aiohttp import web
 
+    from flockmq_agent.core.parts.base import CurrentValues
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_broker.api.node import BrokerNode
@@ -42,12 +45,19 @@ class RollbackRunner:
         node: The device's node.
         operator: The operator identity that signs.
         journal: Records the outcome of each rollback.
+        current: Returns the values that the device makes for a new subscriber, given a filter.
     """
 
-    def __init__(self, node: BrokerNode, operator: OperatorIdentity, journal: EventJournal) -> None:
+    def __init__(
+        self,
+        node: BrokerNode,
+        operator: OperatorIdentity,
+        journal: EventJournal,
+        current: Callable[[str], CurrentValues],
+    ) -> None:
         self._operator = operator
         self._journal = journal
-        self._access = NodeAccess(node, operator.folder)
+        self._access = NodeAccess(node, operator.folder, current)
         self._task: asyncio.Task[RollbackOutcome] | None = None
         self._is_stopped = False
 

@@ -35,8 +35,10 @@ from flockmq_agent.http.page.topics import TopicTree
 from flockmq_broker.api.security import Right
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.core.parts.base import Drills
+    from flockmq_agent.core.parts.base import CurrentValues, Drills
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_agent.http.page.plan import FloorPlan
@@ -65,6 +67,7 @@ class LivePage:
         sites: Has the pages of remote sites; None if the page shows only the device's own site.
         learns: Whether users can teach the device labels.
         plan: The floor plan below the map, if the device has one.
+        current: Returns the values that the device makes for a new subscriber, which a rollback reads.
     """
 
     def __init__(
@@ -79,6 +82,7 @@ class LivePage:
         *,
         learns: bool = False,
         plan: FloorPlan | None = None,
+        current: Callable[[str], CurrentValues] = lambda _: (),
     ) -> None:
         self._node = node
         self._world = world
@@ -90,7 +94,7 @@ class LivePage:
         if operator is not None:
             from flockmq_agent.http.page.rollbacks import RollbackRunner  # noqa: PLC0415 - few devices need it
 
-            self._rollbacks = RollbackRunner(node, operator, self.journal)
+            self._rollbacks = RollbackRunner(node, operator, self.journal, current)
         self._records = recorder is not None
         recorded = tuple if recorder is None else recorder.paths
         topics = TopicTree(node)

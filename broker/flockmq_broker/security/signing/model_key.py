@@ -79,6 +79,7 @@ class ModelKey:
 
     def __init__(self, directory: Path, now_ms: int) -> None:
         self._path = directory / MODEL_KEY_FILE
+        self._now_ms = now_ms
         self._certificate, self._der, self._certificate_key = read_operator(directory, now_ms)
         self.fleet, self.operator, _ = self._certificate.identity
         if self._path.exists():
@@ -91,7 +92,13 @@ class ModelKey:
     @property
     def number(self) -> int:
         """The number of the current key, which increases with each new one."""
-        return msgspec.json.decode(self._keys[-1].statement, type=KeyStatement).number
+        return self.chain[-1][0]
+
+    @property
+    def chain(self) -> tuple[tuple[int, bytes], ...]:
+        """The number and the public key of each key in the chain. The last one is the current key."""
+        statements = (msgspec.json.decode(key.statement, type=KeyStatement) for key in self._keys)
+        return tuple((statement.number, statement.key) for statement in statements)
 
     def rotate(self, now_ms: int) -> None:
         """Generate a new key, sign it with the current one, and delete the current one."""
@@ -106,24 +113,25 @@ class ModelKey:
     def supersede(self, topic: str, payload: bytes) -> None:
         """Generate a new key if devices that know a published manifest would refuse the current key.
 
-        The operator's certificate signs the new key directly. Manifests of other operators, or without a valid
-        signature, change nothing.
+        Manifests of other operators, or without a valid signature, change nothing.
         """
         authority = read_authority(self._path.with_name(AUTHORITY_FILE))
         try:
             published = verify_manifest(payload, topic, self.fleet, authority)
         except ManifestSignatureError:
             return
-        number, key = published.keys[-1]
-        statements = [
-            msgspec.json.decode(signed_key.statement, type=KeyStatement)
-            for signed_key in self._keys
-        ]
-        own = tuple((statement.number, statement.key) for statement in statements)
-        mine = published.operator == self.operator
+        if published.operator == self.operator:
+            self.supersede_key(*published.keys[-1])
+
+    def supersede_key(self, number: int, key: bytes) -> None:
+        """Generate a new key if devices that know this other key of the operator would refuse the current one.
+
+        The operator's certificate signs the new key directly.
+        """
         # Whoever stole a key may have used the highest number. Then only a new identity helps.
-        if mine and number < COUNTER_MAX and is_superseded(own, number, key):
-            self._start_chain(Ed25519PrivateKey.generate(), max(number, self.number) + 1)
+        if number < COUNTER_MAX and is_superseded(self.chain, number, key):
+            higher = max(number + 1, self._next_number(self._now_ms))
+            self._start_chain(Ed25519PrivateKey.generate(), higher)
 
     def sign(self, manifest: bytes, kind: str = "model") -> bytes:
         """Sign a manifest for a topic of class `kind`, and return the payload to publish."""

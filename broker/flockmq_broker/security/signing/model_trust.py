@@ -110,7 +110,7 @@ class ModelTrust:
             self.verify(topic, payload)
 
     def newest_keys(self) -> dict[str, tuple[int, bytes, int]]:
-        """Return each operator's newest key as (number, key, serial), to be stored for `restore_key`."""
+        """Return each operator's newest key as (number, key, serial), as `restore_key` takes it."""
         return {
             name: (*newest.keys[-1], newest.serial) for name, newest in self._newest.copy().items()
         }

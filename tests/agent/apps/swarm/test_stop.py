@@ -6,6 +6,7 @@ import shlex
 import sys
 import time
 
+import aiomqtt
 import pytest
 
 from flockmq.testing import LocalFleet, LocalSwarm
@@ -19,6 +20,7 @@ from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from tests.agent.apps.swarm.live import own_swarm
+from tests.agent.optional.hall.commands.robots import curve_settings
 from tests.support.program import run_cli, running
 
 POSE = "flock/v1/farm/sensor/{}/pose"
@@ -205,3 +207,50 @@ def test_publishing_says_that_it_waits_for_a_stopped_swarm(folder):
             assert "the swarm is stopped; run `flockmq swarm go`" in waiting
             assert run_cli("swarm", "go", *stop[2:]).code == 0
             assert publishing.stdout.read() == "1 device running it\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("client_id", "topic_filter", "obeys"),
+    [
+        ("driver", STOP_TOPIC, True),
+        ("recorder", "#", False),
+        ("recorder", "local/flockmq/#", False),
+        ("recorder", f"{STOP_TOPIC}/#", False),
+        ("recorder", "local/+/stop", False),
+        ("worker", f"$share/group/{STOP_TOPIC}", False),
+        ("flockmq-sub", STOP_TOPIC, False),
+    ],
+)
+async def test_only_an_agent_that_names_the_stop_signal_obeys(
+    folder, client_id, topic_filter, obeys
+):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        async with aiomqtt.Client("127.0.0.1", r1.port, identifier=client_id) as client:
+            await client.subscribe(topic_filter)
+            done = await operate(r1, "stop")
+    assert (done.code, "no agent of r1 listens" in done.out) == (0, not obeys)
+
+
+@pytest.mark.slow
+async def test_stored_session_of_an_absent_agent_does_not_obey(folder):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        async with aiomqtt.Client(
+            "127.0.0.1", r1.port, identifier="driver", clean_session=False
+        ) as agent:
+            await agent.subscribe(STOP_TOPIC, qos=1)
+        assert "no agent of r1 listens" in (await operate(r1, "stop")).out
+
+
+@pytest.mark.slow
+async def test_stop_lists_the_robots_that_it_does_not_cover(folder):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device(curve_settings() | {"swarm": str(folder)})
+        await fleet.add_device(curve_settings(topic="lift") | {"device": "forklift"})
+        await fleet.add_device({"device": "camera"})
+        await fleet.agreed()
+        done = await operate(r1, "stop")
+        assert done.code == 0 and "warning: not stopped: forklift; " in done.out
+        assert "forklift" not in (await operate(r1, "go")).out

@@ -1,7 +1,6 @@
 """What a revoked operator has signed counts for nothing, and can be replaced, whatever counter it has."""
 
 import asyncio
-import contextlib
 import json
 from types import SimpleNamespace
 
@@ -9,14 +8,12 @@ import msgspec
 import pytest
 
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig, TlsConfig
 from flockmq_agent.core.signed_documents.deferred_writes import WriteRetrier
 from flockmq_agent.core.signed_documents.history import PAST_MAX, ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import key_of, kind_of
 from flockmq_agent.core.signed_documents.past_values import within_limit
 from flockmq_agent.core.signed_documents.selection import DocumentValidator, read_document
 from flockmq_agent.core.signed_documents.signer import Signer, trust_of
-from flockmq_agent.device import Device
 from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
@@ -28,6 +25,7 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.services.credentials import pem_payload
 from flockmq_broker.topics.contract import COUNTER_MAX
+from tests.agent.core.signed_documents.devices import running
 from tests.agent.inference.models.manifests import manifest
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
@@ -52,25 +50,6 @@ def signed(fleet, who, topic, counter, value=1):
         raw = msgspec.Raw(json.dumps(value))
         data = msgspec.json.encode(Setting("town", key_of(topic), counter, now_ms, raw))
     return Signer(fleet.directory / who, {}).sign(topic, data, now_ms)
-
-
-@contextlib.asynccontextmanager
-async def running(fleet, name, *others, **tls):
-    if not (fleet.directory / name).exists():
-        fleet.join(name)
-    config = Config(
-        device=name,
-        site="town",
-        state=str(fleet.directory / f"state-{name}"),
-        broker=BrokerConfig(port=0),
-        tls=TlsConfig(identity=str(fleet.directory / name), host="127.0.0.1", port=0, **tls),
-        neighbour=tuple(
-            NeighbourConfig(name=each.node.device, host="127.0.0.1", port=each.node.link_port)
-            for each in others
-        ),
-    )
-    async with Device(config) as device:
-        yield device
 
 
 @pytest.mark.slow

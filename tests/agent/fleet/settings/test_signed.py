@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import shutil
 
 import pytest
 
@@ -197,3 +198,34 @@ def test_saved_work_is_listed_at_a_revocation_confirmed_and_restored(here, call)
         output_of("setting", "restore", "flockmq-zones", "1", "--device", "shop", *desk)
         history = json.loads(output_of("setting", "history", "--json", *desk))["shop/flockmq-zones"]
         assert [each["value"] for each in history] == [first, second, second, first]
+
+
+@pytest.mark.slow
+@needs_mosquitto
+def test_second_laptop_at_the_backbone_signs_the_sites_settings_again(here, call):
+    issue(call, {"north": ["till-1"]}, nats=0)
+    assert call("ca", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
+    shutil.copytree("desk", "laptop")
+
+    async def change(port, name, folder):
+        to = ("--host", "127.0.0.1", "--port", port, "--identity", folder, "--site", "north")
+        await asyncio.to_thread(output_of, "setting", "set", name, "5", *to)
+
+    async def story():
+        async with broker("mosquitto", here / "backbone") as port:
+            north = (await start(here, "north", ["till-1"], port))["till-1"]
+
+            def keys_of(name):
+                payload = north.node.retained_value(f"flock/v1/north/setting/{name}")
+                return payload and json.loads(payload)["keys"]
+
+            try:
+                await until(lambda: north.report()["bridges"][0]["counters"].get("out"), "a summary")
+                await change(port, "speed", "desk")
+                first = await until(lambda: keys_of("speed"), "the setting")
+                await change(port, "door", "laptop")
+                await until(lambda: first != keys_of("speed") == keys_of("door"), "the new key on both")
+            finally:
+                await north.stop()
+
+    asyncio.run(story())

@@ -454,8 +454,8 @@ def key(
 ) -> None:
     """Show or rotate the key that signs models and settings.
 
-    The first key is created when it is needed. After --rotate, publish each model again: devices refuse the old key
-    once they have seen the new one.
+    The first key is created when it is needed. After --rotate, publish any setting or version in each site. That
+    also signs your current settings and versions again, and from then on devices refuse the old key.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.output.text import print_result

@@ -362,7 +362,7 @@ def key(identity: Path, *, rotate: bool) -> dict[str, Any]:
     if rotate:
         own.rotate(now_ms)
         print_line(
-            "devices accept the old key until they receive a version signed with the new one; publish each model again"
+            "devices accept the old key until they have seen the new one; publish a setting or a version in each site"
         )
     print_line(f"model key {own.number} of operator {own.operator}, fleet {own.fleet}")
     return {"key": own.number, "operator": own.operator, "fleet": own.fleet}

@@ -60,13 +60,21 @@ class Confirmations:
         return sorted(device for device, its in self._resources.items() if self._confirms(its))
 
     def warnings(self) -> Iterator[str]:
-        """Yield a sentence for each stopped rover whose agent may not know it."""
+        """Yield a sentence for each rover whose agent may not know of the stop, and one for all other robots."""
         for device in self.confirmed():
             if self._resources[device].stop == STOP_UNHEARD:
                 yield (
-                    f"no agent of {device} listens for stops, so it stands only if it needs the model's results; "
+                    f"no agent of {device} listens for stops, so it stops only if it needs the model's results; "
                     "call `await control.obey(mqtt)` in agent.py"
                 )
+        robots = sorted(
+            device for device, its in self._resources.items() if its.commands and not its.stop
+        )
+        if robots and self._is_stop:
+            yield (
+                f"not stopped: {', '.join(robots)}; the stop does not cover a robot's [[command]] unless its device "
+                "runs a swarm's folder with release 0.14.0 or later"
+            )
 
     def unconfirmed(self) -> dict[str, str]:
         """Return why each other device that may be a rover has not confirmed."""
@@ -94,7 +102,10 @@ class Confirmations:
         if resources is None:
             return "it does not answer, and gets the change when it is reached"
         state = "may still drive" if self._is_stop else "is still stopped"
-        return f"it {state}; see `flockmq setting show {STOP_SETTING}` for a value of its own"
+        return (
+            f"it {state}; see `flockmq status` for a refusal, and `flockmq setting show {STOP_SETTING}` for a value "
+            "of its own"
+        )
 
 
 async def change_stop(target: Target, wait_s: float, *, is_stop: bool) -> None:

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
+from flockmq_agent.core.signed_documents.resigning import sign_again
 from flockmq_agent.core.signed_documents.retained import publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
-from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, trust_of
+from flockmq_agent.core.signed_documents.signer import SIGNER_TOPICS, trust_of
 from flockmq_agent.inference.models.cases import CASES_MAX, merge_cases
 from flockmq_agent.inference.models.manifest import (
     MANIFEST_BYTES_MAX,
@@ -78,8 +78,7 @@ class SignedVersion(NamedTuple):
 def topics_of(name: str) -> list[str]:
     """Return the topics to read before a version is published."""
     return [
-        *SIGNED_TOPICS,
-        VERSIONS_TOPIC,
+        *SIGNER_TOPICS,
         f"flock/v1/+/model-status/+/{name}",
         "flock/v1/+/status/+",
     ]
@@ -208,7 +207,8 @@ async def publish_signed(
     """
     manifest = signed.manifest
     topic = model_topic(site=manifest.site, name=manifest.name)
-    others = await publish_retained(access, topic, signed.payload)
+    earlier = await sign_again(signed.signer, [topic])
+    others = await publish_retained(access, topic, signed.payload, further=earlier)
     if access.identity is not None:
         try:
             await asyncio.to_thread(remember, access.identity, manifest, signed.data, folder)

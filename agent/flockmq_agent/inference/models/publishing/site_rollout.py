@@ -29,9 +29,9 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.core.signed_documents.backbone import open_backbone_session, retain, save
+from flockmq_agent.core.signed_documents.backbone import open_backbone_session, save
 from flockmq_agent.core.signed_documents.kinds import MODEL
-from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+from flockmq_agent.core.signed_documents.retained import FleetSnapshot, retain
 from flockmq_agent.inference.models.limits import CHUNKS_MAX
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.publishing.history import remember

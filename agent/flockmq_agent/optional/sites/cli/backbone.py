@@ -29,11 +29,11 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import parse_address
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.signed_documents.backbone import (
-    IN_FLIGHT_MAX,
     SAVED_AFTER,
     retained_at_backbone,
     save,
 )
+from flockmq_agent.core.signed_documents.retained import IN_FLIGHT_MAX
 from flockmq_agent.optional.sites.cli.backbone_acl import mosquitto_rules
 from flockmq_agent.optional.sites.cli.nats import CLUSTER_FILE, NODES_MIN, SITES_FILE, nats_files
 from flockmq_agent.optional.sites.cli.preserved_edits import UNEDITED_SUFFIX, with_edits
