@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
     from flockmq_broker.security.signing.model_envelope import (
         ENVELOPE_BYTES_MAX,
+        KeyStatement,
         ManifestSignatureError,
         is_superseded,
         manifest_in,

@@ -23,7 +23,12 @@ from flockmq_agent.core.signed_documents.own_documents import (
     setting_topics,
 )
 from flockmq_broker.api.runtime import get_logger, wall_ms
-from flockmq_broker.api.security import is_superseded
+from flockmq_broker.api.security import (
+    KeyStatement,
+    ManifestSignatureError,
+    is_superseded,
+    read_envelope,
+)
 from flockmq_broker.api.topics import COUNTER_MAX, parse
 
 if TYPE_CHECKING:
@@ -53,6 +58,20 @@ async def sign_again(signer: Signer, published: Collection[str]) -> list[tuple[s
         shown = ", ".join(names[:NAMES_SHOWN]) + " and others" * (len(names) > NAMES_SHOWN)
         logger.warning("signing again with the new key of %s: %s", signer.key.operator, shown)
     return [*payloads.items()]
+
+
+def is_signed_again(earlier: bytes, payload: bytes) -> bool:
+    """Return whether a verified payload has the same document as an earlier one, under a newer key."""
+    try:
+        old, new = read_envelope(earlier), read_envelope(payload)
+    except ManifestSignatureError:  # the topic has no value
+        return False
+    if not old.keys:  # it is from before the device joined a fleet
+        return False
+    old_key, new_key = (
+        msgspec.json.decode(each.keys[-1].statement, type=KeyStatement) for each in (old, new)
+    )
+    return old.manifest == new.manifest and old_key.number < new_key.number
 
 
 def _sign_again(

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.core.signed_documents.conflicts import are_concurrent, superseded_topic_of
+from flockmq_agent.core.signed_documents.resigning import is_signed_again
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_agent.optional.sites.gateway.importer import DeviceDelivery
 from flockmq_agent.optional.sites.gateway.mesh_view import MeshView
@@ -389,6 +390,9 @@ class BackboneConnection:
                 self._unsigned += 1
                 return
             retained = self._node.retained_value(topic) or b""
+            if is_signed_again(retained, payload):
+                self._publish(topic, payload)
+                return
             importing, fetching = self._versions.get(topic, (b"", None))
             is_newer = _rank(topic, importing) > max(_rank(topic, retained), _rank(topic, payload))
             # The signature is checked again because the operator may have been revoked since.

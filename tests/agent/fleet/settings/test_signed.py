@@ -220,11 +220,16 @@ def test_second_laptop_at_the_backbone_signs_the_sites_settings_again(here, call
                 return payload and json.loads(payload)["keys"]
 
             try:
-                await until(lambda: north.report()["bridges"][0]["counters"].get("out"), "a summary")
+                await until(
+                    lambda: north.report()["bridges"][0]["counters"].get("out"), "a summary"
+                )
                 await change(port, "speed", "desk")
-                first = await until(lambda: keys_of("speed"), "the setting")
+                await until(lambda: keys_of("speed"), "the setting")
+                first = keys_of("speed")
                 await change(port, "door", "laptop")
-                await until(lambda: first != keys_of("speed") == keys_of("door"), "the new key on both")
+                await until(
+                    lambda: first != keys_of("speed") == keys_of("door"), "the new key on both"
+                )
             finally:
                 await north.stop()
 

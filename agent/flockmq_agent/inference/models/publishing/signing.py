@@ -208,7 +208,7 @@ async def publish_signed(
     manifest = signed.manifest
     topic = model_topic(site=manifest.site, name=manifest.name)
     earlier = await sign_again(signed.signer, [topic])
-    others = await publish_retained(access, topic, signed.payload, further=earlier)
+    others = await publish_retained(access, topic, signed.payload, "version", earlier)
     if access.identity is not None:
         try:
             await asyncio.to_thread(remember, access.identity, manifest, signed.data, folder)
