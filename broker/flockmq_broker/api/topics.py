@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         shortened,
         shortened_distinct,
     )
+    from flockmq_broker.topics.timestamps import CLOCK_TOPIC, LOSS_PAYLOAD, TIMESTAMP_PROPERTY
     from flockmq_broker.topics.topic_names import (
         Id,
         TopicError,

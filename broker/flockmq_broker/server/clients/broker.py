@@ -40,6 +40,7 @@ from flockmq_broker.server.clients.routing import persistence, subscriptions
 from flockmq_broker.server.clients.routing.rights import SessionRights
 from flockmq_broker.server.clients.routing.router import Router
 from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.sessions.timestamps import timestamp
 from flockmq_broker.server.clients.users_watcher import UsersWatcher
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
@@ -385,10 +386,11 @@ class EmbeddedBroker:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
         self._router.keep_past(filters, keep_s)
 
-    def send_confidential(self, topic: str, payload: bytes) -> None:
+    def send_confidential(self, topic: str, payload: bytes, age_ns: int = 0) -> None:
         """Send a message at QoS 0 to the clients that subscribe to exactly its topic, and may publish on `local/`.
 
-        No viewer, wildcard, bridge or callback gets it. The ACL and the rules of amqtt's port apply as well.
+        No viewer, wildcard, bridge or callback gets it. The ACL and the rules of amqtt's port apply as well. The
+        message has the timestamp of the moment that it shows, `age_ns` ago.
         """
         router, port = self._router, self._router.topic_bridge
         targets = tuple(
@@ -399,7 +401,7 @@ class EmbeddedBroker:
             and router.publisher.has_right(session, Right.LOCAL)
             and not (port is not None and port.hides(session, topic))
         )
-        router.route(topic, payload, 0, to=targets)
+        router.route(topic, payload, 0, properties=timestamp(age_ns), to=targets)
         router.ingress.request_flush()
 
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:

@@ -19,6 +19,8 @@ class Qos0Queue:
         self._counters = counters
         self._messages: deque[tuple[bytes, int]] = deque()  # (packet, expiry flags)
         self.size_bytes = 0
+        self.has_dropped = False
+        """Whether messages before the oldest one were dropped. The session resets it."""
         self._large_bytes = 0
         """Further room for one message that is larger than the whole queue, as amqtt's clients may send."""
 
@@ -36,6 +38,7 @@ class Qos0Queue:
         while self.size_bytes > self._limits.qos0_queue_bytes_max + self._large_bytes:
             self._pop()
             self._counters.shed += 1
+            self.has_dropped = True
 
     def topics(self) -> Iterator[bytes]:
         """Yield the encoded topic of each message, the oldest first."""

@@ -254,6 +254,7 @@ class Backlogs:
     def _deliver(self, session: Session, entries: list[LogEntry]) -> None:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
         is_checked = session.access is not None and session.access.asks_plugins
+        now_ms = self._log.entries.clock.now_ms()
         for entry in entries:
             if _is_repeat(session, entry) or self._ingress.is_exclusive(entry.topic):
                 continue
@@ -275,7 +276,10 @@ class Backlogs:
                 retained=entry.retained,
                 forwarded_properties=entry.properties,
             )
-            message.deliver(session, granted, options, is_own=False, global_id=entry.global_id)
+            age_ns = max(0, now_ms - entry.at_ms) * 1_000_000
+            message.deliver(
+                session, granted, options, is_own=False, global_id=entry.global_id, age_ns=age_ns
+            )
 
     def _subscription(self, session: Session, topic: str) -> tuple[bytes, int, tuple[int, ...]]:
         """Return the encoded topic, and the QoS and options with which a session receives it."""

@@ -22,9 +22,11 @@ from flockmq_broker.server.clients.sessions.past_subscriptions import (
     PastReplay,
     live_filter,
 )
+from flockmq_broker.server.clients.sessions.timestamps import start_timestamps
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX, matched_filter
 from flockmq_broker.storage.delivery_log.losses import LossCause
+from flockmq_broker.topics.timestamps import CLOCK_TOPIC
 from flockmq_broker.topics.topic_names import asks_for_past
 
 if TYPE_CHECKING:
@@ -91,6 +93,8 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
         session.access.refused.filters.discard(topic_filter)
     add_filter(router, session, topic_filter, options)
     router.on_subscribed(topic_filter)
+    if topic_filter == CLOCK_TOPIC:
+        start_timestamps(session, router.flush_session)
     if topic_filter.startswith(PREFIX):
         return options & QOS_MASK
     if past is not None:

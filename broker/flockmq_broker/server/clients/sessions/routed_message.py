@@ -1,7 +1,7 @@
 """The router's slow path: delivers a message to sessions that need individual encoding.
 
-These are sessions with subscription options or identifiers, bridges, and clients with a maximum packet size. Encodings
-that several sessions share are computed once.
+These are sessions with subscription options or identifiers, bridges, recorders, and clients with a maximum packet
+size. Encodings that several sessions share are computed once.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
     WAS_RETAINED,
     expires_flags,
 )
+from flockmq_broker.server.clients.sessions.timestamps import timestamp
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
@@ -84,7 +85,7 @@ class RoutedMessage:
         self._forwarded_properties = forwarded_properties
         self._expires = expires_flags(forwarded_properties)
         self._contents: dict[bytes, bytes] = {}
-        """By encoded subscription identifiers: properties with their length, and payload."""
+        """By the properties that a session adds: properties with their length, and payload."""
         self._frames: dict[tuple[int, bytes | None], bytes] = {}
         """QoS 0 PUBLISH packets by flags and content. The content in the key is None for MQTT 3.1.1."""
 
@@ -96,6 +97,7 @@ class RoutedMessage:
         *,
         is_own: bool,
         global_id: GlobalId | None = None,
+        age_ns: int = 0,
     ) -> None:
         """Deliver the message to a session.
 
@@ -105,8 +107,9 @@ class RoutedMessage:
             options: The options of all its matching subscriptions; empty if none has more than a QoS.
             is_own: Whether the session's own client published the message.
             global_id: The message's identity on all devices, if that is known.
+            age_ns: How long the message has waited in the delivery log.
         """
-        flags, identifiers = 0, b""
+        flags, added, expires = 0, b"", self._expires
         if session.is_bridge and not options:
             if is_own:
                 return
@@ -118,24 +121,28 @@ class RoutedMessage:
             granted = max(option & QOS_MASK for option in options)
             if self._retained and any(option & RETAIN_AS_PUBLISHED for option in options):
                 flags = FLAG_RETAIN
-            identifiers = _identifiers(options)
-        content = self._content(identifiers) if session.mqtt5 else self._payload
+            added = _identifiers(options)
+        if (
+            session.has_timestamps
+        ):  # a recorder also wants the messages that have expired on their way
+            added, expires = added + timestamp(age_ns), 0
+        content = self._content(added) if session.mqtt5 else self._payload
         qos = min(self._qos, granted)
         kind = flags | qos << 1 | (HAS_PROPERTIES if session.mqtt5 else 0)
         if not session.takes(kind, self._topic_field, content):
             return
         if qos:
             kind |= WAS_RETAINED * self._retained
-            session.deliver_qos12(kind | self._expires, self._topic_field, content, global_id)
+            session.deliver_qos12(kind | expires, self._topic_field, content, global_id)
         else:
             frame = self._frame(flags, content, mqtt5=session.mqtt5)
-            session.deliver_qos0(frame, self._expires)
+            session.deliver_qos0(frame, expires)
 
-    def _content(self, identifiers: bytes) -> bytes:
-        content = self._contents.get(identifiers)
+    def _content(self, added: bytes) -> bytes:
+        content = self._contents.get(added)
         if content is None:
-            block = properties.with_length(self._forwarded_properties + identifiers)
-            content = self._contents[identifiers] = block + self._payload
+            block = properties.with_length(self._forwarded_properties + added)
+            content = self._contents[added] = block + self._payload
         return content
 
     def _frame(self, flags: int, content: bytes, *, mqtt5: bool) -> bytes:

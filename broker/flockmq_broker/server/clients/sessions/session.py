@@ -93,6 +93,7 @@ class Session:
         self.replaying = False  # whether retained messages are still being sent; survives a restart
         self.is_bridge = False  # whether the client is a bridging broker: see `Router.route`
         self.is_special = False  # whether deliveries need the slow path, `RoutedMessage`
+        self.has_timestamps = False  # whether its client is a recorder: see `timestamps.py`
         self.skips_own = False  # whether its own publishes may be withheld (No Local, bridges)
         self.client = AdmittedClient()
         self.sent_id = client_id  # the id that the client sent; `client_id` may add its identity
@@ -127,6 +128,7 @@ class Session:
         self._packet_bytes_max = MQTT_PACKET_BYTES_MAX
         self._aliases: OutgoingAliases | None = None
         self._qos0_queue = Qos0Queue(limits, counters)
+        self._loss_notice = b""  # a PUBLISH that is sent in place of dropped QoS 0 messages
         self._replay: deque[SessionMessage] = deque()
         self.queue = MessageQueue(client_id, limits, journal)
         self._waiting = self.queue.messages  # the same deque, for the hot path
@@ -181,6 +183,11 @@ class Session:
         """Send only messages that the topic-access plugins let the client receive, while it is connected."""
         self.access = access
         self._blocked = self._blocked or access is not None
+
+    def use_timestamps(self, loss_notice: bytes) -> None:
+        """Add a timestamp to each live message, and send this packet wherever QoS 0 messages were dropped."""
+        self.has_timestamps = self.is_special = True
+        self._loss_notice = loss_notice
 
     def keep_waiting(self, is_allowed: Callable[[str], bool]) -> None:
         """Drop the queued, retained and past messages on other topics."""
@@ -529,6 +536,9 @@ class Session:
             self._set_lagging(lagging=False)
         if self._congested:
             return
+        if self._loss_notice and self._qos0_queue.has_dropped:
+            self._qos0_queue.has_dropped = False
+            self._ready.append(self._loss_notice)
         if self.access is not None:
             self._take_allowed_qos0(self.access)
             return
