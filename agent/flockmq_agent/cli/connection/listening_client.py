@@ -116,6 +116,11 @@ class ListeningClient(aiomqtt.Client):
                 return f"{topic_filter}: {reason_text(value)}"
         return ""
 
+    def unsubscribe_nowait(self, topic_filter: str) -> None:
+        """Unsubscribe without waiting for the answer, which on a slow link may take longer than any time-out."""
+        self._client.on_unsubscribe = None
+        self._client.unsubscribe(topic_filter)
+
     async def received(self) -> AsyncIterator[aiomqtt.Message]:
         """Yield messages as they arrive.
 

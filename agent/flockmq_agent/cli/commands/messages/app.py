@@ -50,16 +50,29 @@ def record(
             min=1, max=4096, help="Width and height of those pictures while no version takes any."
         ),
     ] = None,
+    jpeg: Annotated[
+        bool,
+        typer.Option(
+            "--jpeg",
+            help="Send and save those pictures as JPEG, for a slow link such as Wi-Fi. This loses some detail.",
+        ),
+    ] = False,
 ) -> None:
-    """Save messages with their timing, for `replay` and `model try`."""
+    """Save messages with their timing, for `replay` and `model try`.
+
+    The recorder warns of each gap, and connects again after a loss. Before it exits, it fetches what still waits at the
+    device; a second Ctrl-C skips that.
+    """
     from flockmq_agent.cli.commands.messages.record import record as do_record
     from flockmq_agent.contract.recording import PIXELS_MAX, PictureRequest
 
     if size and not pictures:
         raise typer.BadParameter("--size is that of the pictures; add --pictures")
+    if jpeg and not pictures:
+        raise typer.BadParameter("--jpeg is the format of the pictures; add --pictures")
     if size and size[0] * size[1] > PIXELS_MAX:
         raise typer.BadParameter(f"--size may have {PIXELS_MAX:,} pixels, such as 640 480")
-    request = PictureRequest(size) if pictures else None
+    request = PictureRequest(size, jpeg) if pictures else None
     topic_filters = checked_filters(topic_filter)
     run_async(do_record(connection.target(), file, topic_filters, count, seconds, request))
 

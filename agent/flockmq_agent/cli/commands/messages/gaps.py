@@ -84,6 +84,11 @@ class GapFinder:
         self._why = ""
         """The camera's first problem since `_whole_ms`."""
 
+    @property
+    def has_reason(self) -> bool:
+        """Whether the device has said why frames are missing now."""
+        return bool(self._why)
+
     def see(self, line: MessageLine) -> None:
         """Take the next line. A mark that cannot be read counts as an ordinary message."""
         if not self._has_started:

@@ -30,7 +30,7 @@ class MessageProperties(msgspec.Struct, omit_defaults=True):
 
 
 class MessageLine(msgspec.Struct, omit_defaults=True):
-    """A message with the time when it was received."""
+    """A message with its time, in milliseconds since 1970."""
 
     at_ms: Annotated[int, msgspec.Meta(ge=0, le=AT_MS_MAX)]
     topic: str
@@ -72,6 +72,11 @@ def encoded(properties: MessageProperties | None) -> bytes:
 
 def line_of(message: aiomqtt.Message, at_ms: int) -> bytes:
     """Return a message as JSON, without a line end."""
+    return msgspec.json.encode(message_line(message, at_ms))
+
+
+def message_line(message: aiomqtt.Message, at_ms: int) -> MessageLine:
+    """Return a message with a time."""
     payload = bytes(message.payload)
     encoding: Literal["utf-8", "base64"] = "utf-8"
     try:
@@ -83,14 +88,12 @@ def line_of(message: aiomqtt.Message, at_ms: int) -> bytes:
         for field, (_, name) in _NAMES.items()
         if hasattr(message.properties, name)
     }
-    return msgspec.json.encode(
-        MessageLine(
-            at_ms,
-            str(message.topic),
-            text,
-            message.qos,
-            message.retain,
-            encoding,
-            MessageProperties(**properties) if properties else None,
-        )
+    return MessageLine(
+        at_ms,
+        str(message.topic),
+        text,
+        message.qos,
+        message.retain,
+        encoding,
+        MessageProperties(**properties) if properties else None,
     )

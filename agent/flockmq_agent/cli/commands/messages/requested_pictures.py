@@ -1,76 +1,102 @@
-"""Asks a device for its model's pictures during `flockmq messages record`, and says if they fail to come."""
+"""Asks a device for its model's frames during `flockmq messages record`, and picks those that the recording wants."""
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import asynccontextmanager, suppress
+import struct
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import aiomqtt
 import msgspec
 
-from flockmq_agent.cli.output.text import count_of, print_line
-from flockmq_agent.contract.errors import RecordingError
-from flockmq_agent.contract.recording import PICTURE_TOPIC, PIXELS_MAX, RECORD_TOPIC, REQUEST_S
-from flockmq_agent.inference.engine.tensors.picture_files import png_size
+from flockmq_agent.cli.output.text import printable
+from flockmq_agent.contract.recording import (
+    CAMERA_TOPIC,
+    JPEG_TOPIC,
+    PICTURE_TOPIC,
+    PIXELS_MAX,
+    RECORD_TOPIC,
+    REQUEST_S,
+    CameraState,
+)
+from flockmq_agent.inference.engine.tensors.picture_files import declared_size
+from flockmq_broker.api.runtime import wait_for_event
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    import asyncio
+    from collections.abc import Callable
 
+    from flockmq_agent.cli.commands.messages.message_line import MessageLine
     from flockmq_agent.cli.connection.listening_client import ListeningClient
     from flockmq_agent.contract.recording import PictureRequest
 
-WARNED_AFTER: Final = 5
-"""The number of requests without a picture after which the user is told, rather than after the whole drive."""
+OLD_SIZE_MS: Final = 1_000
+"""How long a device of release 0.14.0 may go on with the size of an earlier request. It checks every 0.2 s."""
 
 
 class RequestedPictures:
-    """One recording's request for pictures."""
+    """One recording's request for frames."""
 
     def __init__(self, request: PictureRequest) -> None:
-        self._request = request
-        self._count = 0
+        self.request = request
+        self.topic = JPEG_TOPIC if request.jpeg else PICTURE_TOPIC
+        self._camera: CameraState | None = None
+        """The device's last report. Release 0.14.0 sends none."""
+        self.expects_state = False
+        """Whether the device is new enough to report on its camera."""
+        self._size = request.size
+        """The size of the last saved frame, or else the requested one."""
 
-    @asynccontextmanager
-    async def requested(self, client: ListeningClient) -> AsyncIterator[None]:
-        """Keep asking for pictures. Raises RecordingError at the end if none has come."""
-        asking = asyncio.create_task(self._keep_asking(client))
-        try:
-            yield
-        finally:
-            asking.cancel()
-        if not self._count:
-            raise RecordingError(self._why_none())
-        print_line(f"these include {count_of(self._count, 'picture')}")
-
-    def note(self, message: aiomqtt.Message) -> bool:
-        """Count a message if it is a picture. Return False for a request, which is not worth saving."""
-        topic, payload = str(message.topic), bytes(message.payload)
-        if topic == PICTURE_TOPIC:
-            self._count += 1
-            if self._count == 1 and self._request.size and (size := png_size(payload)):
-                self._check_size(*size)
-        return topic != RECORD_TOPIC
-
-    async def _keep_asking(self, client: ListeningClient) -> None:
-        requests = 0
+    async def keep_asking(self, client: ListeningClient, stopping: asyncio.Event) -> None:
+        """Ask for frames until `stopping` is set. Then unsubscribe, so that new frames displace no waiting ones."""
         with suppress(aiomqtt.MqttError):  # the recording itself reports a lost connection
-            while True:
-                await client.publish(RECORD_TOPIC, msgspec.json.encode(self._request))
-                await asyncio.sleep(REQUEST_S / 3)
-                requests += 1
-                if requests == WARNED_AFTER and not self._count:
-                    print_line(f"warning: {self._why_none()}")
+            while not stopping.is_set():
+                await client.publish(RECORD_TOPIC, msgspec.json.encode(self.request))
+                await wait_for_event(stopping, REQUEST_S / 3)
+            client.unsubscribe_nowait(self.topic)
 
-    def _check_size(self, width: int, height: int) -> None:
-        if (width, height) != self._request.size:
-            print_line(
-                f"warning: --size is not used, since the running version takes {width} x {height}"
+    def accepts(self, line: MessageLine, since_start_ms: int, say: Callable[[str], None]) -> bool:
+        """Return whether a line is worth saving. A JPEG frame is moved to the topic of all recorded frames."""
+        if line.topic == CAMERA_TOPIC:
+            before = self._camera
+            with suppress(msgspec.DecodeError):
+                self._camera = msgspec.json.decode(line.payload, type=CameraState)
+            return self._camera != before
+        if line.topic != self.topic:
+            return line.topic != RECORD_TOPIC
+        try:
+            size = declared_size(line.content())
+        except (ValueError, struct.error):
+            return False
+        if not self._is_for_us(size, since_start_ms):
+            return False
+        if size != (self._size or size):
+            cause = "--size is not used" if self._size == self.request.size else "the size changes"
+            taker = self._camera is None or self._camera.version_size
+            say(
+                f"warning: {cause}, since {'the running version' if taker else '--size'} takes {size[0]} x {size[1]}"
             )
+        line.topic, self._size = PICTURE_TOPIC, size
+        return True
 
-    def _why_none(self) -> str:
-        size = "" if self._request.size else "add --size WIDTH HEIGHT if no version runs; "
+    def why_none(self) -> str:
+        """Say why no frame has come."""
+        if self._camera is not None:
+            return printable(self._camera.problem) or "the camera has given none yet"
+        size = "" if self.request.size else "add --size WIDTH HEIGHT if no version runs; "
         return (
-            f"no picture has come; {size}the device needs release 0.14.0, and a working camera in the inputs of "
-            f"[model] with at most {PIXELS_MAX:,} pixels; a viewer may not ask for pictures"
+            f"{size}the device needs release {'0.15.0' if self.request.jpeg else '0.14.0'}, and a working camera in "
+            f"the inputs of [model] with at most {PIXELS_MAX:,} pixels; a viewer may not ask for pictures"
         )
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the device has reported on its camera."""
+        return self._camera is not None
+
+    def _is_for_us(self, size: tuple[int, int], since_start_ms: int) -> bool:
+        """Return False for a frame that has the size of another recorder's request, such as the previous one's."""
+        if self._camera is not None:
+            return size == (self._camera.version_size or self.request.size)
+        wanted = self.request.size or (None if self.expects_state else size)
+        return size == wanted or since_start_ms >= OLD_SIZE_MS

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.payloads.problem import NO_RESULTS, NOTE
+from flockmq_agent.contract.recording import CameraState
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.inputs import (
     CameraInput,
@@ -46,7 +47,7 @@ from flockmq_agent.optional.cameras.model_pictures.timeout import arrivals_for
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.optional.cameras.options import check_masks
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
-from flockmq_agent.optional.cameras.sight.faults import SILENT
+from flockmq_agent.optional.cameras.sight.faults import FROZEN, SILENT
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
 
@@ -85,7 +86,7 @@ class ModelPicturesPart(Part):
         )
         self._gate = MotionGate(inputs.picture.rest_ms * 1_000_000)
         is_own = not isinstance(self._config, PicturesInput)
-        self._recording = PictureRecording(context.node) if is_own else None
+        self._recording = PictureRecording(context.node, self._camera_state) if is_own else None
         """Pictures on a topic are in a recording anyway."""
         self._is_required = context.config.model_moves_robot
         self._blind_cameras = context.local_device.blind_cameras
@@ -95,6 +96,10 @@ class ModelPicturesPart(Part):
         self._region: MaskedRegion | None = None
         self._superseded = 0
         """The frames that the capture had replaced by newer ones when it passed on the last."""
+        self._has_frames = False
+        """Whether the capture has passed on a frame since it was opened."""
+        self._frozen_ms = 0
+        """How long the camera had been repeating its frame when it was last found frozen."""
         self._files: deque[tuple[Delivered, int]] = deque()
         """The messages that wait to be decoded, each with its time of arrival."""
         self._bytes = 0
@@ -127,11 +132,12 @@ class ModelPicturesPart(Part):
         return {SightEvent: lambda _: self._tell_model()} if self._objects else {}
 
     def runs(self) -> PartTasks:
+        jpeg = {"JPEG frames for recorders": self._recording.encode} if self._recording else {}
         if self._objects:
-            return {}
+            return jpeg
         sight = {"sight of the model": self._blindness.run}
         if isinstance(self._config, CameraInput):
-            return {"camera of the model": partial(self._watch, self._config), **sight}
+            return {"camera of the model": partial(self._watch, self._config), **sight, **jpeg}
         return {"pictures of the model": self._decode, **(sight if self._is_required else {})}
 
     def problems(self) -> Iterator[ProblemFinding]:
@@ -163,6 +169,21 @@ class ModelPicturesPart(Part):
             state = self._blindness.fault.state if self._blindness.fault else ""
         topic = f" on {self._config.pictures}" if isinstance(self._config, PicturesInput) else ""
         return state and f"the camera of {self._setting}{topic} is {state}"
+
+    def _camera_state(self) -> CameraState:
+        """Return what a recorder should know. A camera that is still opening has no problem yet."""
+        capture = self._capture and self._capture.statistics()
+        problem = self._describe_blind() if self._has_frames or self._objects else ""
+        if capture and capture.state == "away":
+            problem = f"the camera of {self._setting} is {SILENT.state} ({capture.last_problem})"
+        size, config = self._size_for_version(), self._config
+        return CameraState(
+            problem,
+            unnoticed_ms=self._frozen_ms if self._blindness.fault is FROZEN else 0,
+            version_size=size and (size[1], size[0]),
+            interval_ms=round(1000 / config.frames_per_s) if isinstance(config, CameraInput) else 0,
+            is_regular=self._objects is None,
+        )
 
     def _tell_model(self) -> None:
         if self._is_required:
@@ -207,7 +228,7 @@ class ModelPicturesPart(Part):
                 while self._size() == size:  # noqa: ASYNC110 - no event announces every switch
                     await asyncio.sleep(CHECK_S)
             finally:
-                capture, self._capture = self._capture, None
+                capture, self._capture, self._has_frames = self._capture, None, False
                 if capture is not None:
                     await capture.close()
 
@@ -228,7 +249,10 @@ class ModelPicturesPart(Part):
         self._take(frame.picture, exposed_ns, original)
 
     def _judge(self, frame: Frame) -> None:
-        self._blindness.see(frame)
+        was_frozen, self._has_frames = self._blindness.fault is FROZEN, True
+        pause_ms = self._blindness.see(frame).pause_ms
+        if not was_frozen:
+            self._frozen_ms = round(pause_ms)
         self._blindness.confirm()
 
     def _take(self, picture: Picture, captured_ns: int, original: Original | None) -> None:
@@ -243,8 +267,9 @@ class ModelPicturesPart(Part):
             original = original if self._keeps_originals else None
             self._inputs.take_picture(picture, captured_ns, original)
             picture = source.picture
-        if recording is not None and not (self._is_required and self._describe_blind()):
-            recording.publish(picture)
+        if recording is not None:
+            is_blind = self._is_required and self._describe_blind()
+            recording.publish(None if is_blind else picture, captured_ns)
 
     def _is_only_recorded(self) -> bool:
         """Return whether pictures are taken for a recorder, and for no version."""

@@ -1,0 +1,133 @@
+"""Writes a new recording, and tells the user about its gaps while it grows."""
+
+from __future__ import annotations
+
+import math
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.cli.commands.messages.gaps import GAP_TOPIC, Gap, GapFinder
+from flockmq_agent.cli.commands.messages.recording import (
+    FORMAT,
+    JPEG_VERSION,
+    VERSION,
+    RecordingHeader,
+)
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.text import count_of, print_line, printable
+from flockmq_agent.contract.recording import CAMERA_TOPIC, PICTURE_TOPIC
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_agent.cli.commands.messages.message_line import MessageLine
+    from flockmq_agent.contract.recording import PictureRequest
+
+HEADER_BYTES: Final = 140
+"""The header is padded to this length, so that it can be replaced by the longer one of a finished recording."""
+UNEXPLAINED_S: Final = 2.0
+"""How long frames are missing before the user is told, unless the device gives the reason earlier."""
+REPEAT_S: Final = 10.0
+"""Further gaps with the same reason are reported this rarely. The summary has them all."""
+
+
+class RecordingWriter:
+    """A new recording. The constructor and all methods raise OSError; the constructor then leaves no new file."""
+
+    def __init__(
+        self, path: Path, start_ms: int, request: PictureRequest | None, messages_max: int | None
+    ) -> None:
+        self.path, self._messages_max = path, messages_max
+        version = JPEG_VERSION if request and request.jpeg else VERSION
+        self._header = RecordingHeader(FORMAT, version, start_ms, pictures=request is not None)
+        self._finder = GapFinder(start_ms, has_pictures=request is not None)
+        self.start_ms = self.last_ms = start_ms
+        self.messages = self.pictures = self._lines = 0
+        self._told: dict[str, float] = {}
+        """By reason: the end of the last gap that the user was told of."""
+        self._lasting: Gap | None = None
+        """The gap in the frames that the user was told of, until it ends."""
+        self._progress = ExitStack()
+        self._file = path.open("xb")
+        try:
+            self._write_header()
+        except OSError:
+            self.discard()
+            raise
+        self._show_progress()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the recording has as many messages as the user has asked for."""
+        return self.messages == self._messages_max
+
+    def write(self, line: MessageLine) -> None:
+        """Append a line, unless the recording is full. No line is earlier than the one before it."""
+        if self.is_full:
+            return
+        self.last_ms = line.at_ms = max(line.at_ms, self.last_ms)
+        self._file.write(msgspec.json.encode(line) + b"\n")
+        self._file.flush()
+        self._lines += 1
+        self.messages += line.topic not in {GAP_TOPIC, CAMERA_TOPIC}
+        self.pictures += line.topic == PICTURE_TOPIC
+        before = self._finder.newest
+        self._finder.see(line)
+        if (gap := self._finder.newest) and gap is not before:
+            self._tell_of(gap)
+
+    def check_frames(self, until_ms: int) -> None:
+        """Warn if the frames have stopped, given that all lines up to this time are written."""
+        gap = self._finder.missing_frames(until_ms)
+        if gap is None or (self._lasting and self._lasting.why == gap.why):
+            return
+        if self._finder.has_reason or gap.to_s - gap.from_s >= UNEXPLAINED_S:
+            self._lasting = gap
+            self.say(f"warning: no usable frames since {gap.from_s:.1f} s: {printable(gap.why)}")
+
+    def say(self, text: str) -> None:
+        """Print a line without disturbing the progress line."""
+        self._progress.close()
+        print_line(text)
+        self._show_progress()
+
+    def finish(self, end_ms: int) -> None:
+        """Mark the recording as finished."""
+        self._header.end_ms, self._header.lines = max(end_ms, self.last_ms), self._lines
+        self._file.seek(0)
+        self._write_header()
+
+    def close(self) -> None:
+        """Close the file, and print what it has and lacks."""
+        self._close()
+        print_line(f"saved {count_of(self.messages, 'message')} in {self.path}")
+        if self._header.pictures:
+            print_line(f"these include {count_of(self.pictures, 'picture')}")
+        self._finder.end(self._header.end_ms)
+        for warning in self._finder.warnings(self.path):
+            print_line(warning)
+
+    def discard(self) -> None:
+        """Close and delete the file, which would be in the way of the next attempt."""
+        self._close()
+        self.path.unlink(missing_ok=True)
+
+    def _close(self) -> None:
+        self._progress.close()
+        with suppress(OSError):
+            self._file.close()  # after a failed write, this tries it again
+
+    def _write_header(self) -> None:
+        self._file.write(msgspec.json.encode(self._header).ljust(HEADER_BYTES) + b"\n")
+        self._file.flush()
+
+    def _tell_of(self, gap: Gap) -> None:
+        was_lasting, self._lasting = self._lasting, None
+        if was_lasting or gap.to_s - self._told.get(gap.why, -math.inf) >= REPEAT_S:
+            self._told[gap.why] = gap.to_s
+            self.say(gap.warning(self.path))
+
+    def _show_progress(self) -> None:
+        self._progress.enter_context(waiting(lambda: f"saved {count_of(self.messages, 'message')}"))
