@@ -6,6 +6,9 @@ suspended during those of the loop.
 
 Both times begin when OpenCV has grabbed a frame. The device's ends with its result, whose `latency_ms` states it. A
 further figure ends when an MQTT client has that result, which the plain loop has no need of.
+
+The row `recorded` runs the pilot of floats in turns with and without `flockmq messages record --pictures --jpeg`. The
+recorder runs on the same machine, behind a proxy that counts the bytes of both directions.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import os
 import signal
 import sys
 import time
+from contextlib import asynccontextmanager, suppress
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
@@ -26,9 +30,12 @@ from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.procfs import family
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
+from bench.common.tcp_proxy import TcpProxy
 from bench.models.pilot_file import pilot_file
+from flockmq_agent.contract.recording import PICTURE_TOPIC, REQUEST_S
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
     from pathlib import Path
 
 __all__ = ["run"]
@@ -47,18 +54,89 @@ inputs.image = {{ camera = "track.mp4", frames_per_s = {FRAMES_PER_S} }}
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure a pilot of floats, and a quantised one."""
+    """Measure a pilot of floats, a quantised one, and the first while it is recorded."""
     result = BenchResult("pilot")
     async with Processes(timed=False) as processes:
         for kind in in_parts(("float32", "int8")):
             if only and kind not in only:
                 continue
-            turns, frames = (1, 2 * WARM_UP_FRAMES) if quick else (TURNS, FRAMES)
-            ours, at_client, plain = await _medians_ms(processes, kind, turns, frames)
+            ours, at_client, plain = await _medians_ms(processes, kind, *_rounds(quick=quick))
             result.add(kind, device_ms=ours, at_client_ms=at_client, plain_ms=plain)
             result.ratios[f"{kind}_over_plain"] = ours / plain
             await processes.clear()
+        if not only or "recorded" in only:
+            await _measure_recording(processes, result, *_rounds(quick=quick))
     return result
+
+
+def _rounds(*, quick: bool) -> tuple[int, int]:
+    """Return the number of turns, and of frames in each."""
+    return (1, 2 * WARM_UP_FRAMES) if quick else (TURNS, FRAMES)
+
+
+def _write_files(folder: Path, kind: str) -> tuple[Path, Path]:
+    """Write the film and the pilot, and return their paths."""
+    film, model = folder / "track.mp4", folder / "drive-1.tflite"
+    write_film(film, (640, 480), FRAMES_PER_S)
+    model.write_bytes(pilot_file(is_quantised=kind == "int8"))
+    return film, model
+
+
+async def _measure_recording(
+    processes: Processes, result: BenchResult, turns: int, frames: int
+) -> None:
+    """Add the pilot's latency with and without a recorder, and that recorder's traffic."""
+    folder = processes.directory("recorded")
+    _write_files(folder, "float32")
+    _, port = await _start_car(processes, folder)
+    link = TcpProxy(port)
+    await link.start()
+    alone: list[tuple[float, float]] = []
+    recorded: list[tuple[float, float]] = []
+    bits_per_s = []
+    try:
+        for turn in range(turns):
+            alone += (await _device_ms(port, frames))[WARM_UP_FRAMES:]
+            async with _recording(link.port, folder / f"drive-{turn}.jsonl", result.problems):
+                before_bytes, before_s = link.carried_bytes, time.monotonic()
+                recorded += (await _device_ms(port, frames))[WARM_UP_FRAMES:]
+                bits_per_s.append(
+                    8 * (link.carried_bytes - before_bytes) / (time.monotonic() - before_s)
+                )
+            await asyncio.sleep(REQUEST_S)  # the device encodes until the last request has lapsed
+    finally:
+        await link.close()
+    alone_ms, recorded_ms = (median(ms for ms, _ in each) for each in (alone, recorded))
+    result.add("recorded", device_ms=recorded_ms, alone_ms=alone_ms)
+    result.ratios["recorded_over_alone"] = recorded_ms / alone_ms
+    result.ratios["recorder_mbit_per_s"] = median(bits_per_s) / 1e6
+
+
+@asynccontextmanager
+async def _recording(port: int, path: Path, problems: list[str]) -> AsyncIterator[None]:
+    """Record JPEG frames, and add the recorder's warnings to `problems`. Raises BenchFailed."""
+    recorder = await asyncio.create_subprocess_exec(
+        *FLOCKMQ, "messages", "record", path, "--port", str(port), "--pictures", "--jpeg",
+        stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
+    )  # fmt: skip
+    try:
+        async with asyncio.timeout(WAIT_S):
+            while recorder.returncode is None and not _has_frames(path):  # noqa: ASYNC110 - another process writes it
+                await asyncio.sleep(0.1)
+        yield
+    except TimeoutError:
+        raise BenchFailed("the recorder gets no frames") from None
+    finally:
+        with suppress(ProcessLookupError):
+            recorder.terminate()
+        said = (await recorder.communicate())[0].decode()
+    if recorder.returncode:
+        raise BenchFailed(f"the recorder has failed: {said.strip()}")
+    problems += [line for line in said.splitlines() if line.startswith("warning")]
+
+
+def _has_frames(path: Path) -> bool:
+    return path.exists() and PICTURE_TOPIC in path.read_text()
 
 
 async def _medians_ms(
@@ -66,9 +144,7 @@ async def _medians_ms(
 ) -> tuple[float, float, float]:
     """Return the median time until the device's result, until its client has that, and until the plain loop's."""
     folder = processes.directory(kind)
-    film, model = folder / "track.mp4", folder / "drive-1.tflite"
-    write_film(film, (640, 480), FRAMES_PER_S)
-    model.write_bytes(pilot_file(is_quantised=kind == "int8"))
+    film, model = _write_files(folder, kind)
     pid, port = await _start_car(processes, folder)
     loop = await processes.start_role(
         "plain", "bench.cameras.plain_pilot:PlainPilot", film=str(film), model=str(model)

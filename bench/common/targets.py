@@ -115,6 +115,10 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     "pilot": {
         "float32_over_plain": RatioTarget("from a picture to its result, over a plain loop", 1.3),
         "int8_over_plain": RatioTarget("the same with a quantised model", 1.3),
+        "recorded_over_alone": RatioTarget(
+            "the device's time with a recorder, over that without", 1.1
+        ),
+        "recorder_mbit_per_s": RatioTarget("that recorder's traffic with JPEG, in Mbit/s", 1.5),
     },
     "cameras": {
         "four_over_one": RatioTarget(

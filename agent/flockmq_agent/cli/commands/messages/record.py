@@ -47,6 +47,8 @@ RECONNECT_S: Final = 90.0
 """How long the recorder tries to connect again: long enough for a Pi to restart. An estimate."""
 FETCH_S: Final = 60.0
 """How long the recorder fetches its backlog. A device keeps 4 MiB at QoS 0, which takes this long at 0.6 Mbit/s."""
+LAST_MS: Final = 100
+"""How long a recording goes on after Ctrl-C. Earlier messages may seem later, by the link's delay."""
 BROKEN: Final = "the connection to the device was broken"
 _NO_CLOCK: Final = (
     "warning: the device sends no timestamps, which need release 0.15.0 and the right to read local/; so times are "
@@ -129,7 +131,7 @@ class _Recorder:
 
     def _on_interrupt(self) -> None:
         self._is_impatient = self._stopping.is_set()
-        self._stop(self._now_us() // 1000)
+        self._stop(self._now_us() // 1000 + LAST_MS)
 
     def _stop(self, end_ms: int) -> None:
         if self._end_ms is not None:
