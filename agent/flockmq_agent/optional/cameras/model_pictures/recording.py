@@ -45,6 +45,7 @@ ENCODE_AFTER_S: Final = 0.01
 """How long a frame waits before it is encoded, so that the model gets the event loop and the CPU first."""
 WAITING_MAX: Final = 16
 """The frames that may wait for the encoder: half a second at 30 a second. Beyond this, the oldest is dropped."""
+_MS: Final = 1_000_000
 _NO_OPENCV: Final = (
     "the device needs OpenCV for --jpeg; install flockmq[camera] there, or record without --jpeg"
 )
@@ -65,7 +66,7 @@ class PictureRecording:
         self._node, self._camera_state = node, camera_state
         self._size: tuple[int, int] | None = None
         self._until_s = {PICTURE_TOPIC: 0.0, JPEG_TOPIC: 0.0}
-        self._reported = CameraState()
+        self._reported, self._reported_ns = CameraState(), 0
         self._waiting: deque[tuple[Array, int]] = deque(maxlen=WAITING_MAX)
         """The frames for the encoder, each with the time at which it was taken."""
         self._has_work = asyncio.Event()
@@ -82,9 +83,7 @@ class PictureRecording:
         """Publish an RGB frame if it is requested. Call this also for an unusable frame, with None."""
         if not self._is_requested():
             return
-        if (state := self._state()).problem != self._reported.problem or (
-            state.version_size != self._reported.version_size
-        ):
+        if (state := self._state()) != self._reported:
             self._report(state, captured_ns)
         if picture is None or picture.size > 3 * PIXELS_MAX:
             return
@@ -143,8 +142,9 @@ class PictureRecording:
         return msgspec.structs.replace(state, problem=problem)
 
     def _report(self, state: CameraState, at_ns: int) -> None:
-        self._reported = state
-        self._send(CAMERA_TOPIC, msgspec.json.encode(state), at_ns)
+        """Send the state with a time just before `at_ns`, but after the last report's, since recorders sort by time."""
+        self._reported, self._reported_ns = state, max(at_ns - _MS, self._reported_ns + _MS)
+        self._send(CAMERA_TOPIC, msgspec.json.encode(state), self._reported_ns)
 
     def _send(self, topic: str, payload: bytes, at_ns: int) -> None:
         self._node.send_confidential(topic, payload, time.monotonic_ns() - at_ns)
