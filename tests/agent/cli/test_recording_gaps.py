@@ -182,6 +182,22 @@ def test_drift_of_a_day_is_no_backlog(rate):
     assert link.timeline.whole_ms(0) - START_MS == pytest.approx(86_400_000, abs=2)
 
 
+def test_backlog_without_ticks_is_written_while_it_arrives():
+    link = Link()
+    link.tick(20_000, 20_000, lanes=[0])
+    for sent_ms in 100, 9_000:
+        link.arrive(20_000, "logged", sent_ms, qos=1)
+    assert link.due() == [("logged", 100)]
+
+
+def test_messages_of_one_queue_keep_their_order():
+    link = Link()
+    link.arrive(200, "first", 101, qos=1)
+    link.arrive(200, "second", 100, qos=1)
+    link.tick(2_000, 2_000)
+    assert link.due() == [("first", 101), ("second", 101)]
+
+
 def test_held_messages_are_bounded(monkeypatch):
     monkeypatch.setattr(timeline, "HELD_BYTES_MAX", 15_000)
     link = Link()

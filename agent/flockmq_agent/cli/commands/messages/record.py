@@ -38,7 +38,7 @@ CHECK_S: Final = 0.05
 """The interval at which the recorder checks its limits."""
 BEHIND_S: Final = 2.0
 """The backlog at which the user is warned. Wi-Fi often stalls for a second, and loses nothing."""
-ANSWER_S: Final = 3.0
+ANSWER_S: Final = 5.0
 """The time after which a device that has not sent its clock or its camera's state is taken to have none."""
 SILENCE_S: Final = 15.0
 """A connection without ticks for this long counts as broken. TCP would by then retry only every 15 s or more."""
@@ -123,6 +123,8 @@ class _Recorder:
                     self._finish(self._writer)
             finally:
                 await cancel_and_wait(receiving)
+        if self._writer is None:
+            raise KeyboardInterrupt  # while it was connecting
         if self._broken is not None:
             raise self._broken[1]
 

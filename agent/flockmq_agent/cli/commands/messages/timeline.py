@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 FRAME_DELAY_US: Final = 1_000_000
 """How long after it was taken a frame may be sent, and still get its own time rather than that of the last line."""
+HANDSHAKE_US: Final = 5_000_000
+"""How long a message at QoS 2 may lag behind a later one at QoS 1: a round trip on a congested link. An estimate."""
 HELD_BYTES_MAX: Final = 64 * MIB
 """Maximum size of the held messages: ten seconds of the largest frames at 5 a second. Beyond it, the oldest pass."""
 LINE_BYTES: Final = 300
@@ -119,7 +121,10 @@ class Timeline:
         if self._has_lost and not qos:
             self._has_lost, self._gap_end_us = False, routed_us
             self._hold(routed_us, gap_line(0, 0, ""), self._newest_us[0])
-        self._newest_us[qos] = routed_us
+        # Times from the device's delivery log are only exact to a millisecond, and must not change the order.
+        self._newest_us[qos] = max(self._newest_us[qos], routed_us)
+        if qos:  # no ticks come through this queue while it has a backlog on the device's disk
+            self._ticks_us[1] = max(self._ticks_us[1], routed_us - HANDSHAKE_US)
 
     def _hold(self, at_us: int, line: MessageLine, gap_from_us: int | None = None) -> None:
         heapq.heappush(self._held, (at_us, next(self._numbers), line, gap_from_us))
