@@ -16,6 +16,7 @@ import os
 import zlib
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import contextmanager
+from io import BufferedReader
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
@@ -28,7 +29,6 @@ from flockmq_broker.api.mqtt import KIB, MESSAGE_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from io import BufferedReader
     from pathlib import Path
 
 FORMAT: Final = "flockmq recording"
@@ -37,6 +37,8 @@ JPEG_VERSION: Final = 2
 """The version of a recording with JPEG frames, whose size release 0.14.0 would misread."""
 LINE_BYTES_MAX: Final = 6 * MESSAGE_BYTES_MAX + 256 * KIB
 """Maximum line length. JSON escapes a control character in six bytes; the rest is for the topic and the properties."""
+BUFFER_BYTES: Final = 1024 * KIB
+"""How much is read at a time. The default takes ten system calls for a small frame."""
 GZIP_START: Final = b"\x1f\x8b"
 
 
@@ -194,8 +196,8 @@ def open_recording(path: Path) -> Iterator[Recording]:
         RecordingError: The file cannot be read.
     """
     try:
-        file = path.open("rb")
+        file = path.open("rb", buffering=0)
     except OSError as error:
         raise RecordingError(f"the recording {path} cannot be read: {error.strerror}") from None
     with file:
-        yield Recording(path, file)
+        yield Recording(path, BufferedReader(file, BUFFER_BYTES))
