@@ -132,7 +132,8 @@ def test_model_is_rolled_out_and_back(tmp_path):
             wait_for(pump, "flockmq model status | tr -s ' '", "vibration 1 1 active")
         assert re.search(r'"label": ?\[\[1\]\]', shown)
         assert re.search("vibration +2 +2 +active", shown)
-        assert '"X"' in (pump.folder / "inputs.jsonl").read_text()
+        with np.load(pump.folder / "inputs.npz") as arrays:
+            assert len(arrays["inputs/X"]) == len(arrays["time_ms"]) > 0
 
 
 def test_examples_of_paths_are_valid_inputs(tmp_path):

@@ -18,12 +18,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
+from flockmq_agent.cli.commands.messages.gaps import GAP_TOPIC
 from flockmq_agent.cli.commands.model.recorded_labels import RecordedLabels
 from flockmq_agent.cli.commands.model.recorded_picture import PictureForm, RecordedPicture
 from flockmq_agent.contract.errors import ConfigError, SettingError
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC, MODEL_CAUSE, STOP_TOPIC
 from flockmq_agent.contract.payloads.hall import hall_setting
+from flockmq_agent.contract.recording import CAMERA_TOPIC, CameraState
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite, StateKind
 from flockmq_agent.core.signed_documents.selection import read_document
@@ -155,8 +157,9 @@ class RecordedDevice:
         """For each version: why it has not got the newest picture, until a run has said so."""
         self._blind = ""
         """Why the recorded device let its model give no results, such as a frozen camera; empty while it did."""
+        self._camera = CameraState()
         self._needs_pictures = config.model_moves_robot
-        """Whether no run may use a picture whose successor is overdue. Only a device with a version reports that."""
+        """Whether no run may use an unusable picture, or one whose successor is overdue. `_blind` needs a version."""
         self._labels = RecordedLabels(labels, site, config.model.state_age_max_ms)
         for path in labels.values():
             path.watch(self._world)
@@ -266,6 +269,7 @@ class RecordedDevice:
         for message in batch:
             self._take_register(message)
             self._take_report(message)
+            self._take_mark(message)
         outcomes = world.apply_batch(batch, self._now_ns)
         if any(fields.floor for fields, _ in self._versions):
             world.floor_state.set_frames_with_agents(
@@ -350,6 +354,18 @@ class RecordedDevice:
             else:
                 self._world.catch_up = report.get("state", self._world.catch_up)
 
+    def _take_mark(self, message: Delivered) -> None:
+        """Take what only a recorder learns: that it has lost messages, or that the camera's frames are unusable."""
+        if message.topic == GAP_TOPIC:
+            self._labels.note_gap(self._now_ns)
+            self._continued.clear()
+            for fields, _ in self._versions:
+                for path in fields.paths:
+                    fields.note_lost(path.topic_filter(self._world.site))
+        elif message.topic == CAMERA_TOPIC:
+            with suppress(msgspec.DecodeError):
+                self._camera = msgspec.json.decode(message.payload, type=CameraState)
+
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
         world = self._world
@@ -387,6 +403,8 @@ class RecordedDevice:
         if fields.state_age_ns() > age_max_ms * 1_000_000:
             raise InputRefused(f"{fields.oldest} is older than state_age_max_ms, {age_max_ms} ms")
         picture = _picture_in(fields, inputs)
+        if picture and self._needs_pictures and self._camera.problem:
+            raise InputRefused(self._camera.problem)
         if picture and self._needs_pictures and self.pictures[fields].has_ceased(now_ns):
             raise InputRefused("the pictures have ceased, or the recorder has missed some")
         if backend is None:

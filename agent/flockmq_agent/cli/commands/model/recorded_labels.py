@@ -95,6 +95,12 @@ class RecordedLabels:
         ]
         self._rates: defaultdict[str, _Rate] = defaultdict(_Rate)
         """By topic. The world limits the number of topics whose messages it applies."""
+        self._gap_ns = 0
+        """When the last gap in the recording ended."""
+
+    def note_gap(self, now_ns: int) -> None:
+        """Note that messages were lost until now. Any earlier message may have had a successor among them."""
+        self._gap_ns = now_ns
 
     def hear(self, applied: Iterable[Delivered], now_ns: int) -> None:
         """Note the messages that the world has applied."""
@@ -108,28 +114,30 @@ class RecordedLabels:
         for name, path in self.paths.items():
             snapshot = world.snapshot()
             match = next(path.find(snapshot, now_ns, self._age_max_ms), None)
-            if match is not None and self._has_stopped(path, snapshot, now_ns):
-                lacking[name] = f"the label {name} has stopped arriving at {path}"
+            if match is not None and (why := self._why_outdated(path, snapshot, now_ns)):
+                lacking[name] = f"the label {name} {why} at {path}"
             elif match is None or not match.is_fresh(self._age_max_ms):
                 lacking[name] = f"the label {name} has no current value at {path}"
             else:
                 values[name] = match.value
         return values, lacking
 
-    def _has_stopped(self, path: ValuePath, world: Snapshot, now_ns: int) -> bool:
-        """Return whether the value at a path comes from a message whose successor is overdue."""
+    def _why_outdated(self, path: ValuePath, world: Snapshot, now_ns: int) -> str:
+        """Return why a message that the value at a path comes from is outdated; empty if none is."""
         if not _may_be_periodic(path):
-            return False
+            return ""
         sources = (
             path.fresh_matches(world, now_ns, self._age_max_ms)
             if path.function
             else path.find(world, now_ns)
         )
-        topics = (
-            path._replace(device=source.device, name=source.name).topic_filter(self._site)
-            for source in sources
-        )
-        return any(self._rates[topic].has_stopped(now_ns) for topic in topics)
+        for source in sources:
+            if now_ns - (source.age_ns or 0) < self._gap_ns:
+                return "has had no value since a gap"
+            topic = path._replace(device=source.device, name=source.name).topic_filter(self._site)
+            if self._rates[topic].has_stopped(now_ns):
+                return "has stopped arriving"
+        return ""
 
 
 def label_array(value: Any) -> Array | None:

@@ -77,7 +77,8 @@ class RecordedPicture:
 
     def take(self, message: Delivered, now_ns: int) -> None:
         """Give the input a picture. Raises InputRefused if it is unusable, and RecordingError if no size is known."""
-        self._has_pictures, recorded_size = True, self._pictures.recorded_size(message)
+        self._has_pictures = True
+        recorded_size = self._pictures.recorded_size(message)
         if self._layout is None:
             tensor = self._tensor_for_export(recorded_size)
             if self._form.prefers_uint8 and [*map(set, tensor.pixels)] == [{0}, {1}]:

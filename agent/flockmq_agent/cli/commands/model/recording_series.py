@@ -1,7 +1,8 @@
 """Replays the recordings of one `flockmq model try`, one after the other.
 
-Each recording gets a new device, so no label, window or model state passes from one to the next. The seconds in
-messages count on through all recordings.
+Each recording gets a new device, so no label, window or model state passes from one to the next. That also holds for
+recordings that were joined into one file. The times of runs count on through all recordings. Those of gaps count from
+the start of their own recording, as the recorder has reported them.
 """
 
 from __future__ import annotations
@@ -10,16 +11,18 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.cli.commands.messages.recording import open_recording
 from flockmq_agent.cli.commands.model.comparison import count_reason
+from flockmq_agent.cli.commands.model.frozen_frames import with_backdated_freezes
 from flockmq_agent.cli.commands.model.recorded_device import RecordedDevice
 from flockmq_agent.cli.commands.model.recording_start import RecordingStart
 from flockmq_agent.cli.commands.model.trial_settings import read_labels
-from flockmq_agent.cli.output.text import count_of, printable
+from flockmq_agent.cli.output.text import count_of, print_line, printable
 from flockmq_agent.contract.errors import ConfigError, RecordingError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from flockmq_agent.cli.commands.messages.message_line import MessageLine
     from flockmq_agent.cli.commands.messages.recording import Recording
     from flockmq_agent.cli.commands.model.recorded_device import ModelRun
     from flockmq_agent.cli.commands.model.recorded_picture import PictureForm, RecordedPicture
@@ -97,10 +100,16 @@ class RecordingSeries:
         for index, path in enumerate(self._paths):
             with open_recording(path) as recording:
                 self._follow_progress(index, recording)
-                self._replay_one(str(path), recording, backends, take)
+                for number, messages in enumerate(recording.parts(), 1):
+                    name = str(path) if number == 1 else f"recording {number} in {path}"
+                    self._replay_one(name, messages, backends, take)
+                    which = "" if number == 1 else f" (in recording {number} of that file)"
+                    self.gaps += [warning + which for warning in recording.warnings()]
         if not any(replayed.usable_runs for replayed in self._replayed):
             first = self._replayed[0]
             what = "inputs" if backends[0][1] is None else "result"
+            for gap in self.gaps:  # it may be the cause
+                print_line(gap)
             raise RecordingError(f"{first.name} gives no {what}: {first.why_unusable}")
 
     def describe(self) -> Iterator[str]:
@@ -131,11 +140,11 @@ class RecordingSeries:
     def _replay_one(
         self,
         name: str,
-        recording: Recording,
+        messages: Iterator[MessageLine],
         backends: Sequence[tuple[str, Backend | None]],
         take: Callable[[ModelRun], str],
     ) -> None:
-        start = RecordingStart(recording)
+        start = RecordingStart(with_backdated_freezes(messages))
         config = self._settings.config(start, name)
         device = RecordedDevice(config, backends, read_labels(self._labels, config), self._form)
         if self._form.is_given and not device.pictures:
@@ -155,8 +164,6 @@ class RecordingSeries:
         why = "" if usable_runs else _why_unusable(device, config, problems)
         self._replayed.append(_Replayed(name, from_s, from_s + device.seconds, usable_runs, why))
         self.devices.add(config.device)
-        if recording.cut_off:
-            self.gaps.append(f"the end of {name} is missing; the recording was interrupted there")
         for picture in device.pictures.values():
             if picture.resized_from:
                 self._resized_from.add(picture.resized_from)

@@ -92,7 +92,7 @@ class Arrays:
             if not array.takes(row):
                 raise RecordingError(
                     f"{name} changes from {_form(array.dtype, array.row_shape)} to {_form(row.dtype, row.shape)} at "
-                    f"{model_run.at_s:.1f} s, so it does not fit into one array; let --out end in .jsonl instead"
+                    f"{model_run.at_s:.1f} s, so it does not fit into one array; export to a .jsonl file instead"
                 )
             array.append(row)
         self._rounded.update(name for name, value in model_run.labels.items() if _is_rounded(value))
@@ -116,7 +116,7 @@ class Arrays:
                     array.write_header(member)
                     copied = 0
                     for block in array.blocks():
-                        member.write(block.tobytes())
+                        member.write(block.ravel().view(np.uint8).data)
                         copied += len(block)
                         self._fraction_copied = copied / array.rows
 

@@ -5,13 +5,14 @@ Files on a topic take the same steps as on a device. The pictures of a device's 
 
 from __future__ import annotations
 
+import struct
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.recording import PICTURE_TOPIC
 from flockmq_agent.core.config.tables.inputs import ObjectsInput, PicturesInput
 from flockmq_agent.inference.engine.results import InputRefused
-from flockmq_agent.inference.engine.tensors.picture_files import png_size
+from flockmq_agent.inference.engine.tensors.picture_files import declared_size
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.source import SourceKind
 from flockmq_agent.optional.cameras.model_pictures.timeout import arrivals_for
@@ -51,9 +52,18 @@ class RecordedPictures:
         return now_ns >= self._arrivals.due_ns(self._patience_ms * 1_000_000)
 
     def recorded_size(self, message: Delivered) -> tuple[int, int] | None:
-        """Return the height and the width that the device has given a picture; None for a file on a topic."""
-        size = png_size(message.payload) if self._is_prepared else None
-        return size and (size[1], size[0])
+        """Return the height and the width that the device has given a frame; None for a file on a topic.
+
+        Raises:
+            InputRefused: The frame is not a PNG or JPEG file.
+        """
+        if not self._is_prepared:
+            return None
+        try:
+            width, height = declared_size(message.payload)
+        except (ValueError, struct.error):
+            raise InputRefused(f"{self._source.setting}: a recorded frame is damaged") from None
+        return height, width
 
     def take(self, message: Delivered, size: tuple[int, int], now_ns: int) -> None:
         """Give the input a message's picture, in a height and a width. Raises InputRefused."""
