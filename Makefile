@@ -20,7 +20,7 @@ BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
 BENCHMARKS := swarm rovers pilot heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
   tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
-  path reading names detectors
+  path reading names detectors export
 # The README quotes these, so they run three times.
 HEADLINES := swarm rovers memory models mosquitto
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.

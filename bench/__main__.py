@@ -44,6 +44,7 @@ NAMES: Final = (
     "infer",
     "cameras",
     "pilot",
+    "export",
     "detectors",
     "lenses",
     "models",

@@ -120,6 +120,12 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
         "recorder_mbit_per_s": RatioTarget("that recorder's traffic with JPEG, in Mbit/s", 1.5),
     },
+    "export": {
+        "size_over_pixels": RatioTarget("size of a drive's arrays over that of its pixels", 1.05),
+        "time_over_json": RatioTarget("time to write and load them, over that of JSON lines", 0.05),
+        "long_time_per_frame": RatioTarget("time per frame: 50,000 frames over 5,000", 1.2),
+        "long_peak_mb": RatioTarget("memory that the export of 50,000 frames needs", 300),
+    },
     "cameras": {
         "four_over_one": RatioTarget(
             "memory of a device with four cameras and one model over that with one camera", 1.5
