@@ -22,7 +22,7 @@ BENCHMARKS := swarm rovers pilot heal rules loop robot radio placement sites bac
   tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
   path reading names detectors export
 # The README quotes these, so they run three times.
-HEADLINES := swarm rovers memory models mosquitto
+HEADLINES := rovers memory models
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.
 REPLAYS := frames tracker floor calibration
 

@@ -27,7 +27,7 @@ def block(language):
 def test_every_command_is_tested():
     tested = {*commands("docs/guide/swarm.md"), *commands("docs/guide/boards.md")}
     others = [line.split()[:2] for line in commands(PAGE) if line not in tested]
-    assert others == [["make", "demo"], ["make", "test"], ["mosquitto_sub", "-p"]]
+    assert others == [["git", "clone"], ["make", "demo"], ["make", "test"], ["mosquitto_sub", "-p"]]
     assert "flockmq demo swarm $(OPTIONS)" in (ROOT / "Makefile").read_text()
 
 
@@ -40,7 +40,7 @@ def test_subscription_and_agent_work_as_printed(tmp_path):
         return subprocess.check_output(command, text=True, timeout=DEADLINE_S)
 
     with calm_swarm(tmp_path) as (_, port):
-        subscription = commands(PAGE, "Try it")[-1].replace(str(AMQTT_PORT), str(port))
+        subscription = commands(PAGE, "Quick start")[-1].replace(str(AMQTT_PORT), str(port))
         # An ellipsis stands for further fields, and the time is that of one run.
         patterns = (re.escape(line).replace("…", ".*") for line in block("text").splitlines())
         unseen = {re.sub(r"\d{13}|(?<=obstacle/r)\d", r"\\d+", each) for each in patterns}
