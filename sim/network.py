@@ -22,6 +22,7 @@ from sim.device import NEVER_NS, Device
 from sim.disk import Disk
 from sim.links import Links
 from sim.path import PathConditions
+from sim.publishing import grouped
 from sim.randomness import stream
 from sim.watcher import CrashKind, Watcher
 
@@ -166,8 +167,10 @@ class Network(Links):
                 self.connect(edge)
 
     def publish(self, name: str, topic: str, payload: bytes, **options: Any) -> int:
-        """Publish in a turn of its own. The options are those of `Mesh.publish`."""
-        clock = self.devices[name].running.publish(topic, payload, self.now_ns, **options)
+        """Publish in a turn of its own. The options are those of `grouped`."""
+        clock = self.devices[name].running.publish(
+            topic, payload, self.now_ns, **grouped(**options)
+        )
         self.turn(name)
         return clock
 

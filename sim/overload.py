@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_role import NEUTRAL
 from sim.network import Network
+from sim.publishing import grouped
 
 if TYPE_CHECKING:
     from sim.device import Device
@@ -113,7 +114,7 @@ class LoadedSwarm(Network):
 
         def send(kind: str, size_bytes: int, **options: Any) -> None:
             topic, payload = f"flock/v1/s/{kind}/{name}", self.random.randbytes(size_bytes)
-            self.devices[name].running.publish(topic, payload, self.now_ns, **options)
+            self.devices[name].running.publish(topic, payload, self.now_ns, **grouped(**options))
 
         send("inference", 110, priority=3, lifetime_ms=1_000)
         if step % 2 == 0:

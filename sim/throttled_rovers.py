@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_role import NEUTRAL
 from sim.overload import HEADER_BYTES, SAMPLED_MS, STEP_MS
+from sim.publishing import grouped
 from sim.slow_devices import SlowDevices
 from sim.watcher import Watcher
 
@@ -134,7 +135,7 @@ class ThrottledRovers(Watcher):
 
     def _publish(self, name: str, kind: str, payload: bytes, options: dict[str, Any]) -> None:
         mesh, topic = self.network.devices[name].running, f"flock/v1/s/{kind}/{name}"
-        mesh.publish(topic, payload, self.network.now_ns, **options)
+        mesh.publish(topic, payload, self.network.now_ns, **grouped(**options))
 
     def _expect(self, report: Report) -> None:
         if self._delays_ms is not None:

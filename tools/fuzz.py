@@ -19,6 +19,7 @@ from random import Random
 import atheris
 
 with atheris.instrument_imports(include=["flockmq_broker.mesh", "flockmq_broker.server.links"]):
+    from flockmq_broker.mesh.dispatch.publish_options import Policy
     from flockmq_broker.mesh.limits import MS
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire import frame
@@ -63,7 +64,7 @@ def inflate(inflater: deflation.Inflater, body: bytes) -> None:
 def one_input(data: bytes) -> None:
     """Feed one fuzzer input to a new mesh."""
     mesh = Mesh("a", Random(1), now_ns=NOW_NS, wall_ms=1_700_000_000_000)
-    mesh.publish("t", b"x", NOW_NS, qos=1, retained=True)
+    mesh.publish("t", b"x", NOW_NS, Policy(qos=1, retained=True))
     mesh.link_up("b", NOW_NS)
     mesh.receive("b", HELLO, NOW_NS)
     mesh.interests.add("j-1-1", "a/b", 1 << 62)
@@ -80,7 +81,7 @@ def one_input(data: bytes) -> None:
         if sender.receive(body, None, now_ns):
             raise RuntimeError("an unauthenticated datagram got an answer")
         if sender.receive(far_receiver.seal(body).data, None, now_ns):
-            mesh.publish("a/b", b"x", now_ns, lifetime_ms=500)
+            mesh.publish("a/b", b"x", now_ns, Policy(lifetime_ms=500))
         for datagram in (body, far_origin.seal(frame.encode_record(kind, body)).data):
             receiver.receive("j-1-1", datagram, None, now_ns)
         inflate(inflater, body)

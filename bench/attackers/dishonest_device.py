@@ -29,6 +29,7 @@ from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.topics.contract import delivery_policy
 from flockmq_broker.topics.topic_names import model_topic
+from sim.publishing import grouped
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -104,9 +105,17 @@ class DishonestDevice(NodeRole):
             )
             with contextlib.suppress(MeshFullError):
                 self.node._mesh.publish(
-                    topic, payload, time.monotonic_ns(), qos=qos, retained=retained,
-                    priority=priority, lifetime_ms=lifetime_ms, rank=rank,
-                )  # fmt: skip
+                    topic,
+                    payload,
+                    time.monotonic_ns(),
+                    **grouped(
+                        qos=qos,
+                        retained=retained,
+                        priority=priority,
+                        lifetime_ms=lifetime_ms,
+                        rank=rank,
+                    ),
+                )
         self.node.request_flush()
 
     # As a relay.

@@ -22,6 +22,7 @@ from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.topics import topic_names
 from flockmq_broker.topics.contract import Route, delivery_policy, parse
 from sim.network import WALL_MS
+from sim.publishing import grouped
 
 if TYPE_CHECKING:
     from sim.network import Network
@@ -59,12 +60,14 @@ def publish(network: Network, device: str, messages: list[tuple[str, bytes]]) ->
             topic,
             payload,
             network.now_ns,
-            qos=policy.qos,
-            retained=policy.retained,
-            priority=policy.priority,
-            lifetime_ms=10_000 if unicast else policy.lifetime_ms,
-            rank=policy.rank,
-            to=parse(topic)["to"] if unicast else "",
+            **grouped(
+                qos=policy.qos,
+                retained=policy.retained,
+                priority=policy.priority,
+                lifetime_ms=10_000 if unicast else policy.lifetime_ms,
+                rank=policy.rank,
+                to=parse(topic)["to"] if unicast else "",
+            ),
         )
     network.turn(device)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import MS
+from sim.publishing import grouped
 from sim.randomness import stream
 from sim.watcher import PublishedMessage
 
@@ -73,7 +74,7 @@ class Workload:
             name: The device.
             topic: The topic.
             size_bytes: Minimum size of the payload; negative for a deletion.
-            options: Those of `Mesh.publish`.
+            options: Those of `grouped`.
         """
         network, ledger = self._network, self._ledger
         payload = b"" if size_bytes < 0 else ledger.payload(size_bytes)
@@ -82,7 +83,7 @@ class Workload:
         if not payload and (present := mesh.retained.get(topic)) is not None:
             rank = present.rank
         try:
-            clock = mesh.publish(topic, payload, network.now_ns, **options)
+            clock = mesh.publish(topic, payload, network.now_ns, **grouped(**options))
         except MeshFullError:
             self.refused += 1
             return False

@@ -1,5 +1,6 @@
 """The mesh core on virtual time: broadcast, repair and retained values. `sim/scenarios` has one for each rule."""
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from sim.network import Network
 
 RING = [("a", "b"), ("b", "c"), ("c", "d"), ("d", "e"), ("e", "a"), ("a", "c")]
@@ -115,7 +116,7 @@ def test_messages_with_and_without_times_can_be_published_in_one_turn():
     network = ring()
     mesh = network.devices["a"].mesh
     for number, lifetime_ms in enumerate([0, 1_000, 3_000, 0, 0, 10]):
-        mesh.publish("t", b"%d" % number, network.now_ns, qos=1, lifetime_ms=lifetime_ms)
+        mesh.publish("t", b"%d" % number, network.now_ns, Policy(qos=1, lifetime_ms=lifetime_ms))
     network.turn("a")
     network.run(100)
     for name in "bcde":

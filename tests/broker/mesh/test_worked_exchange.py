@@ -3,6 +3,7 @@
 import re
 from random import Random
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
@@ -45,9 +46,9 @@ class LinkedPair:
 def test_meshes_send_the_printed_frames_in_order():
     pair = LinkedPair()
     pair.exchange(0)
-    pair.meshes["a"].publish("door", b"open", 0, qos=1)
+    pair.meshes["a"].publish("door", b"open", 0, Policy(qos=1))
     pair.exchange(0)
-    pair.meshes["a"].publish("door", b"shut", 0, qos=1)
+    pair.meshes["a"].publish("door", b"shut", 0, Policy(qos=1))
     pair.end_turn("a", 0)  # this frame is lost
     assert pair.delivered("b") == [b"open"]
 

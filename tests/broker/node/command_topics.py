@@ -4,6 +4,7 @@ import time
 from types import SimpleNamespace
 
 from flockmq_broker.mesh.wire.expiry import expiry_ms
+from sim.publishing import grouped
 
 TOPIC = "robot/speed"
 
@@ -34,5 +35,5 @@ def listening(node):
 def publish_unchecked(node, payload, topic=TOPIC, properties=b"", **options):
     """Publish as a device of release 0.5.0 does, which knows no owners."""
     options |= {"properties": properties, "lifetime_ms": expiry_ms(properties)}
-    node._node._mesh.publish(topic, payload, time.monotonic_ns(), **options)
+    node._node._mesh.publish(topic, payload, time.monotonic_ns(), **grouped(**options))
     node._node.request_flush()

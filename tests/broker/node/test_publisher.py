@@ -4,6 +4,7 @@ import asyncio
 import time
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from flockmq.testing import LocalFleet
@@ -45,6 +46,16 @@ class Mesh:
     def publish(self, *_, **__):
         self.clock += 1
         return self.clock
+
+
+def note_in(options):
+    """Return a stand-in for `Mesh.publish` that notes the fields of its options."""
+
+    def publish(_topic, _payload, _now_ns, *groups):
+        for group in groups:
+            options.update(msgspec.structs.asdict(group))
+
+    return publish
 
 
 def publisher():
@@ -231,7 +242,7 @@ def test_message_behind_an_unfinished_one_is_not_delivered_a_second_time():
 @pytest.mark.parametrize(("waited_s", "is_old"), [(0, False), (5, True)])
 async def test_age_of_a_report_includes_its_wait_for_the_device(waited_s, is_old):
     (_, local), options = publisher(), {}
-    local._mesh.publish = lambda *_, **given: options.update(given)
+    local._mesh.publish = note_in(options)
     since_ns = time.monotonic_ns() - waited_s * 10**9
     local.publish("flock/v1/s/tracks/a/eye", b"{}", 0, retained=False, since_ns=since_ns)
     assert options["published_ns"] == since_ns * is_old
@@ -244,7 +255,7 @@ async def test_age_of_a_report_includes_its_wait_for_the_device(waited_s, is_old
 )
 def test_only_a_reading_at_qos_1_with_a_long_expiry_is_sent_reliably(topic, qos, sent_qos):
     (_, local), options = publisher(), {}
-    local._mesh.publish = lambda *_, **given: options.update(given)
+    local._mesh.publish = note_in(options)
     local.publish(f"flock/v1/s/{topic}", b"1", qos, retained=False, properties=with_expiry(3_600))
     assert (options["qos"], options["lifetime_ms"] == 3_600_000) == (sent_qos, bool(sent_qos))
     assert not options["floods"]
@@ -273,7 +284,7 @@ def test_only_a_message_that_needs_a_signature_is_refused_for_lack_of_one(monkey
 @pytest.mark.parametrize(("topic", "to"), [("flock/v1/s/reply/b/a/x", "b"), ("t", "")])
 def test_reply_goes_only_to_the_device_that_its_topic_names(topic, to):
     (_, local), options = publisher(), {}
-    local._mesh.publish = lambda *_, **given: options.update(given)
+    local._mesh.publish = note_in(options)
     local.publish(topic, b"1", 1, retained=False)
     assert options["to"] == to
 

@@ -11,6 +11,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import DuplicateName, RestoredState, UndeliveredMessage
 from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
@@ -201,7 +202,7 @@ def restored_state(bundles, messages):
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
     for number in range(bundles):
         for message in range(messages):
-            mesh.publish(f"plant/{message}", b"%d" % number, 0, qos=1)
+            mesh.publish(f"plant/{message}", b"%d" % number, 0, Policy(qos=1))
         mesh.finish_bundles(0)
     return RestoredState(2, own=mesh.take_changes().own, first_boot=False)
 

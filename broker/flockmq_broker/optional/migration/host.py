@@ -11,6 +11,7 @@ import msgspec
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, RELIABLE, START
 from flockmq_broker.optional.migration.limits import POLL_S
@@ -157,7 +158,9 @@ class MigrationHost:
         """Send a message to one device or to all, hidden from clients. Return False if the mesh is full."""
         now_ns, lifetime_ms = time.monotonic_ns(), int(deadline_s * 1000)
         try:
-            self.mesh.publish(CLIENTS_TOPIC, payload, now_ns, qos=1, to=to, lifetime_ms=lifetime_ms)
+            self.mesh.publish(
+                CLIENTS_TOPIC, payload, now_ns, Policy(qos=1, to=to, lifetime_ms=lifetime_ms)
+            )
         except MeshFullError:
             return False
         self.router.ingress.request_flush()

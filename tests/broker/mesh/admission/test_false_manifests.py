@@ -10,6 +10,7 @@ from flockmq_broker.security.signing.model_envelope import write_envelope
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.topics.contract import COUNTER_MAX, delivery_policy
 from sim.network import WALL_MS
+from sim.publishing import grouped
 from tests.agent.inference.models.manifests import manifest
 from tests.broker.mesh.tagged_fleet import TaggedFleet
 
@@ -35,7 +36,7 @@ def publish(fleet, name, payload, **changes):
     """Publish on the manifest's topic, without the checks that a device's node makes."""
     policy = delivery_policy(TOPIC, payload, 1, retained=True)
     options = {"qos": 1, "retained": True, "priority": 0, "rank": policy.rank} | changes
-    fleet.mesh(name).publish(TOPIC, payload, fleet.network.now_ns, **options)
+    fleet.mesh(name).publish(TOPIC, payload, fleet.network.now_ns, **grouped(**options))
     fleet.network.turn(name)
     fleet.network.run(5_000)
 

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.admission.name_search import BOOT_MIN, boot_frame, decode_boot, new_boot
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import DuplicateName, NameSearchResult
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.frame import encode_frame
@@ -64,7 +65,7 @@ def test_when_two_fleets_merge_the_older_device_keeps_the_name():
     names = {"one": "twin", "a": "a", "b": "b", "other": "twin"}
     graph = Graph(names, [("one", "a"), ("other", "b")], {"one": SECOND, "other": FIRST})
     for place in ("one", "other"):
-        graph.meshes[place].publish("t", b"before", graph.now_ns, qos=1)
+        graph.meshes[place].publish("t", b"before", graph.now_ns, Policy(qos=1))
     graph.run(100)
     graph.link("a", "b")
     for number in range(20):

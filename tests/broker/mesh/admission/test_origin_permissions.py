@@ -4,10 +4,12 @@ import json
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.wire.control import Entries, Proofs
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.topics.contract import delivery_policy
 from sim.network import Network
+from sim.publishing import grouped
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
 BOTH = pytest.mark.parametrize("strength", list(TagStrength))
@@ -32,7 +34,7 @@ def publish(fleet, name, topic, payload, **options):
         "priority": int(policy.priority),
         "rank": policy.rank,
     } | options
-    return fleet.mesh(name).publish(topic, payload, fleet.network.now_ns, **options)
+    return fleet.mesh(name).publish(topic, payload, fleet.network.now_ns, **grouped(**options))
 
 
 def status(state, *, by, incarnation=1):
@@ -203,7 +205,9 @@ def test_what_a_first_identity_forbids_is_dropped_and_blamed_on_nobody(fleet, be
     network.kill("b")
     network.run(4_000)
     for topic, payload in [(COUNT_OF_B, b"9"), *beside]:
-        fleet.mesh("a").publish(topic, payload, network.now_ns, qos=1, retained=topic == COUNT_OF_B)
+        fleet.mesh("a").publish(
+            topic, payload, network.now_ns, Policy(qos=1, retained=topic == COUNT_OF_B)
+        )
     network.turn("a")
     network.run(1_000)
     network.kill("a")
@@ -211,7 +215,7 @@ def test_what_a_first_identity_forbids_is_dropped_and_blamed_on_nobody(fleet, be
     for name in "ab":
         network.restart(name)
     network.run(4_000)
-    fleet.mesh("a").publish("later", b"1", network.now_ns, qos=1)
+    fleet.mesh("a").publish("later", b"1", network.now_ns, Policy(qos=1))
     network.turn("a")
     network.run(4_000)
     assert fleet.received() == [*beside, ("later", b"1")]

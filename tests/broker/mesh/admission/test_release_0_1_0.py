@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq_broker.mesh.clocks.clock import wall_ms_of
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
 from flockmq_broker.mesh.wire import frame
 from tests.broker.mesh.graph import Graph
@@ -37,9 +38,9 @@ def test_replacing_a_value_from_ahead_does_not_delay_neighbour_with_0_1_0():
     graph = Graph(names, [("a", "b"), ("b", "old")], boots=BOOTS)
     for place in names:
         set_clock(graph, place, ahead_ms=HOUR_MS * (place == "a"), synchronised=place != "a")
-    graph.meshes["a"].publish("door", b"open", graph.now_ns, qos=1, retained=True)
+    graph.meshes["a"].publish("door", b"open", graph.now_ns, Policy(qos=1, retained=True))
     graph.run()
-    graph.meshes["b"].publish("door", b"shut", graph.now_ns, qos=1, retained=True)
+    graph.meshes["b"].publish("door", b"shut", graph.now_ns, Policy(qos=1, retained=True))
     ahead_ms, has_body = next_bundle(graph, "b", "a")
     assert ahead_ms > HOUR_MS - CLOCK_STEP_MS
     assert has_body
@@ -53,7 +54,7 @@ def test_replacing_a_value_from_ahead_does_not_delay_neighbour_with_0_1_0():
 
 def test_neighbour_with_0_1_0_gets_unicast_that_is_sent_later_than_published():
     graph = Graph({"a": "a", "old": "old"}, [("a", "old")], boots=BOOTS)
-    graph.meshes["a"].publish("call", b"x", graph.now_ns, to="old", lifetime_ms=1_000)
+    graph.meshes["a"].publish("call", b"x", graph.now_ns, Policy(to="old", lifetime_ms=1_000))
     graph.now_ns += 2 * MS
     graph.run(100)
     assert graph.meshes["old"].statistics().counters["delivered"] == 1
@@ -62,10 +63,10 @@ def test_neighbour_with_0_1_0_gets_unicast_that_is_sent_later_than_published():
 def test_neighbour_with_0_1_0_gets_bundles_after_clock_is_set_back():
     graph = Graph({"a": "a", "old": "old"}, [("a", "old")], boots=BOOTS)
     set_clock(graph, "a", ahead_ms=HOUR_MS, synchronised=True)
-    graph.meshes["a"].publish("bell", b"1", graph.now_ns, qos=1)
+    graph.meshes["a"].publish("bell", b"1", graph.now_ns, Policy(qos=1))
     assert next_bundle(graph, "a", "old")[1]
     set_clock(graph, "a", ahead_ms=0, synchronised=True)
-    graph.meshes["a"].publish("bell", b"2", graph.now_ns, qos=1)
+    graph.meshes["a"].publish("bell", b"2", graph.now_ns, Policy(qos=1))
     assert next_bundle(graph, "a", "old")[1]
 
 

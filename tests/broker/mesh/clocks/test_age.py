@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.clocks.peer_clock import PeerClock
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX, MS
 from flockmq_broker.mesh.wire import frame
 from sim.network import Network
@@ -62,7 +63,7 @@ def test_long_turn_of_the_publisher_counts_only_for_what_was_published_before():
     network, ages = row(latency_ms=(1, 1))
     network.run(2_000)
     early_ns = network.now_ns - 300 * MS
-    network.devices["a"].running.publish("t", b"%d" % early_ns, early_ns, lifetime_ms=500)
+    network.devices["a"].running.publish("t", b"%d" % early_ns, early_ns, Policy(lifetime_ms=500))
     send(network)
     network.run(100)
     assert [round(told_ms, -2) for _, told_ms in ages.got] == [300, 0]

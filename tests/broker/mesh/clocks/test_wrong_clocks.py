@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.clocks.clock import wall_ms_of
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import MS, UNICAST_RESEND_FIRST_MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
@@ -349,7 +350,9 @@ def test_unicast_is_resent_with_the_corrected_stamp(kind):
         return wall_ms_of(header.clock)
 
     payload = b'{"kind":"car","state":"present"}'
-    mesh.publish("flock/v1/town/obstacle/a/car", payload, 0, qos=1, lifetime_ms=10_000, to="r")
+    mesh.publish(
+        "flock/v1/town/obstacle/a/car", payload, 0, Policy(qos=1, lifetime_ms=10_000, to="r")
+    )
     mesh.finish_bundles(0)
     assert sent_stamp_ms(0) < WALL_MS
     mesh.set_wall_clock(WALL_MS, 0, synchronised=True)
@@ -363,7 +366,7 @@ def test_corrected_stamp_of_a_stored_bundle_survives_a_restart(tmp_path):
         with closing(Store(tmp_path)) as store:
             mesh = Mesh("a", Random(1), now_ns=0, wall_ms=wall_ms, restored=store.boot())
             if wall_ms < WALL_MS:
-                mesh.publish("event", b"event", 0, qos=1, lifetime_ms=10_000)
+                mesh.publish("event", b"event", 0, Policy(qos=1, lifetime_ms=10_000))
                 mesh.finish_bundles(0)
                 store.commit(mesh.take_changes())
             mesh.set_wall_clock(WALL_MS, 0, synchronised=True)

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.delivery.datagram_receiver import SILENT_MS
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.forwarding.datagram_sender import CHANNELS_MAX, INTEREST_MS, DatagramSender
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.datagram_channel import Interest, encode_interest
@@ -50,7 +51,7 @@ def record_of(network, name, topic="t"):
     sender.add(near, network.now_ns)
     interest = Interest(network.now_ns, False, mesh(network).interests.topics("a"))
     sender.receive(far.seal(encode_interest(interest)).data, None, network.now_ns)
-    mesh(network, name).publish(topic, b"genuine", network.now_ns, lifetime_ms=500)
+    mesh(network, name).publish(topic, b"genuine", network.now_ns, Policy(lifetime_ms=500))
     mesh(network, name).finish_bundles(network.now_ns)
     data = sender.outgoing[-1].data
     sender.outgoing.clear()
@@ -81,7 +82,7 @@ def test_values_come_once_in_order_and_with_their_true_age_and_other_topics_lose
         if number % 10 == 0:
             network.clog("b", "c", network.now_ns + 700 * MS)
         mesh(network, "a").publish(
-            "other", b"%d" % network.now_ns, network.now_ns, lifetime_ms=60_000
+            "other", b"%d" % network.now_ns, network.now_ns, Policy(lifetime_ms=60_000)
         )
         scan(network, 1)
     network.run(1_000)
@@ -217,7 +218,9 @@ def test_new_keys_replace_the_old_ones_with_their_first_use():
 
 def test_expiring_message_of_a_user_keeps_no_report_of_its_turn_off_datagrams():
     network = row(is_cut=True)
-    mesh(network, "a").publish("u", Random(0).randbytes(9_000), network.now_ns, lifetime_ms=1_000)
+    mesh(network, "a").publish(
+        "u", Random(0).randbytes(9_000), network.now_ns, Policy(lifetime_ms=1_000)
+    )
     scan(network, 1)
     assert len(network.payloads("c")) == 1
 

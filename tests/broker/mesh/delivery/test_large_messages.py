@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from flockmq_broker.mesh.clocks.clock import LARGE_MARK
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.lifecycle import incarnations
 from flockmq_broker.mesh.limits import (
@@ -23,6 +24,7 @@ from flockmq_broker.mesh.wire.pieces import (
 )
 from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import Network
+from sim.publishing import grouped
 from tests.broker.mesh.tagged_fleet import TaggedFleet
 
 LARGE = bytes(range(256)) * (LARGE_MESSAGE_BYTES_MAX // 256)
@@ -228,10 +230,10 @@ def test_messages_that_others_must_not_wait_behind_cannot_be_large():
     mesh, now_ns = network.devices["a"].running, network.now_ns
     for options in ({"priority": 1}, {"priority": 0}, {"to": "b", "lifetime_ms": 1_000}):
         with pytest.raises(MeshFullError, match="262144"):
-            mesh.publish("t", LESS, now_ns, qos=1, **options)
+            mesh.publish("t", LESS, now_ns, **grouped(qos=1, **options))
     with pytest.raises(MeshFullError, match="1048576"):
         mesh.publish("t", LARGE + b"x", now_ns)
-    mesh.publish("local/t", LARGE, now_ns, local=True)
+    mesh.publish("local/t", LARGE, now_ns, Policy(local=True))
 
 
 def test_unrequested_pieces_are_dropped():

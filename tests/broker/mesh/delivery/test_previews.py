@@ -2,6 +2,7 @@
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.mesh.limits import NEWEST_ORIGIN_BYTES_MAX
 from flockmq_broker.mesh.wire import frame
@@ -152,7 +153,7 @@ def test_stored_bundle_is_written_once_and_deleted_with_its_last_newest_event():
 
     network = Network("a", [])
     mesh = network.devices["a"].running
-    mesh.publish("hole", b"deep", network.now_ns, qos=1, priority=1, lifetime_ms=60_000)
+    mesh.publish("hole", b"deep", network.now_ns, Policy(qos=1, priority=1, lifetime_ms=60_000))
     report(network, "cart", b"1")
     position = mesh.newest_events.bundle_of("a", "hole").position
     assert [store(), store()] == [[["cart", "hole"]], []]

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.delivery.large_messages import without_unfinished
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import LARGE_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.pieces import PIECES_MAX, seems_piece
@@ -111,7 +112,7 @@ def test_deletion_by_another_device_ends_a_large_value_for_subscribers_here():
 def test_device_that_stops_makes_no_pauses():
     network = row()
     mesh = network.devices["a"].running
-    mesh.publish("t", LARGE, network.now_ns, qos=1)
+    mesh.publish("t", LARGE, network.now_ns, Policy(qos=1))
     mesh.stop_pacing()
     turns = 1
     while mesh.finish_bundles(network.now_ns, turns):
@@ -149,7 +150,7 @@ def test_origin_that_is_killed_again_and_again_loses_nothing_acknowledged(seed):
 def test_stored_pieces_are_dropped_at_a_boot_unless_the_last_is_among_them():
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=WALL_MS)
     mesh.stop_pacing()
-    mesh.publish("t", LARGE[: MESSAGE_BYTES_MAX + 1], 0, qos=1)
+    mesh.publish("t", LARGE[: MESSAGE_BYTES_MAX + 1], 0, Policy(qos=1))
     while mesh.finish_bundles(0, 1):
         pass
     own = mesh.take_changes().own

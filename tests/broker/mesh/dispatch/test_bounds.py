@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.clocks.clock import HybridClock
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import (
     DeliveryEvent,
     MeshChanges,
@@ -108,7 +109,7 @@ def publish_and_store_twice(directory, mesh_of):
     for _ in range(2):
         with closing(Store(directory)) as store:
             mesh = mesh_of(store.boot())
-            mesh.publish("t", b"x", NOW_NS, qos=1)
+            mesh.publish("t", b"x", NOW_NS, Policy(qos=1))
             mesh.finish_bundles(NOW_NS)
             store.commit(mesh.take_changes())
 
@@ -188,7 +189,7 @@ def test_streams_are_limited_when_digests_keep_naming_new_ones():
 def test_request_that_repeats_a_stream_is_answered_once():
     mesh = mesh_with_neighbour()
     for _ in range(200):
-        mesh.publish("t", b"x", NOW_NS, qos=1)
+        mesh.publish("t", b"x", NOW_NS, Policy(qos=1))
         mesh.finish_bundles(NOW_NS)
     mesh._state.peers["h"].outbox.clear()
     receive(mesh, BundleRequest([("a", 5, 0, 0, 9, 9)] * 500))
@@ -201,7 +202,7 @@ def test_queued_resends_hold_no_bundles_in_memory():
     mesh.receive("h", encode_frame([encode_credit(1 << 40)]), NOW_NS)
     for _ in range(3):
         for _ in range(2_000):
-            mesh.publish("t", bytes(9_000), NOW_NS, qos=1)
+            mesh.publish("t", bytes(9_000), NOW_NS, Policy(qos=1))
             mesh.finish_bundles(NOW_NS)
             mesh.take_changes()
             mesh.frames_to_send("h", 1 << 20, NOW_NS)
@@ -229,17 +230,17 @@ def test_inconsistent_incarnation_chain_is_refused_before_it_can_hang_the_log():
 def test_bytes_published_in_one_turn_are_limited_on_local_topics_too():
     mesh = new_mesh()
     for _ in range(TURN_BYTES_MAX // 100_100):
-        mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
+        mesh.publish("local/x", bytes(100_000), NOW_NS, Policy(local=True))
     with pytest.raises(MeshFullError, match="published at once"):
-        mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
+        mesh.publish("local/x", bytes(100_000), NOW_NS, Policy(local=True))
     mesh.finish_bundles(NOW_NS)
-    mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
+    mesh.publish("local/x", bytes(100_000), NOW_NS, Policy(local=True))
 
 
 def test_forged_bundle_in_own_name_does_not_suppress_own_messages():
     mesh = mesh_with_neighbour(RestoredState(first_boot=False))
     receive(mesh, bundle("a", 99, 1, closes_lost=True))
-    mesh.publish("t", b"real", NOW_NS, qos=1)
+    mesh.publish("t", b"real", NOW_NS, Policy(qos=1))
     mesh.finish_bundles(NOW_NS)
     delivered = [
         m.payload for e in take_events(mesh) if isinstance(e, DeliveryEvent) for m in e.messages
@@ -250,9 +251,9 @@ def test_forged_bundle_in_own_name_does_not_suppress_own_messages():
 @pytest.mark.slow
 def test_deletions_of_missing_topics_evict_no_values():
     mesh = new_mesh()
-    mesh.publish("keep", b"v", NOW_NS, qos=1, retained=True)
+    mesh.publish("keep", b"v", NOW_NS, Policy(qos=1, retained=True))
     for number in range(RETAINED_ENTRIES_MAX + 5):
-        mesh.publish(f"d/{number}", b"", NOW_NS, qos=1, retained=True)
+        mesh.publish(f"d/{number}", b"", NOW_NS, Policy(qos=1, retained=True))
         if number % 1_000 == 0:
             mesh.finish_bundles(NOW_NS)
             mesh.take_changes()

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh import limits
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.dispatch.record_dispatcher import RecordDispatcher
 from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.limits import (
@@ -33,6 +34,7 @@ from flockmq_broker.mesh.wire.control import (
     decode_control,
 )
 from flockmq_broker.security.signing.strength import TagStrength
+from sim.publishing import grouped
 from tests.broker.mesh.hostile_neighbour import KINDS, Driver, HostileNeighbour, containers
 from tests.broker.security.identity.fleet import FleetIdentities
 
@@ -97,7 +99,7 @@ def test_random_hostile_frames_never_make_the_mesh_raise_or_spin(seed):
             options = {"to": "x", "lifetime_ms": 900} if random.random() < 0.3 else {}
             qos = 1 if options else random.randrange(2)
             driver.mesh.publish(
-                "t", bytes(random.randrange(3_000)), driver.now_ns, qos=qos, **options
+                "t", bytes(random.randrange(3_000)), driver.now_ns, **grouped(qos=qos, **options)
             )
         elif drawn < 0.4:
             driver.wait(random.choice((1, 40, 100, 600, 3_000)))
@@ -107,7 +109,7 @@ def test_random_hostile_frames_never_make_the_mesh_raise_or_spin(seed):
     driver.wait(30_000)
     introduce(driver, "j")
     driver.take_events()
-    driver.mesh.publish("u", b"own", driver.now_ns, qos=1)
+    driver.mesh.publish("u", b"own", driver.now_ns, Policy(qos=1))
     sent = driver.sent["j"]
     driver.settle()
     assert driver.delivered() == [b"own"]
@@ -288,7 +290,7 @@ def test_neighbour_that_sends_requests_without_end_is_disconnected(kind):
     driver = Driver(Random(1))
     introduce(driver, "h", "g")
     for number in range(1_000):
-        driver.mesh.publish("t", b"%d" % number, driver.now_ns, qos=1)
+        driver.mesh.publish("t", b"%d" % number, driver.now_ns, Policy(qos=1))
         driver.settle()
         driver.receive_records("g", bundle(f"o{number}", 1))
     sent = 0
@@ -305,7 +307,7 @@ def test_every_requested_range_is_answered():
     driver = Driver(Random(1))
     introduce(driver, "h")
     for number in range(9):
-        driver.mesh.publish("t", b"%d" % number, driver.now_ns, qos=1)
+        driver.mesh.publish("t", b"%d" % number, driver.now_ns, Policy(qos=1))
         driver.settle()
     driver.now_ns += 100_000_000  # the bundles have left the link
     driver.receive_records(
@@ -343,7 +345,7 @@ def test_neighbour_with_clock_near_the_limit_does_not_block_publishing():
     driver.receive_records("h", Hello(1, "h", 1, 0, CLOCK_ADOPTED_MAX - 1, True))
     driver.settle()
     for _ in range(9):
-        clock = driver.mesh.publish("t", b"x", driver.now_ns, qos=1)
+        clock = driver.mesh.publish("t", b"x", driver.now_ns, Policy(qos=1))
         driver.settle()
     assert CLOCK_ADOPTED_MAX - (1 << 16) <= clock < CLOCK_MAX
     honest = Driver(Random(2))
@@ -382,7 +384,7 @@ def test_gap_in_a_stream_without_room_causes_no_busy_loop(small_limits):
 def test_thousand_reconnects_leak_nothing_and_lose_nothing():
     driver = Driver(Random(1))
     introduce(driver, "g")
-    driver.mesh.publish("t", b"call", driver.now_ns, qos=1, to="h", lifetime_ms=600_000)
+    driver.mesh.publish("t", b"call", driver.now_ns, Policy(qos=1, to="h", lifetime_ms=600_000))
     for number in range(1, 1_001):
         driver.link_up("h", number % 3 * 1_000)
         if number % 5:

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import CloseLink
 from flockmq_broker.mesh.limits import (
     LINK_TIMEOUT_MS,
@@ -60,7 +61,7 @@ class Pair:
         for at_ms in range(0, seconds * 1000, _STEP_MS):
             for name in publishers:
                 if at_ms % 200 == 0:
-                    self.meshes[name].publish(f"t/{name}", b"x", self.now_ns, qos=1)
+                    self.meshes[name].publish(f"t/{name}", b"x", self.now_ns, Policy(qos=1))
             self.step()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import IHAVE_TELEMETRY_ALONE_MS, IHAVE_TELEMETRY_DELAY_MS, MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
@@ -23,7 +24,7 @@ def linked_mesh():
         mesh.receive("b", data, START_NS)
     mesh.receive("b", encode_frame([encode_control(GraftPrune([], ["a"]))]), START_NS)
     mesh.frames_to_send("b", 1 << 20, START_NS)
-    mesh.publish("heartbeat", b"x", START_NS, qos=0, priority=3)
+    mesh.publish("heartbeat", b"x", START_NS, Policy(qos=0, priority=3))
     mesh.finish_bundles(START_NS)
     return mesh
 
@@ -38,7 +39,7 @@ def kinds_sent(mesh, after_ms):
 def test_announcement_shares_a_frame():
     mesh = linked_mesh()
     assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS) == []
-    mesh.publish("obstacle", b"x", START_NS, qos=1, priority=1)
+    mesh.publish("obstacle", b"x", START_NS, Policy(qos=1, priority=1))
     mesh.finish_bundles(START_NS)
     assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS) == [frame.IHAVE, frame.BUNDLE]
 
@@ -50,7 +51,7 @@ def test_announcement_is_sent_alone_at_last():
 
 def test_young_announcement_is_not_sent_yet():
     mesh = linked_mesh()
-    mesh.publish("obstacle", b"x", START_NS, qos=1, priority=1)
+    mesh.publish("obstacle", b"x", START_NS, Policy(qos=1, priority=1))
     mesh.finish_bundles(START_NS)
     assert kinds_sent(mesh, IHAVE_TELEMETRY_DELAY_MS - 1) == [frame.BUNDLE]
 

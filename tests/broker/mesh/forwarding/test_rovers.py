@@ -15,6 +15,7 @@ from flockmq_broker.mesh.wire.fanout import (
 )
 from sim.faults.plants import planted
 from sim.network import Network
+from sim.publishing import grouped
 from sim.randomness import stream
 from sim.rovers import GRAPHS, PLANTS, Rovers
 
@@ -68,7 +69,7 @@ def test_updates_share_a_bundle_with_flooded_events_but_not_with_deferrable_ones
     mesh = Network(["a"], []).devices["a"].running
     for mark in marks:
         route = {"priority": 1, "floods": mark == FULL_FANOUT, "is_update": mark == UPDATE}
-        mesh.publish("o", b"", 0, qos=1, lifetime_ms=5_000, **route)
+        mesh.publish("o", b"", 0, **grouped(qos=1, lifetime_ms=5_000, **route))
     mesh.finish_bundles(0)
     assert [mark_of(each.header) for each in mesh.events] == bundles
 

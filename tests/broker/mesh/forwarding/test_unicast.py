@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import UndeliveredMessage
 from flockmq_broker.mesh.limits import (
     DUPLICATE_WINDOW,
@@ -91,9 +92,9 @@ def test_messages_of_one_turn_share_a_bundle_by_destination_priority_and_lifetim
     mesh = network.devices["a"].mesh
     for number in range(10):
         for to in "bc":
-            mesh.publish("t", b"%d" % number, network.now_ns, lifetime_ms=1_000, to=to)
-    mesh.publish("t", b"bulk", network.now_ns, lifetime_ms=1_000, to="b", priority=4)
-    mesh.publish("t", b"long", network.now_ns, lifetime_ms=2_000, to="b")
+            mesh.publish("t", b"%d" % number, network.now_ns, Policy(lifetime_ms=1_000, to=to))
+    mesh.publish("t", b"bulk", network.now_ns, Policy(lifetime_ms=1_000, to="b", priority=4))
+    mesh.publish("t", b"long", network.now_ns, Policy(lifetime_ms=2_000, to="b"))
     network.turn("a")
     network.run(100)
     assert counter(network, "a", "unicast_sent") == 4
@@ -117,10 +118,13 @@ def test_bulk_unicast_is_sent_after_urgent_bundles():
     mesh = network.devices["a"].mesh
     for number in range(8):
         mesh.publish(
-            "t", bytes(60_000), network.now_ns + number, lifetime_ms=9_000, to="b", priority=4
+            "t",
+            bytes(60_000),
+            network.now_ns + number,
+            Policy(lifetime_ms=9_000, to="b", priority=4),
         )
     mesh.finish_bundles(network.now_ns)
-    mesh.publish("urgent", b"!", network.now_ns, qos=1, priority=1)
+    mesh.publish("urgent", b"!", network.now_ns, Policy(qos=1, priority=1))
     mesh.finish_bundles(network.now_ns)
     first = mesh.frames_to_send("b", 1, network.now_ns)[0]
     kinds = [kind for kind, _ in frame.decode_frame(first)]
@@ -313,7 +317,7 @@ def records(data):
 
 def test_neighbour_that_does_not_read_is_bypassed():
     mesh = mesh_linked_to("b", "c")
-    mesh.publish("t", b"x", 0, lifetime_ms=60_000, to="z")
+    mesh.publish("t", b"x", 0, Policy(lifetime_ms=60_000, to="z"))
     mesh.finish_bundles(0)
     assert mesh._state.peers["b"].outbox.count == 1
     receive_records(mesh, "b", unicast_record("o", "c", 1))

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy, Source
 from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError, ProtocolViolation
 from flockmq_broker.mesh.limits import (
     DUPLICATE_WINDOW,
@@ -21,6 +22,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import Ack, NoRoute, encode_control
 from sim.graphs import ring
+from sim.publishing import grouped
 from tests.broker.mesh.unicast import (
     answers,
     events,
@@ -50,23 +52,23 @@ from tests.broker.mesh.unicast import (
 )
 def test_invalid_unicast_options_raise_value_error(options):
     with pytest.raises(ValueError, match=r"unicast|device"):
-        new_mesh().publish("t", b"", 0, **options)
+        new_mesh().publish("t", b"", 0, **grouped(**options))
 
 
 def test_limit_of_bundles_in_flight_applies_per_destination():
     mesh = mesh_linked_to("b")
     for _ in range(UNICAST_FLIGHTS_MAX):
-        mesh.publish("t", b"", 0, lifetime_ms=1_000, to="c")
+        mesh.publish("t", b"", 0, Policy(lifetime_ms=1_000, to="c"))
         mesh.finish_bundles(0)
     with pytest.raises(MeshFullError, match="messages to c are unacknowledged"):
-        mesh.publish("t", b"", 0, lifetime_ms=1_000, to="c")
-    mesh.publish("t", b"", 0, lifetime_ms=1_000, to="d")
+        mesh.publish("t", b"", 0, Policy(lifetime_ms=1_000, to="c"))
+    mesh.publish("t", b"", 0, Policy(lifetime_ms=1_000, to="d"))
     mesh.finish_bundles(0)
     assert mesh.statistics().flights == UNICAST_FLIGHTS_MAX + 1
     mesh.handle_timer(1_000 * MS)
     assert mesh.statistics().flights == 0
     assert mesh._state.flights.size_bytes == 0
-    mesh.publish("t", b"", 1_000 * MS, lifetime_ms=1_000, to="c")
+    mesh.publish("t", b"", 1_000 * MS, Policy(lifetime_ms=1_000, to="c"))
 
 
 def test_limit_of_bytes_in_flight_refuses_messages_and_leaves_no_state():
@@ -76,7 +78,7 @@ def test_limit_of_bytes_in_flight_refuses_messages_and_leaves_no_state():
         taken = 0
         try:
             for to in destinations:
-                mesh.publish("t", bytes(100_000), 0, lifetime_ms=1_000, to=to)
+                mesh.publish("t", bytes(100_000), 0, Policy(lifetime_ms=1_000, to=to))
                 taken += 100_000
         except MeshFullError:
             pass
@@ -93,7 +95,11 @@ def test_properties_count_towards_the_size_of_a_bundle():
     payloads = [b"%d" % number for number in range(50)]
     for payload in payloads:
         network.devices["a"].running.publish(
-            "t", payload, network.now_ns, lifetime_ms=10_000, to="b", properties=bytes(16 * 1024)
+            "t",
+            payload,
+            network.now_ns,
+            Policy(lifetime_ms=10_000, to="b"),
+            Source(properties=bytes(16 * 1024)),
         )
     network.turn("a")
     network.run(1_000)
@@ -103,15 +109,15 @@ def test_properties_count_towards_the_size_of_a_bundle():
 
 def test_numbers_in_flight_stay_within_the_duplicate_window():
     mesh = mesh_linked_to("b")
-    mesh.publish("t", b"first", 0, lifetime_ms=100_000, to="b")
+    mesh.publish("t", b"first", 0, Policy(lifetime_ms=100_000, to="b"))
     mesh.finish_bundles(0)
     for number in range(2, DUPLICATE_WINDOW + 1):
-        mesh.publish("t", b"", 0, lifetime_ms=1_000, to="b")
+        mesh.publish("t", b"", 0, Policy(lifetime_ms=1_000, to="b"))
         mesh.finish_bundles(0)
         receive_records(mesh, "b", encode_control(Ack("a", 1, "b", number, expired=False, hops=1)))
     assert mesh.statistics().flights == 1
     with pytest.raises(MeshFullError, match="messages to b are unacknowledged"):
-        mesh.publish("t", b"", 0, lifetime_ms=1_000, to="b")
+        mesh.publish("t", b"", 0, Policy(lifetime_ms=1_000, to="b"))
 
 
 @pytest.mark.interpreted
@@ -121,7 +127,7 @@ def test_numbers_of_a_forgotten_destination_are_not_reused(monkeypatch):
     numbers = {}
     for turn in range(30):
         to = "cdef"[turn % 4]
-        mesh.publish("t", b"", turn, lifetime_ms=1_000, to=to)
+        mesh.publish("t", b"", turn, Policy(lifetime_ms=1_000, to=to))
         (flight,) = mesh._state.flights.opened
         assert flight.number not in numbers.setdefault(to, set())
         numbers[to].add(flight.number)
@@ -132,7 +138,7 @@ def test_numbers_of_a_forgotten_destination_are_not_reused(monkeypatch):
 
 def test_retransmitted_bundle_is_queued_once():
     mesh = mesh_linked_to("b")
-    mesh.publish("t", bytes(1_000), 0, lifetime_ms=60_000, to="b")
+    mesh.publish("t", bytes(1_000), 0, Policy(lifetime_ms=60_000, to="b"))
     mesh.finish_bundles(0)
     for second in range(1, 30):
         mesh.handle_timer(second * 1_000 * MS)
@@ -214,7 +220,7 @@ def test_bundle_with_this_device_as_origin_is_returned():
 
 def test_endless_retry_answers_are_followed_a_limited_number_of_times():
     mesh = mesh_linked_to("b")
-    mesh.publish("t", b"x", 0, lifetime_ms=100_000, to="z")
+    mesh.publish("t", b"x", 0, Policy(lifetime_ms=100_000, to="z"))
     mesh.finish_bundles(0)
     sends = 0
     for _ in range(100):
@@ -226,7 +232,7 @@ def test_endless_retry_answers_are_followed_a_limited_number_of_times():
 
 def test_answers_about_unknown_bundles_change_nothing():
     mesh = mesh_linked_to("b", "c")
-    mesh.publish("t", b"x", 0, lifetime_ms=1_000, to="b")
+    mesh.publish("t", b"x", 0, Policy(lifetime_ms=1_000, to="b"))
     mesh.finish_bundles(0)
     receive_records(
         mesh,

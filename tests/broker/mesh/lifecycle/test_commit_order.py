@@ -2,6 +2,7 @@
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import MeshChanges, RelayedBundle
 from sim.network import Network
 from sim.watcher import CrashKind
@@ -112,7 +113,7 @@ def test_message_at_qos_2_is_stored_before_it_is_sent():
 def test_program_can_have_a_turn_at_qos_1_stored_before_it_is_sent():
     mesh = Network("a", []).devices["a"].running
     for is_asked in False, True, False:
-        mesh.publish("t", b"1", 0, qos=1)
+        mesh.publish("t", b"1", 0, Policy(qos=1))
         if is_asked:
             mesh.store_before_sending()
         mesh.finish_bundles(0)

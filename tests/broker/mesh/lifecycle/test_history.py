@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import RelayedBundle, RestoredState
 from flockmq_broker.mesh.limits import MS, REBUILD_MS, REPLAY_MESSAGES_MAX
 from flockmq_broker.mesh.repair.repair import GapRepair
@@ -105,7 +106,7 @@ def test_device_gets_back_what_it_had_sent_but_not_stored():
 def test_stored_messages_that_expire_during_a_slow_start_are_left_out():
     network = Network("a", [])
     for _ in range(REPLAY_MESSAGES_MAX):
-        network.devices["a"].running.publish("t", b"lasting", network.now_ns, qos=1)
+        network.devices["a"].running.publish("t", b"lasting", network.now_ns, Policy(qos=1))
     network.publish("a", "t", b"brief", qos=1, lifetime_ms=1_000)
     network.kill("a")
     network.boot("a")  # its first turn delivers the lasting ones
@@ -238,7 +239,7 @@ def test_relayed_bundle_on_the_disk_is_history_once_and_only_if_it_was_delivered
     for name in "known", "unknown":
         origin = Mesh(name, Random(1), now_ns=0, wall_ms=WALL_MS)
         for payload in b"delivered", b"behind a gap":
-            origin.publish(name, payload, 0, qos=1)
+            origin.publish(name, payload, 0, Policy(qos=1))
             origin.finish_bundles(0)
         relayed += [RelayedBundle(own.head, own.body, 0) for own in origin.take_changes().own]
     passed = {("known", 5): (1, 1)}

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.security.signing.strength import TagStrength
@@ -136,7 +137,7 @@ def test_former_name_is_rewound_to_its_last_sent_position_if_that_is_known(evict
 
     door = boot("door", 2, passed={("door", 5): (1, 7)})
     for _ in range(2):
-        door.publish("jobs", b"unsent", 0, qos=1)
+        door.publish("jobs", b"unsent", 0, Policy(qos=1))
         door.finish_bundles(0)
     changes = door.take_changes()
     gate = boot("gate", 3, passed=changes.passed, own=changes.own[evicted:])

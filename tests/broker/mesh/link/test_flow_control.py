@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.dispatch.timers import DigestInterval
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.forwarding.backlog import Backlog
@@ -233,7 +234,7 @@ def test_congestion_ends_in_the_turn_that_sends_enough():
     mesh, payload = graph.meshes["a"], Random(1).randbytes(30_000)
     mesh.neighbours.disable_window("b")
     while not mesh.is_congested:
-        mesh.publish("t", payload, graph.now_ns, qos=1)
+        mesh.publish("t", payload, graph.now_ns, Policy(qos=1))
         mesh.finish_bundles(graph.now_ns)
     mesh.frames_to_send("b", 1 << 20, graph.now_ns)
     assert not mesh.is_congested

@@ -8,6 +8,7 @@ import pytest
 from flockmq_broker.mesh.limits import MS, RECONCILE_LAGGING_MS
 from flockmq_broker.mesh.link.lag import Lag
 from sim.network import Network
+from sim.publishing import grouped
 from sim.throttled_rovers import ThrottledRovers
 
 OBSTACLE = {"qos": 1, "priority": 1, "lifetime_ms": 5_000}
@@ -78,9 +79,17 @@ def test_lagging_origin_drops_only_moves_that_a_newer_update_replaces(slow, expe
         topic, is_update = "y" if report == "other" else "x", report not in {"new", "again"}
         network.now_ns += 20 * MS  # a report that is this much younger opens a bundle of its own
         mesh.publish(
-            topic, report.encode(), network.now_ns, may_shed=report not in {"awaited", "gone"},
-            published_ns=network.now_ns, floods=not is_update, is_update=is_update, **OBSTACLE,
-        )  # fmt: skip
+            topic,
+            report.encode(),
+            network.now_ns,
+            **grouped(
+                may_shed=report not in {"awaited", "gone"},
+                published_ns=network.now_ns,
+                floods=not is_update,
+                is_update=is_update,
+                **OBSTACLE,
+            ),
+        )
     network.turn("a")
     network.run(100)
     assert b" ".join(network.payloads("b")).decode() == expected

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, LARGE_MESSAGE_BYTES_MAX, PIECES_BYTES_MAX
 from flockmq_broker.mesh.retained.missing_values import MissingValues
 from flockmq_broker.mesh.state_machine import Mesh
@@ -32,7 +33,7 @@ def sent(monkeypatch):
 
 def test_pieces_requested_by_a_newcomer_are_spread_over_turns(sent):
     graph = Graph({"a": "a", "b": "b"}, [])
-    graph.meshes["a"].publish("t", LARGE, graph.now_ns, qos=1)
+    graph.meshes["a"].publish("t", LARGE, graph.now_ns, Policy(qos=1))
     graph.run(100)
     graph.link("a", "b")
     graph.run(3_000)
@@ -50,7 +51,7 @@ def test_requested_large_values_are_spread_over_turns(sent, monkeypatch, asked):
         lambda values: asked if values._state.device == "b" else "a",
     )
     graph = Graph({"a": "a", "r": "r", "b": "b"}, [("a", "r")])
-    graph.meshes["a"].publish("t", LARGE, graph.now_ns, qos=1, retained=True)
+    graph.meshes["a"].publish("t", LARGE, graph.now_ns, Policy(qos=1, retained=True))
     graph.run(5_000)
     assert graph.meshes["r"].retained.get("t").payload == LARGE
     graph.link("r", "b")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import CONGESTED_BYTES, LAG_BYTES_MAX, OUTBOX_BYTES_MAX
 from flockmq_broker.mesh.link.peer import Peer
 from tests.broker.mesh.slow_links import SCAN_MS, Radio
@@ -64,7 +65,7 @@ def test_reports_overtake_chunks_which_are_sent_once(links):
 def test_reading_does_not_wait_for_a_picture_of_the_same_turn():
     radio = Radio(ab=1)
     radio.mesh("a").publish(
-        "picture", radio.payload(50_000), radio.network.now_ns, lifetime_ms=8_999
+        "picture", radio.payload(50_000), radio.network.now_ns, Policy(lifetime_ms=8_999)
     )
     radio.scan(1)
     assert_fresh(radio, "b", 1)
@@ -76,7 +77,9 @@ def test_report_overtakes_a_backlog_despite_a_long_lived_message_of_the_same_tur
     for _ in range(16):
         radio.publish("log", 50_000, qos=1)
     mesh, network = radio.mesh("a"), radio.network
-    radio.scan(4, lambda: mesh.publish("state", bytes(8), network.now_ns, lifetime_ms=60_000))
+    radio.scan(
+        4, lambda: mesh.publish("state", bytes(8), network.now_ns, Policy(lifetime_ms=60_000))
+    )
     assert_fresh(radio, "b", 4)
 
 
@@ -86,7 +89,7 @@ def test_messages_of_users_keep_their_order_whatever_their_expiry(links, lifetim
     radio = Radio(**links)
     sent = [radio.payload(50) for _ in lifetimes_ms]
     for payload, lifetime_ms in zip(sent, lifetimes_ms, strict=True):
-        radio.mesh("a").publish("t", payload, radio.network.now_ns, lifetime_ms=lifetime_ms)
+        radio.mesh("a").publish("t", payload, radio.network.now_ns, Policy(lifetime_ms=lifetime_ms))
     radio.scan(1)
     assert len(radio.arrivals["b", "t"]) == len(sent)  # an overtaken one would be dropped
 

@@ -13,6 +13,7 @@ from msgspec import msgpack
 
 from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.clocks.machine_time import Restart
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import TOMBSTONE_MS
 from flockmq_broker.mesh.retained_map.horizon import horizon_of
 from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
@@ -182,7 +183,7 @@ def test_newcomer_that_is_killed_while_it_syncs_deletes_nothing():
     network = fleet("abc", [("a", "b"), ("b", "c")])
     for number in range(3_000):
         network.devices["a"].mesh.publish(
-            f"x/{number}", bytes(200), network.now_ns, qos=0, retained=True
+            f"x/{number}", bytes(200), network.now_ns, Policy(qos=0, retained=True)
         )
     network.turn("a")
     network.run(500)
@@ -468,7 +469,9 @@ def test_new_board_gets_values_before_the_deletions_that_it_lacks():
     mesh = network.devices["a"].running
     for number in range(600):
         payload = b"" if number % 200 else b"1"
-        mesh.publish(f"x/{number}/{'-' * 200}", payload, network.now_ns, qos=0, retained=True)
+        mesh.publish(
+            f"x/{number}/{'-' * 200}", payload, network.now_ns, Policy(qos=0, retained=True)
+        )
     network.turn("a")
     network.connect(("a", "b"))
     network.run(3_000)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.retained_map.retained_map import Proof, RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire.bundle import Message, encode_body
 from flockmq_broker.mesh.wire.control import Entries, Proofs
@@ -165,8 +166,10 @@ def test_values_published_in_one_turn_have_separate_proofs(tmp_path, strength, q
     fleet = TaggedFleet(tmp_path, strength)
     values = {f"any/{number:03}": b"%d" % number for number in range(300)}
     for topic, payload in values.items():
-        fleet.mesh("a").publish(topic, payload, fleet.network.now_ns, qos=qos, retained=True)
-        fleet.mesh("a").publish("t", payload, fleet.network.now_ns, qos=qos)
+        fleet.mesh("a").publish(
+            topic, payload, fleet.network.now_ns, Policy(qos=qos, retained=True)
+        )
+        fleet.mesh("a").publish("t", payload, fleet.network.now_ns, Policy(qos=qos))
     fleet.network.turn("a")
     fleet.network.run(10_000)
     assert fleet.network.retained("b") == values
@@ -241,7 +244,7 @@ def test_stored_proofs_are_limited_in_bytes(monkeypatch):
 def test_each_of_the_signed_values_of_one_turn_has_its_proof(tmp_path):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
     for topic in "xy":
-        fleet.mesh("a").publish(topic, b"1", fleet.network.now_ns, qos=1, retained=True)
+        fleet.mesh("a").publish(topic, b"1", fleet.network.now_ns, Policy(qos=1, retained=True))
     fleet.network.turn("a")
     fleet.network.run(100)
     assert all(fleet.mesh("b").retained.proof(topic) for topic in "xy")

@@ -6,6 +6,7 @@ from flockmq_broker.mesh.clocks.clock import LARGE_MARK
 from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import Message
+from sim.publishing import grouped
 from tests.broker.mesh.graph import Graph
 
 EXPIRES_IN_20_S = b"\x02\0\0\0\x14"
@@ -36,7 +37,7 @@ def replaced(graph):
 def test_replacement_event_has_the_expiry_time_of_the_former_value(graph):
     mesh = graph.meshes["a"]
     options = {"qos": 1, "retained": True, "properties": EXPIRES_IN_20_S}
-    mesh.publish("t", b"online", graph.now_ns, **options)
+    mesh.publish("t", b"online", graph.now_ns, **grouped(**options))
     published_ns = graph.now_ns
     graph.run(5_000)
     (event,) = replaced(graph)

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy, Source
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mqtt import properties
@@ -17,7 +18,7 @@ def test_retained_value_expires_while_the_machine_is_suspended(local):
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=WALL_MS)
     for topic, hours in (("brief", 1), ("lasting", 3)):
         block = properties.encode_properties([(properties.MESSAGE_EXPIRY, hours * 3_600)])[1:]
-        mesh.publish(topic, b"1", 0, retained=True, local=local, properties=block)
+        mesh.publish(topic, b"1", 0, Policy(retained=True, local=local), Source(properties=block))
     mesh.finish_bundles(0)
     mesh.set_wall_clock(WALL_MS + 2 * HOUR_MS, 0, synchronised=True, slept_ms=2 * HOUR_MS)
     mesh.handle_timer(2_000 * MS)

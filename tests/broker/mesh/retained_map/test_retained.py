@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.admission.will_deduplication import as_published
+from flockmq_broker.mesh.dispatch.publish_options import Policy, Source
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.state_machine import Mesh
@@ -176,7 +177,7 @@ def test_will_that_both_sides_of_a_split_publish_is_delivered_once(retained):
 
 def test_expired_value_can_be_deleted_before_the_timer_runs():
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
-    mesh.publish("t", b"1", 0, retained=True, properties=with_expiry(2))
+    mesh.publish("t", b"1", 0, Policy(retained=True), Source(properties=with_expiry(2)))
     for now_ms, payload in (1_900, b"1"), (2_100, b""):
         mesh.expire_retained(now_ms * MS)
         assert mesh.retained.get("t").payload == payload

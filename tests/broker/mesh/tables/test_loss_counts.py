@@ -20,6 +20,7 @@ from flockmq_broker.mesh.wire.skip import UNCOUNTED
 from sim.faults.fault_mix import FaultMix
 from sim.faults.tight import tightened
 from sim.network import Network
+from sim.publishing import grouped
 from sim.runs.simulation import Options, Simulation
 from sim.watcher import CrashKind
 from tests.broker.mesh.messages import new_payloads
@@ -32,7 +33,9 @@ def publish_bundles(network, *sizes, topics=("t",), **options):
     """Publish at a, in one turn for each size: that many messages on each topic."""
     for size in sizes:
         for topic in size * topics:
-            network.devices["a"].running.publish(topic, b"x", network.now_ns, qos=1, **options)
+            network.devices["a"].running.publish(
+                topic, b"x", network.now_ns, **grouped(qos=1, **options)
+            )
         network.turn("a")
         network.run(20)
 

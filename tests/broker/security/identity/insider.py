@@ -9,6 +9,7 @@ import sys
 import time
 
 from flockmq_agent.cli.start import main
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.tables.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, lane_of
@@ -49,9 +50,17 @@ class Insider:
                 topic, data, 1, retained=False
             )
             node._mesh.publish(
-                topic, data, time.monotonic_ns(), qos=qos, retained=retained,
-                priority=priority, lifetime_ms=lifetime_ms, rank=claimed[0] if claimed else rank,
-            )  # fmt: skip
+                topic,
+                data,
+                time.monotonic_ns(),
+                Policy(
+                    qos=qos,
+                    retained=retained,
+                    priority=priority,
+                    lifetime_ms=lifetime_ms,
+                    rank=claimed[0] if claimed else rank,
+                ),
+            )
         node.request_flush()
 
     def alter(self, node, state, text):

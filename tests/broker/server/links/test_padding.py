@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from bench.common.tcp_proxy import TcpProxy
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
@@ -232,9 +233,9 @@ class Neighbours:
 
 def test_frames_are_short_and_urgent_messages_pass_long_ones():
     pair = Neighbours()
-    pair.a.publish("long", os.urandom(40_000), pair.now_ns, qos=1)
+    pair.a.publish("long", os.urandom(40_000), pair.now_ns, Policy(qos=1))
     pair.beat()
-    pair.a.publish("urgent", b"", pair.now_ns, qos=1, priority=1)
+    pair.a.publish("urgent", b"", pair.now_ns, Policy(qos=1, priority=1))
     assert pair.until("urgent") <= 4
     pair.until("long")
     assert max(map(len, pair.frames)) <= 5 * BYTES
@@ -243,7 +244,7 @@ def test_frames_are_short_and_urgent_messages_pass_long_ones():
 
 def test_messages_above_the_limit_are_sent_whole_and_counted():
     pair = Neighbours()
-    pair.a.publish("picture", os.urandom(100_000), pair.now_ns, qos=1)
+    pair.a.publish("picture", os.urandom(100_000), pair.now_ns, Policy(qos=1))
     assert pair.until("picture") < 10
     for _ in range(10):
         pair.beat()
@@ -252,7 +253,7 @@ def test_messages_above_the_limit_are_sent_whole_and_counted():
 
 def test_models_are_sent_whole():
     pair = Neighbours()
-    pair.a.publish("model", os.urandom(60_000), pair.now_ns, qos=1, priority=4)
+    pair.a.publish("model", os.urandom(60_000), pair.now_ns, Policy(qos=1, priority=4))
     assert pair.until("model") < 5
     for _ in range(10):
         pair.beat()
@@ -262,10 +263,10 @@ def test_models_are_sent_whole():
 def test_seconds_are_counted_in_which_more_waits_than_the_link_carries():
     pair = Neighbours()
     for _ in range(100):
-        pair.a.publish("many", os.urandom(500), pair.now_ns, qos=1)
+        pair.a.publish("many", os.urandom(500), pair.now_ns, Policy(qos=1))
         pair.beat()
-        pair.a.publish("many", os.urandom(700), pair.now_ns, qos=1)
-    pair.a.publish("last", b"", pair.now_ns, qos=1)
+        pair.a.publish("many", os.urandom(700), pair.now_ns, Policy(qos=1))
+    pair.a.publish("last", b"", pair.now_ns, Policy(qos=1))
     pair.until("last")
     assert pair.a.statistics().counters["steady_late_s"] > 3
 

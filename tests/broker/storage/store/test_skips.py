@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.tables import log
@@ -46,10 +47,10 @@ def test_superseded_counts_displace_no_stored_order(tmp_path, monkeypatch, name)
     for step in range(100):
         now_ns = step * 500 * MS
         if step % 20 == 10:
-            meshes["origin"].publish("orders", ORDERS[step // 20], now_ns, qos=1)
+            meshes["origin"].publish("orders", ORDERS[step // 20], now_ns, Policy(qos=1))
             stores[name].checkpoint()
         elif step > 10:
-            meshes["origin"].publish("count", b"%d" % step, now_ns, qos=1, retained=True)
+            meshes["origin"].publish("count", b"%d" % step, now_ns, Policy(qos=1, retained=True))
         turn(meshes, stores, now_ns)
     for store in stores.values():
         store.close()

@@ -13,6 +13,7 @@ from rich.console import Console
 from flockmq.testing import LocalFleet
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.core.reports.fields import DeviceReport
+from flockmq_broker.mesh.dispatch.publish_options import Policy
 from tests.agent.optional.hall.commands.robots import (
     LONG_MS,
     READING,
@@ -177,7 +178,7 @@ async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the
         desk, published_ns = fleet["desk"]._node, time.monotonic_ns() - 10**9
         await until(lambda: desk.progress().neighbours, "the link")
         async with controller(robot) as motor:
-            desk._mesh.publish(READING, b'{"m": 1}', published_ns, lifetime_ms=60_000)
+            desk._mesh.publish(READING, b'{"m": 1}', published_ns, Policy(lifetime_ms=60_000))
             desk.request_flush()
             await motor.gets(1)
         assert robot.world.reading("r1", "gap").published_ns <= published_ns
