@@ -10,11 +10,10 @@ from collections import Counter
 from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_broker.mesh.forwarding import uplink_plan
+from flockmq_broker.mesh.forwarding import tree, uplink_plan
 from flockmq_broker.mesh.forwarding.attachments import Attachments
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
-from flockmq_broker.mesh.link.withheld import Withheld
 from sim.faults.plants import PlantedBug
 from sim.network import Network
 from sim.path import PathConditions
@@ -63,7 +62,7 @@ PLANTS: Final = {
         "all links seem short", "", uplink_plan, "_rtt_ms", lambda _: lambda _: 0
     ),
     "no-repeats": PlantedBug(
-        "a spare keeps nothing", "", Withheld, "add", lambda _: lambda *_: None
+        "a spare repeats nothing", "", tree, "_repeat_withheld", lambda _: lambda *_: None
     ),
     "no-probes": PlantedBug(
         "silence goes unnoticed", "", Attachments, "_due_ns", lambda _: lambda *_: None

@@ -60,7 +60,8 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.link.link_role import ALL_LANES, SPARE, UPLINK, WIRELESS
 from flockmq_broker.mesh.link.shared_frames import may_share_frame
-from flockmq_broker.mesh.link.withheld import Withheld, as_resent
+from flockmq_broker.mesh.tables.log import EncodedBundle
+from flockmq_broker.mesh.tables.recent_bundles import RecentBundles
 from flockmq_broker.mesh.wire.bundle import (
     INTEGER_MAX,
     PRIORITIES,
@@ -79,17 +80,20 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.admission.name_search import NameSearch
     from flockmq_broker.mesh.link.peer import Peer
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.tables.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
 _BEST_EFFORT_TELEMETRY_LANE: Final = TELEMETRY_PRIORITY << 1
 """The lane of best-effort telemetry."""
 _NO_PEERS: Final[frozenset[str]] = frozenset()
+UPDATES_KEPT_MS: Final = 700
+"""A flooded bundle takes along its origin's updates of this period. The tree has delivered or repaired older ones."""
+UPDATES_BYTES_MAX: Final = 128 * 1024
+"""The limit for the updates that are kept of one origin, which is about 500 single moves."""
 COPY_DELAY_MS: Final = 50
 """How long the copy of an update waits to join another frame. Among nine simulated rovers at 10 % loss, copies then
 take no more packets than announcements and repairs would; sent at once, they take a quarter more."""
 COPIED_BYTES_MAX: Final = 4 * 1024
-"""An origin's updates are copied only while those of the last 700 ms are no larger than this, which is 15 single moves.
+"""An origin's updates are copied only while those of UPDATES_KEPT_MS are no larger than this, which is 15 single moves.
 Copies of more would need packets of their own, and could fill a channel that all links share."""
 
 
@@ -111,7 +115,10 @@ def _backs_up(peer: Peer, sender: Peer | None, now_ns: int) -> bool:
 def _repeat_withheld(peer: Peer, origin: str | None) -> None:
     """Send a neighbour the recent bundles that were withheld from it and that it may lack, of one origin or all."""
     for stored in peer.role.withheld.take(origin, peer.last_received_ns):
-        _push_if_missing(peer, as_resent(stored))
+        # It counts as resent, since an ordinary duplicate would prune the link that has just taken over.
+        copy = EncodedBundle(stored.header, stored.head, stored.body, stored.expires_ns, RESENT)
+        copy.is_hidden, copy.is_untimed = stored.is_hidden, stored.is_untimed
+        _push_if_missing(peer, copy)
 
 
 def _push_if_missing(peer: Peer, stored: EncodedBundle) -> None:
@@ -175,7 +182,7 @@ class BroadcastTrees:
         """The origins in whose broadcast trees this device may have gained a child in this turn."""
         self._missing: dict[Stream, _MissingBundles] = {}
         self._timely: dict[str, _TimelyArrivals] = {}
-        self._updates: dict[str, Withheld] = {}
+        self._updates: dict[str, RecentBundles] = {}
         """By origin: its recent obstacle updates that took only the tree. Its next flooded bundle takes them along."""
 
     # Pushing.
@@ -249,7 +256,7 @@ class BroadcastTrees:
         """Remember an update, and return the size of its origin's recent ones."""
         origin = stored.header.origin
         if origin not in self._updates:
-            self._updates[origin] = Withheld()
+            self._updates[origin] = RecentBundles(UPDATES_KEPT_MS, UPDATES_BYTES_MAX)
         self._updates[origin].add(stored, now_ns)
         return self._updates[origin].size_bytes or stored.weight_bytes  # 0 if it was too large
 

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import STREAMS_MAX
-from flockmq_broker.mesh.link.withheld import Withheld
+from flockmq_broker.mesh.tables.recent_bundles import RecentBundles
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Stream
+
+COPIES_KEPT_MS: Final = 700
+"""A copy that finds no room in a frame for this long is only announced. A repair would have been quicker by then."""
+COPIES_BYTES_MAX: Final = 128 * 1024
+"""The limit for the copies that wait for one neighbour: enough for 32 origins (`COPIED_BYTES_MAX`)."""
 
 
 class Announcements:
@@ -24,7 +29,7 @@ class Announcements:
         self.are_due = False
         """Whether the announcements are due, and wait only for space in a frame."""
         self._ihaves: dict[Stream, tuple[Header, int]] = {}
-        self.copies = Withheld()
+        self.copies = RecentBundles(COPIES_KEPT_MS, COPIES_BYTES_MAX)
         """The updates that are sent whole when their announcements are due, because packets are being lost."""
         self.tree_changes: dict[str, bool] = {}
         """By origin: True to send GRAFT, False to send PRUNE."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from flockmq_broker.mesh.link.withheld import Withheld
+from flockmq_broker.mesh.tables.recent_bundles import RecentBundles
 from flockmq_broker.mesh.wire.control import Attachment
 
 UNKNOWN: Final = 0
@@ -32,6 +32,10 @@ ALL_LANES: Final = 0x3FF
 """The mask of all lanes. While a leaf relays, no lane may be batched for it."""
 DETACHED: Final = Attachment(0, "", HOPS_MAX, ORDINARY, 0)
 """The ATTACHMENT that is assumed for an end that has sent none."""
+WITHHELD_MS: Final = 700
+"""How long a link keeps a withheld bundle: 400 ms for a leaf to replace a silent uplink, plus one retransmission."""
+WITHHELD_BYTES_MAX: Final = 128 * 1024
+"""Five times what a robot in a fleet of twelve receives within WITHHELD_MS."""
 
 
 class LinkRole:
@@ -62,7 +66,8 @@ class LinkRole:
         """The minimum of the link's recent round-trip times; None until it is measured."""
         self.burst_pings = 0
         """How many extra pings have been sent to confirm the link's first round-trip measurement."""
-        self.withheld = Withheld()
+        self.withheld = RecentBundles(WITHHELD_MS, WITHHELD_BYTES_MAX)
+        """The best-effort bundles that the link has not carried. It sends them first if it takes over."""
         self.keeps_withheld = False
         """Whether unsent bundles are buffered in `withheld` even while the link is lazy (only announces bundles). This
         is set once both ends have been leaves or wired devices."""

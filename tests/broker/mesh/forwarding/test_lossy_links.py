@@ -5,10 +5,9 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.forwarding.tree import COPIED_BYTES_MAX, COPY_DELAY_MS
+from flockmq_broker.mesh.forwarding.tree import COPIED_BYTES_MAX, COPY_DELAY_MS, UPDATES_KEPT_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_loss import LOSS_REMEMBERED_MS, LinkLoss
-from flockmq_broker.mesh.link.withheld import WITHHELD_MS
 from sim.network import Network
 from sim.rovers import Rovers
 
@@ -72,7 +71,7 @@ def test_origin_with_many_moves_gets_no_copies_until_it_is_calm():
 
     network = triangle("bc")
     network.publish("a", "rocks", Random(0).randbytes(COPIED_BYTES_MAX), **UPDATE)
-    network.run(WITHHELD_MS + 100)
+    network.run(UPDATES_KEPT_MS + 100)
     assert gets_a_copy(network)
 
 
