@@ -11,7 +11,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.forwarding import attachments
-from flockmq_broker.mesh.forwarding.tree import BroadcastTrees
+from flockmq_broker.mesh.forwarding.forwarder import Forwarder
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_role import NEUTRAL, WIRED, WIRELESS
 from sim.faults.plants import PlantedBug
@@ -72,7 +72,7 @@ PLANTS: Final = {
     ),
     "flood-alone": PlantedBug(
         "a new obstacle waits for the move before it",
-        "", BroadcastTrees, "_push_updates", lambda _: lambda *_: None,
+        "", Forwarder, "_push_updates", lambda _: lambda *_: None,
     ),
     "no-lifeline": PlantedBug(
         "a relay does not notice that the other is silent",

@@ -265,7 +265,7 @@ async def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_ha
         await asyncio.sleep(2)
         await robots.publish("c", 40)
         await until(lambda: robots.done_by("a"))
-        fleet["a"]._mesh._tree._lazy["a"] = {"c"}  # as if the relay had once been faster
+        fleet["a"]._mesh._tree.lazy["a"] = {"c"}  # as if the relay had once been faster
         fleet.cut("relay")
         await asyncio.sleep(0.05)
         in_hand = robots.in_hand["a"]

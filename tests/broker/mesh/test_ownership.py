@@ -18,7 +18,7 @@ WRITERS = {
     "state.streams.reliable[].branches": "own_branches.py",
     "state.streams.reliable[].large": "large_messages.py",
     "state.streams.reliable[].waiting": "intake.py",
-    "peer.announcements": "tree.py",
+    "peer.announcements.tree_changes": "tree.py",
     "peer.credit.received_bytes": "record_dispatcher.py",
     "peer.exchange.is_direct": "neighbours.py",
     "peer.exchange": "reconcile.py",
@@ -44,7 +44,7 @@ MUTATORS = {
     "update",
 }
 METHODS = re.compile(
-    r"(state|peer)\.(?!peers)\w+\.\w+|.*\.(compacted|read_back_wait|withheld)\.add"
+    r"(state|peer)\.(?!peers)\w+\.\w+|.*\.(compacted|copies|read_back_wait|withheld)\.add"
 )
 """Calls that look like those of a collection, but go to the methods of a table or a part."""
 PEER = re.compile(r".*peers(\[\]|\.(get|pop|values)\(\))")

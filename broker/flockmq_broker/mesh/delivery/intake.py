@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.admission.validator import BundleValidator
     from flockmq_broker.mesh.delivery.log_writer import LogWriter
     from flockmq_broker.mesh.forwarding.attachments import Attachments
+    from flockmq_broker.mesh.forwarding.forwarder import Forwarder
     from flockmq_broker.mesh.forwarding.muting import Muting
     from flockmq_broker.mesh.forwarding.tree import BroadcastTrees
     from flockmq_broker.mesh.link.peer import Peer
@@ -58,6 +59,7 @@ class BundleIntake:
     __slots__ = (
         "_attachments",
         "_delivery",
+        "_forwarder",
         "_log_writer",
         "_muting",
         "_state",
@@ -70,6 +72,7 @@ class BundleIntake:
         self,
         state: MeshState,
         tree: BroadcastTrees,
+        forwarder: Forwarder,
         validator: BundleValidator,
         muting: Muting,
         attachments: Attachments,
@@ -79,7 +82,7 @@ class BundleIntake:
         self._attachments = attachments
         self._muting = muting
         self._state = state
-        self._tree = tree
+        self._tree, self._forwarder = tree, forwarder
         self._validator = validator
         self._delivery = delivery
         self._log_writer = log_writer
@@ -191,7 +194,7 @@ class BundleIntake:
             state.loss_counts.on_obsolete(name, last, messages)
             state.vector.mark_advanced(name, state.changes)
             state.repair.on_resent(name, last, now_ns)
-            self._tree.forward(stored, now_ns, exclude=peer)
+            self._forwarder.forward(stored, now_ns, peer)
             self.deliver_in_order(name, now_ns)
             self._waiting_bytes += stream.waiting_bytes - before
 
@@ -282,7 +285,7 @@ class BundleIntake:
             self._log_writer.add_own(stored, may_sync_later=may_sync_later)
             if header.lane == EVENTS_LANE:
                 state.newest_events.add(stored, messages)
-        self._tree.forward(stored, now_ns)
+        self._forwarder.forward(stored, now_ns)
         if messages and messages[0].flags & FLAG_RETAINED:
             if is_large(messages[0].payload):  # this bundle is its placeholder
                 note_values(state, header, messages, 1 + pieces_of(messages[0]))
@@ -338,7 +341,7 @@ class BundleIntake:
     def _spread(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
         """Pass on the first copy of a bundle."""
         self._tree.on_first_copy(peer, stored)
-        self._tree.forward(stored, now_ns, exclude=peer)
+        self._forwarder.forward(stored, now_ns, peer)
         if self._attachments.medium == WIRELESS:
             self._attachments.on_new_bundle(stored)
 

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.dispatch.control_handler import ControlHandler
     from flockmq_broker.mesh.forwarding.attachments import Attachments
     from flockmq_broker.mesh.forwarding.backlog import Backlog
+    from flockmq_broker.mesh.forwarding.forwarder import Forwarder
     from flockmq_broker.mesh.forwarding.muting import Muting
     from flockmq_broker.mesh.forwarding.tree import BroadcastTrees
     from flockmq_broker.mesh.forwarding.unicast import Unicast
@@ -89,6 +90,7 @@ class MeshTimers:
         "_control_handler",
         "_digest_interval",
         "_expiry",
+        "_forwarder",
         "_intake",
         "_log_writer",
         "_missing_values",
@@ -110,6 +112,7 @@ class MeshTimers:
         reconciler: Reconciler,
         unicast: Unicast,
         tree: BroadcastTrees,
+        forwarder: Forwarder,
         missing_values: MissingValues,
         muting: Muting,
         attachments: Attachments,
@@ -128,7 +131,7 @@ class MeshTimers:
         self._control_handler = control_handler
         self._reconciler = reconciler
         self._unicast = unicast
-        self._tree = tree
+        self._tree, self._forwarder = tree, forwarder
         self._missing_values = missing_values
         self._digest_interval = DigestInterval()
         self.next_digest_ns = now_ns + DIGEST_INTERVAL_MS * MS
@@ -262,6 +265,7 @@ class MeshTimers:
             self._next_forgetting_ns = now_ns + FORGET_INTERVAL_MS * MS
             for origin in forget_departed(state, now_ns):
                 self._tree.forget_origin(origin)
+                self._forwarder.forget_origin(origin)
         self._expiry.purge_tombstones(now_ns)
         self._expiry.expire(now_ns)
         self._missing_values.on_timer(now_ns)

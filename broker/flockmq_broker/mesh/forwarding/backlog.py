@@ -24,13 +24,12 @@ class Backlog:
 
     def measure(self) -> bool:
         """Set `size_bytes` to the longest queue of an unsuspended neighbour. Return whether it is congested."""
-        state = self._state
-        longest_bytes = 0
+        state, longest_bytes = self._state, 0
         for peer in state.peers.values():
             outbox = peer.outbox
             if outbox.count and not peer.suspended:
                 longest_bytes = max(longest_bytes, outbox.backlog_bytes)
-        if self.size_bytes > max(longest_bytes, CONGESTED_BYTES - CREDIT_BYTES):
+        if self.size_bytes > longest_bytes and self.size_bytes > CONGESTED_BYTES - CREDIT_BYTES:
             state.timers_changed = True  # there may be capacity to grant credit
         self.size_bytes = longest_bytes
         return longest_bytes >= CONGESTED_BYTES

@@ -54,6 +54,11 @@ class Announcements:
         if self._ready_ns is not None and now_ns >= self._ready_ns:
             self.are_due, self._ready_ns, self.due_ns = True, None, None
 
+    def take_tree_changes(self) -> list[tuple[str, bool]]:
+        """Return and clear the queued GRAFT and PRUNE messages."""
+        taken, self.tree_changes = list(self.tree_changes.items()), {}
+        return taken
+
     def take(self) -> dict[Stream, tuple[Header, int]]:
         """Return and clear the streams to announce, with the header and hops of their newest bundles."""
         taken, self._ihaves, self.are_due = self._ihaves, {}, False

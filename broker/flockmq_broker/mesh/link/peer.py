@@ -57,6 +57,7 @@ from flockmq_broker.mesh.wire.frame import DIGEST_REQUEST, PONG
 from flockmq_broker.mesh.wire.hashes import HASH_MASK, entry_hash
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.tables.log import EncodedBundle
     from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.control import Digest
 
@@ -387,6 +388,11 @@ class Peer:
         return max(self.next_ping_ns, min(quiet_ns, self._last_pong_ns + RTT_INTERVAL_MS * MS))
 
     # Messages to the neighbour.
+
+    def push_if_missing(self, stored: EncodedBundle) -> None:
+        """Queue an earlier bundle, unless the neighbour is known to have it."""
+        if self.accepts_bundles and stored.position > self.progress.position(stored.stream):
+            self.outbox.add(stored)
 
     def request_digest(self, now_ns: int) -> None:
         """Request the neighbour's digest, and keep requesting until a consistent digest arrives."""

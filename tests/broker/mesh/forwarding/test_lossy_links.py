@@ -5,7 +5,11 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.forwarding.tree import COPIED_BYTES_MAX, COPY_DELAY_MS, UPDATES_KEPT_MS
+from flockmq_broker.mesh.forwarding.forwarder import (
+    COPIED_BYTES_MAX,
+    COPY_DELAY_MS,
+    UPDATES_KEPT_MS,
+)
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_loss import LOSS_REMEMBERED_MS, LinkLoss
 from sim.network import Network

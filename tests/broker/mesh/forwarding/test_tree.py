@@ -205,7 +205,7 @@ def test_pruning_unknown_origins_takes_no_memory():
     for page in range(4):
         prunes = GraftPrune([], [f"x{page}-{i}" for i in range(1_000)])
         mesh.receive("b", encode_frame([encode_control(prunes)]), network.now_ns)
-    assert not mesh._tree._lazy
+    assert not mesh._tree.lazy
 
 
 def test_false_announcements_cause_few_requests():
