@@ -9,7 +9,7 @@ import msgspec
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.dispatch.statistics import MeshStatistics
-    from flockmq_broker.mesh.retained_map.retained_map import QuotaUsage
+    from flockmq_broker.mesh.retained_map.quotas import QuotaUsage
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.statistics import BridgeStatistics, BrokerStatistics, HubStatistics
 

@@ -95,15 +95,6 @@ class _Query:
 class NameSearch:
     """Starts, forwards and answers searches for device names."""
 
-    __slots__ = (
-        "_boots",
-        "_next_own_search_ns",
-        "_queries",
-        "_state",
-        "boot",
-        "suspects_duplicate_name",
-    )
-
     def __init__(self, state: MeshState, boot: int) -> None:
         self._state = state
         self.boot = boot

@@ -60,18 +60,6 @@ _ANYBODY: Final = ""
 class BundleValidator:
     """Checks the bundles that one device receives."""
 
-    __slots__ = (
-        "_authenticator",
-        "_clocks",
-        "_incarnations_on_joining",
-        "_joined_ns",
-        "_other_key_ns",
-        "_state",
-        "checks",
-        "refused_messages",
-        "refused_tags",
-    )
-
     def __init__(self, state: MeshState) -> None:
         self._state = state
         self._authenticator = state.authenticator

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 class PublishedWills:
     """The wills that one device has published or received."""
 
-    __slots__ = ("_delivered", "_state", "watched_topics")
-
     def __init__(self, state: MeshState, restored: RestoredState) -> None:
         self._state = state
         self._delivered: OrderedDict[int, None] = OrderedDict.fromkeys(restored.wills)

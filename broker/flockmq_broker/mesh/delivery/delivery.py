@@ -39,8 +39,6 @@ if TYPE_CHECKING:
 class BundleDelivery:
     """Selects the messages of a bundle that are still current, and adds them to the mesh's events."""
 
-    __slots__ = ("_merger", "_muting", "_state", "_validator", "newest_clocks", "value_requests")
-
     def __init__(
         self, state: MeshState, validator: BundleValidator, merger: RetainedMerger, muting: Muting
     ) -> None:

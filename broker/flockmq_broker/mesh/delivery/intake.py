@@ -56,18 +56,6 @@ if TYPE_CHECKING:
 class BundleIntake:
     """Processes the bundles that neighbours send and those that this device publishes."""
 
-    __slots__ = (
-        "_attachments",
-        "_delivery",
-        "_forwarder",
-        "_log_writer",
-        "_muting",
-        "_state",
-        "_tree",
-        "_validator",
-        "_waiting_bytes",
-    )
-
     def __init__(
         self,
         state: MeshState,

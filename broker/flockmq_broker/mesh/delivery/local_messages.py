@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 class LocalMessages:
     """The local messages of this turn, and the retained values of local topics."""
 
-    __slots__ = ("_state", "open", "retained")
-
     def __init__(self, state: MeshState) -> None:
         self._state = state
         self.open: list[Message] = []

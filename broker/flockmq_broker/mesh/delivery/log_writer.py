@@ -21,15 +21,6 @@ if TYPE_CHECKING:
 class LogWriter:
     """Adds bundles to the log, and those that must survive a restart to the changes of this turn."""
 
-    __slots__ = (
-        "_all_devices_alive",
-        "_has_fetched_skips",
-        "_keeps_relayed",
-        "_own_dropped",
-        "_state",
-        "_unawaited_own",
-    )
-
     def __init__(self, state: MeshState, restored: RestoredState) -> None:
         self._state = state
         self._keeps_relayed = restored.keeps_relayed

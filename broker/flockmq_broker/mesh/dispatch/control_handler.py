@@ -114,22 +114,6 @@ class _Link:
 class ControlHandler:
     """Handles the control records of all neighbours."""
 
-    __slots__ = (
-        "_attachments",
-        "_early_writes",
-        "_former_clocks",
-        "_intake",
-        "_is_program",
-        "_links",
-        "_muting",
-        "_reconciler",
-        "_start",
-        "_state",
-        "_tree",
-        "_validator",
-        "neighbour_clocks",
-    )
-
     def __init__(
         self,
         state: MeshState,

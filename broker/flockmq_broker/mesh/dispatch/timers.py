@@ -60,8 +60,6 @@ class DigestInterval:
     before a pause.
     """
 
-    __slots__ = ("_gap_count", "fanout", "interval_ms")
-
     def __init__(self) -> None:
         self.interval_ms = DIGEST_INTERVAL_MS
         self.fanout = 1
@@ -83,26 +81,6 @@ class DigestInterval:
 
 class MeshTimers:
     """Runs the timers of one mesh."""
-
-    __slots__ = (
-        "_attachments",
-        "_backlog",
-        "_control_handler",
-        "_digest_interval",
-        "_expiry",
-        "_forwarder",
-        "_intake",
-        "_log_writer",
-        "_missing_values",
-        "_muting",
-        "_next_forgetting_ns",
-        "_next_housekeeping_ns",
-        "_reconciler",
-        "_state",
-        "_tree",
-        "_unicast",
-        "next_digest_ns",
-    )
 
     def __init__(
         self,

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
 class Backlog:
     """The longest send queue of one device."""
 
-    __slots__ = ("_lets_neighbours_lag", "_state", "size_bytes")
-
     def __init__(self, state: MeshState) -> None:
         self._state = state
         self.size_bytes = 0

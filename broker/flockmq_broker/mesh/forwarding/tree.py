@@ -114,17 +114,6 @@ class _TimelyArrivals:
 class BroadcastTrees:
     """The broadcast trees of all origins, as seen by one device."""
 
-    __slots__ = (
-        "_missing",
-        "_name_search",
-        "_orphaned",
-        "_paths",
-        "_state",
-        "_timely",
-        "grown",
-        "lazy",
-    )
-
     def __init__(self, state: MeshState, name_search: NameSearch) -> None:
         self._state = state
         self._name_search = name_search

@@ -80,8 +80,6 @@ def check_unicast(to: str, lifetime_ms: int, *, retained: bool) -> None:
 class Unicast:
     """Sends, relays and receives unicast bundles."""
 
-    __slots__ = ("_missing_values", "_name_search", "_relayed", "_state", "_validator", "_windows")
-
     def __init__(
         self,
         state: MeshState,

@@ -77,8 +77,6 @@ def start_incarnation(state: MeshState, incarnation: int) -> None:
 class ProvisionalStart:
     """Detects lost starts of this device, and moves its bundles above them."""
 
-    __slots__ = ("_after", "_log_writer", "_state", "last_linked")
-
     def __init__(self, state: MeshState, restored: RestoredState, log_writer: LogWriter) -> None:
         self._state = state
         self._log_writer = log_writer

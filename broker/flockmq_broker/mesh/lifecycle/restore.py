@@ -306,8 +306,6 @@ class HistoryLoader:
         validator: Checks the permissions of the origins.
     """
 
-    __slots__ = ("_bundles", "_delivery", "_validator", "pending")
-
     def __init__(
         self, state: MeshState, delivery: BundleDelivery, validator: BundleValidator
     ) -> None:

@@ -50,8 +50,6 @@ class CertificateRequests:
         authenticator: Stores the certificates; None if bundles have no tags.
     """
 
-    __slots__ = ("_authenticator", "_parked", "_parked_bytes", "_requested_ns")
-
     def __init__(self, authenticator: Authenticator | None) -> None:
         self._authenticator = authenticator
         self._requested_ns: OrderedDict[tuple[str, int], int] = OrderedDict()

@@ -71,8 +71,6 @@ class OpenGap:
 class GapSearch:
     """Selects a neighbour for one gap, by each neighbour's current position in the stream."""
 
-    __slots__ = ("_peers", "ahead", "gap", "mine", "position", "stream")
-
     def __init__(
         self, stream: Stream, gap: OpenGap, mine: ReliableStream | None, peers: dict[str, Peer]
     ) -> None:

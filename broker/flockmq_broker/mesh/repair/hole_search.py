@@ -57,17 +57,6 @@ class _Forwarded:
 class HoleSearch:
     """Searches the mesh for this device's missing bundles, and forwards the searches of other devices."""
 
-    __slots__ = (
-        "_due_ns",
-        "_holes",
-        "_log",
-        "_pause_ms",
-        "_peers",
-        "_repair",
-        "_streams",
-        "forwarded",
-    )
-
     def __init__(
         self,
         holes: Holes,

@@ -46,17 +46,6 @@ class _Request(NamedTuple):
 class HistoryFetcher:
     """Finds the missing history of all streams."""
 
-    __slots__ = (
-        "_log",
-        "_progress_ns",
-        "_requests",
-        "_streams",
-        "_until_ns",
-        "_wanted_streams",
-        "is_active",
-        "lanes",
-    )
-
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log

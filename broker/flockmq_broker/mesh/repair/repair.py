@@ -61,16 +61,6 @@ class RepairActions(NamedTuple):
 class GapRepair:
     """Tracks the gaps of all streams."""
 
-    __slots__ = (
-        "_answered_ns",
-        "_branch_ends",
-        "_gaps",
-        "_peers",
-        "_streams",
-        "gaps_from_digests",
-        "wants",
-    )
-
     def __init__(
         self,
         streams: dict[Stream, ReliableStream],

@@ -32,17 +32,6 @@ if TYPE_CHECKING:
 class TotalsExchange:
     """Sends and answers requests for the message counts of streams."""
 
-    __slots__ = (
-        "_asks",
-        "_due_ns",
-        "_log",
-        "_loss_counts",
-        "_pause_ms",
-        "_peers",
-        "_streams",
-        "deferred",
-    )
-
     def __init__(
         self,
         loss_counts: LossCounts,

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 class VersionVector:
     """The position and low-water mark of each stream, ordered by their last change."""
 
-    __slots__ = ("_hashes", "_log", "_revisions", "_streams", "changed", "hash", "revision")
-
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log

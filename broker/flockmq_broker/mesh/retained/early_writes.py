@@ -48,8 +48,6 @@ class _Write(NamedTuple):
 class EarlyWrites:
     """The last write to each topic under a clock that may lag, until a later write replaces it."""
 
-    __slots__ = ("_lost", "_offset_ms", "_replaced", "_state", "_unjudged", "_writes", "contacts")
-
     def __init__(self, state: MeshState) -> None:
         self._state = state
         self.contacts = Contacts()

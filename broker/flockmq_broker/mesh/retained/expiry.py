@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 class RetainedExpiry:
     """Ends the retained values and tombstones of one device when their time has come."""
 
-    __slots__ = ("_last_running", "_local", "_state", "_true_dates", "known_since")
-
     def __init__(
         self, state: MeshState, restored: RestoredState, local: RetainedMap, true_dates: TrueDates
     ) -> None:

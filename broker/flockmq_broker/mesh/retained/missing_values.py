@@ -76,19 +76,6 @@ _decode: Final = msgspec.msgpack.Decoder(_Request).decode
 class MissingValues:
     """Requests and sends large retained values."""
 
-    __slots__ = (
-        "_asked_device",
-        "_clock",
-        "_due_ns",
-        "_merger",
-        "_pause_ms",
-        "_pieces",
-        "_refused",
-        "_state",
-        "_tries",
-        "_validator",
-    )
-
     def __init__(
         self, state: MeshState, merger: RetainedMerger, validator: BundleValidator
     ) -> None:

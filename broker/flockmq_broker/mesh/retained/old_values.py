@@ -81,19 +81,6 @@ _decode: Final = msgspec.msgpack.Decoder(_Inquiry).decode
 class OldValues:
     """Asks the fleet whether old values were deleted, and restores the others on neighbours of earlier releases."""
 
-    __slots__ = (
-        "_answered_ns",
-        "_answers",
-        "_due",
-        "_expiry",
-        "_merger",
-        "_questions",
-        "_send_after_ns",
-        "_state",
-        "_validator",
-        "_wanted_topics",
-    )
-
     def __init__(
         self,
         state: MeshState,

@@ -40,8 +40,6 @@ def has_true_dates(restored: RestoredState) -> bool:
 class TrueDates:
     """Keeps the dates from before a reboot until the clock is synchronised."""
 
-    __slots__ = ("_events", "_state", "values")
-
     def __init__(self, state: MeshState, restored: RestoredState) -> None:
         self._state = state
         self.values: dict[str, tuple[RetainedEntry, int]] = {}

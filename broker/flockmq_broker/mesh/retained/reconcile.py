@@ -93,17 +93,6 @@ _WORK: Final = "ranges and retained values"
 class Reconciler:
     """Reconciles this device's retained map with those of its neighbours."""
 
-    __slots__ = (
-        "_expiry",
-        "_fetch_paused_until_ns",
-        "_merger",
-        "_old_values",
-        "_policy",
-        "_state",
-        "_validator",
-        "fetches_compacted",
-    )
-
     def __init__(
         self,
         state: MeshState,

@@ -54,18 +54,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained_map.ranges import Range
     from flockmq_broker.mesh.wire.bundle import Message
 
-__all__ = [
-    "Comparison",
-    "Proof",
-    "QuotaUsage",
-    "RetainedEntry",
-    "RetainedMap",
-    "Row",
-    "Version",
-    "entry_of",
-    "retained_message",
-]
-
 _LAST: Final = "\U0010ffff"
 """Sorts after every character that a topic may continue with."""
 
