@@ -196,8 +196,8 @@ def open_recording(path: Path) -> Iterator[Recording]:
         RecordingError: The file cannot be read.
     """
     try:
-        file = path.open("rb", buffering=0)
+        file: BufferedReader = BufferedReader(path.open("rb", buffering=0), BUFFER_BYTES)
     except OSError as error:
         raise RecordingError(f"the recording {path} cannot be read: {error.strerror}") from None
     with file:
-        yield Recording(path, BufferedReader(file, BUFFER_BYTES))
+        yield Recording(path, file)
