@@ -177,6 +177,15 @@ async def test_robot_gets_live_data_only_below_a_prefix(tmp_path):
     assert shown[-1].startswith("3 messages refused")
 
 
+@pytest.mark.slow
+def test_gap_is_reported_and_not_published(target, tmp_path):
+    mark = {"at_ms": 2001, "topic": "local/flockmq/gap", "payload": '{"from_ms": 1, "why": "slow"}'}
+    path = written(tmp_path / "day", LINE, json.dumps(json.loads(LINE) | mark).encode() + b"\n")
+    assert output_of("replay", path, "-p", target.port) == (
+        f"published 1 message\nwarning: {path} is missing messages from 0.0 to 2.0 s: slow\n"
+    )
+
+
 def test_messages_keep_their_distance_in_time(tmp_path):
     late = LINE.replace(b'"at_ms":1', b'"at_ms":200001')
     with open_recording(written(tmp_path / "day", LINE, late, LINE)) as recording:

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 GAP_TOPIC: Final = "local/flockmq/gap"
 """The topic of a `GapMark`. It exists only in files."""
+MARK_TOPICS: Final = frozenset({GAP_TOPIC, CAMERA_TOPIC})
+"""The topics of the lines that describe a recording. They are neither counted as messages nor replayed."""
 PAUSE_MS: Final = 500
 """The longest pause between frames that is not a gap. A busy device skips a few frames. An estimate."""
 PAUSE_INTERVALS: Final = 2.5

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.cli.commands.messages.gaps import GAP_TOPIC, Gap, GapFinder
+from flockmq_agent.cli.commands.messages.gaps import MARK_TOPICS, Gap, GapFinder
 from flockmq_agent.cli.commands.messages.recording import (
     FORMAT,
     JPEG_VERSION,
@@ -17,7 +17,7 @@ from flockmq_agent.cli.commands.messages.recording import (
 )
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_line, printable
-from flockmq_agent.contract.recording import CAMERA_TOPIC, PICTURE_TOPIC
+from flockmq_agent.contract.recording import PICTURE_TOPIC
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -71,7 +71,7 @@ class RecordingWriter:
         self._file.write(msgspec.json.encode(line) + b"\n")
         self._file.flush()
         self._lines += 1
-        self.messages += line.topic not in {GAP_TOPIC, CAMERA_TOPIC}
+        self.messages += line.topic not in MARK_TOPICS
         self.pictures += line.topic == PICTURE_TOPIC
         before = self._finder.newest
         self._finder.see(line)

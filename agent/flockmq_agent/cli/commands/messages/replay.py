@@ -13,6 +13,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.cli.commands.messages.gaps import MARK_TOPICS
 from flockmq_agent.cli.commands.messages.live_data import LiveData
 from flockmq_agent.cli.commands.messages.live_robots import LiveRobots
 from flockmq_agent.cli.commands.messages.message_line import encoded
@@ -169,6 +170,8 @@ def due_times(messages: Iterable[MessageLine], speed: float) -> Iterator[tuple[f
     """Yield each message with its due time, in seconds after the first message."""
     first_ms = None
     for message in messages:
+        if message.topic in MARK_TOPICS:
+            continue
         if first_ms is None:
             first_ms = message.at_ms
         yield (message.at_ms - first_ms) / 1000 / speed, message
