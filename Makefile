@@ -166,6 +166,7 @@ test-long: develop
 	tools/check_upgrade.sh -q -m long
 	tools/check_newer_python.sh
 	tools/check_sklearn.sh -q
+	tools/check_pytorch.sh -q
 	tools/check_tritonclient.sh -q
 
 # A test that fails while it is measured, and so is slower, does not prevent the report.
@@ -206,6 +207,6 @@ sweep-meshes sweep-devices sweep-lives sweep-loop:
 	$(BIN)/python -m sim $(filter-out --meshes,$(@:sweep-%=--%)) --sweep $(SWEEP_SECONDS) --seed $$(date +%s)
 
 clean:
-	rm -rf $(VENV) .venv-tflite .venv-triton .venv-upgrade
+	rm -rf $(VENV) .venv-pytorch .venv-tflite .venv-triton .venv-upgrade
 	rm -rf .compiled .coverage-report .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis .fuzz *.egg-info
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,6 +1,5 @@
-"""Follows docs/guide/steer.md, with generated films, and a linear fit in place of the user's training."""
+"""Follows docs/guide/steer.md, with generated videos, and a linear fit in place of PyTorch."""
 
-import json
 import re
 
 import numpy as np
@@ -11,9 +10,10 @@ from tests.agent.optional.cameras.scripted import film
 from tests.project.docs.pages import blocks, edit
 
 PAGE = "docs/guide/steer.md"
-LINEAR_PILOT = """<ir_version: 8, opset_import: ["": 13]>
-pilot (float[1, 120, 160, 3] image) => (float[1, 2] command) {
-    pixels = Flatten(image)
+LINEAR_PILOT = """
+pilot (uint8[1, 120, 160, 3] image) => (float[1, 2] command) {
+    floats = Cast<to = 1>(image)
+    pixels = Flatten(floats)
     command = Gemm(pixels, weights, offsets)
 }"""
 
@@ -31,7 +31,7 @@ def bend(direction):
 
 
 def make_cars(folder):
-    """Give a new swarm the page's films, settings and programs. The caller has run the page's first commands."""
+    """Give a new swarm the page's videos, configuration and programs. The caller has run the page's first commands."""
     _, settings, hardware, functions = blocks(PAGE, "Make the cars")
     film(folder / "r1.mp4", bend(-1), 10, codec="mp4v")
     film(folder / "r2.mp4", bend(1), 10, codec="mp4v")
@@ -47,19 +47,22 @@ def make_cars(folder):
         edit(agent, re.search(rf"(?s){head}\(.*?(?=\n\n\n)", agent.read_text())[0], function)
 
 
-def train(folder, version, throttle_factor=1):
-    """Fit a pilot to the exported drives by least squares, and save it as the page says."""
-    texts = [file.read_text() for file in folder.glob("*-inputs.jsonl")]
-    lines = [json.loads(line) for text in texts for line in text.splitlines()]
-    pictures = np.array([line["inputs"]["image"] for line in lines]).reshape(len(lines), -1)
-    commands = np.array([line["labels"]["command"] for line in lines]) * [1, throttle_factor]
-    centred = pictures - pictures.mean(0)
-    ridge = centred @ centred.T + np.eye(len(lines))
-    weights = centred.T @ np.linalg.solve(ridge, commands - commands.mean(0))
-    offsets = commands.mean(0) - pictures.mean(0) @ weights
-    model = onnx.parser.parse_model(LINEAR_PILOT)
-    for name, values in ("weights", weights), ("offsets", offsets):
+def save_pilot(file, text, **weights):
+    """Save a model in ONNX's text form, so that a running swarm never sees half a file."""
+    model = onnx.parser.parse_model(f'<ir_version: 8, opset_import: ["": 13]>\n{text}')
+    for name, values in weights.items():
         model.graph.initializer.append(onnx.numpy_helper.from_array(np.float32(values), name))
-    (folder / f"drive-{version}.toml").write_text(blocks(PAGE, "Train a pilot")[1].text)
-    (folder / "trained").write_bytes(model.SerializeToString())
-    (folder / "trained").rename(folder / f"drive-{version}.onnx")
+    file.with_name("trained").write_bytes(model.SerializeToString())
+    file.with_name("trained").rename(file)
+
+
+def fit_linear_pilot(export, file):
+    """Fit a pilot to an exported drive by least squares. It has the input and the output of train.py's."""
+    with np.load(export) as drive:
+        images, commands = drive["inputs/image"], drive["labels/command"]
+    rows = images.reshape(len(images), -1) / 255
+    centred = rows - rows.mean(0)
+    ridge = centred @ centred.T + np.eye(len(rows))
+    weights = centred.T @ np.linalg.solve(ridge, commands - commands.mean(0))
+    offsets = commands.mean(0) - rows.mean(0) @ weights
+    save_pilot(file, LINEAR_PILOT, weights=weights / 255, offsets=offsets)
