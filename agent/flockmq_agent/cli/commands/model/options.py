@@ -103,7 +103,7 @@ Channels = Annotated[
     typer.Option(
         metavar="rgb|bgr",
         help="Order in which the model takes an image's colours; by default rgb, or the order of --format. "
-        "Three values of --mean and --deviation follow this order. Devices up to release 0.14.0 refuse bgr.",
+        "Three values of --mean and --deviation follow this order.",
     ),
 ]
 IgnoreReaders = Annotated[
