@@ -11,6 +11,7 @@ from flockmq_agent.cli.commands.model.model_options import describe_model_option
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_options import AS_DECLARED
 from flockmq_agent.inference.models.cases import Case, Expectation
 from flockmq_agent.inference.models.manifest import Detection, Draft
 from flockmq_agent.inference.models.packing.builder import check_sample
@@ -211,7 +212,7 @@ async def test_second_model_is_refused_with_the_limit(workbench):
 
 
 def test_pack_names_the_output_of_a_detector_that_is_too_large_for_a_result():
-    draft = SimpleNamespace(detection=Detection(format="yolo"))
+    draft = SimpleNamespace(detection=Detection(format="yolo"), options=AS_DECLARED)
     backend = SimpleNamespace(outputs=[TensorInfo((1, 84, 8400), "float32", name="output0")])
     (note,) = describe_model_options(draft, backend)
     assert "output0 is too large to be published, with 705,600 values" in note
