@@ -151,7 +151,6 @@ def unpack_loaded(packed: bytes) -> LoadedModel:
 def _read_tensor(raw: Any) -> TensorInfo:
     """Decode a tensor. Raises ValueError, TypeError."""
     shape, dtype, scale, zero_point, name, free, labels, categories, graph_name = raw[:9]
-    *_of_package, is_unscaled = raw[9:]
     tensor = TensorInfo(
         tuple(shape),
         dtype,
@@ -162,7 +161,7 @@ def _read_tensor(raw: Any) -> TensorInfo:
         tuple(labels),
         tuple(categories),
         graph_name,
-        is_unscaled=bool(is_unscaled),
+        is_unscaled=bool(TensorInfo(*raw).is_unscaled),
     )
     whole = all(isinstance(size, int) and size > 0 for size in shape)
     typed = all(isinstance(text, str) for text in (dtype, name, graph_name, *labels))
