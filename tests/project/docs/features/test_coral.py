@@ -43,7 +43,7 @@ def test_first_device_of_a_fleet_classifies_the_picture(tmp_path):
     fetch = blocks(PAGE, "3. Install flockmq, and fetch a model")[1].text
     (start,), (classify,) = (
         blocks(PAGE, "4. Start the device"),
-        blocks(PAGE, "5. Classify a picture"),
+        blocks(PAGE, "5. Classify an image"),
     )
     with two_machines(tmp_path) as (pi, _):
         write_published_files(pi.folder / "published")
