@@ -95,7 +95,7 @@ def create_the_fleet(hall):
         invite(hall.office, invitation.replace("cam1", name), hall.boards[name])
     save_files(COMMISSION, hall.office)
     assert "16 by 10 m, 2 solids" in hall.office.shell(
-        *commands(COMMISSION, "2. Describe the hall")
+        *commands(COMMISSION, "2. Write the floor plan")
     )
 
 
@@ -137,7 +137,7 @@ def start_the_robots(hall):
         hall.plug_in(name)
     for name in ROBOTS:
         hall.wait_for_speed(name, 1.5)
-    check, watch = commands(COMMISSION, "6. Walk the hall")
+    check, watch = commands(COMMISSION, "6. Walk the warehouse")
     # An overloaded machine has problems of its own, so "All is well" cannot be required.
     shown = wait_for(hall.office, f"{check} || true", "office reports")
     assert not re.search("a bug|may not|floor in|disagree", shown), shown
