@@ -34,16 +34,16 @@ class ClientKind(StrEnum):
 class Right(StrEnum):
     """Things that clients may do: the rows of the table."""
 
-    READ = "subscribe, read pages and metrics"
-    OTHER = "publish on topics that no other row names"
+    READ = "subscribe, read the dashboard and metrics"
+    OTHER = "publish on topics that no other row lists"
     LOCAL = "publish on `local/`"
     OWN = "publish on the device's topics, such as `sensor/`"
     CALLS = "call and answer in the device's name"
     ALERTS = "publish on topics that all devices write, such as `alert/`, and messages with an alert's mark"
     SIGNED = "publish on the operators' topics, such as `model/`, `setting/` and `revocation/`"
     INFER = "use models over HTTP and gRPC"
-    MANAGE = "teach labels and start calibrations on the page; without `[tls]`, save there"
-    OPERATE = "release any robot of the site; save and roll back with the page's operator key"
+    MANAGE = "teach labels and start calibrations on the dashboard; without `[tls]`, save there"
+    OPERATE = "release any robot of the site; save and roll back with the dashboard's operator key"
     SITE = "at the broker between sites: publish its own site's topics, except those of operators"
     SITES = "there: publish all topics of all sites"
 
