@@ -42,7 +42,7 @@ async def test_camera_raises_an_alert_on_a_class(recipe, tmp_path):
     cv2 = pytest.importorskip("cv2")
     cv2.imwrite("frame.jpg", np.full((48, 64, 3), (0, 100, 250), np.uint8))
     (tmp_path / "labels.txt").write_text("goose\ndrake\nhen\n")
-    async with recipe("Pictures", kinds.tflite_colour_means()) as pi:
+    async with recipe("Images", kinds.tflite_colour_means()) as pi:
         (result,) = await pi.results(1)
         assert (result["best"], list(result["classes"])) == ("goose", ["goose", "drake", "hen"])
         await until(lambda: pi.device.world.snapshot().alerts, "the alert")
