@@ -323,7 +323,7 @@ def test_usb_camera_gets_its_resolution_or_names_the_nearest(monkeypatch):
 
 
 class UsbDriver:
-    """A camera of 30 frames a second on a simulated clock. A frame needs a buffer that was free when it began."""
+    """A simulated camera that states 30 frames a second. A frame needs a buffer that was free when it began."""
 
     def __init__(self):
         self.now, self.exposed = 0.0, 0
@@ -349,11 +349,17 @@ class UsbDriver:
         return True
 
 
-@pytest.mark.parametrize(("work", "interval_max"), [(0.2, 1), (0.9, 1), (1.5, 2), (15, 18)])
-def test_usb_camera_gives_its_full_rate_and_no_stale_frame(monkeypatch, work, interval_max):
+@pytest.mark.parametrize(
+    ("real_fps", "work", "interval_max"),
+    [(30, 0.2, 1), (30, 0.9, 1), (30, 1.5, 2), (30, 15, 18), (3, 0.3, 1), (3, 0.7, 1), (3, 15, 18)],
+)
+def test_usb_camera_gives_its_full_rate_and_no_stale_frame(
+    monkeypatch, real_fps, work, interval_max
+):
+    """In dim light, a camera delivers fewer frames than it states. `work` is the pause after each, in frames."""
     driver = UsbDriver()
     monkeypatch.setattr(cv2, "VideoCapture", lambda *_: driver)
-    monkeypatch.setattr(opencv, "time", SimpleNamespace(monotonic=lambda: driver.now / 30))
+    monkeypatch.setattr(opencv, "time", SimpleNamespace(monotonic=lambda: driver.now / real_fps))
     source = opencv.OpenCvSource(source_of(0), 64, 64)
     for _ in range(20):
         before = driver.exposed

@@ -134,8 +134,8 @@ class OpenCvSource:
         fps = self._number(cv2.CAP_PROP_FPS)
         fps = fps if FPS_RANGE[0] <= fps <= FPS_RANGE[1] else USUAL_FPS
         self.period_s = 1 / fps if source.kind is SourceKind.FILE else 0.0
-        self._buffered_s = USB_BUFFERS / fps if source.kind is SourceKind.DEVICE else math.inf
-        """The time in which a USB camera fills its buffers. After a longer pause, they hold stale frames."""
+        self._usb_period_s = 1 / fps if source.kind is SourceKind.DEVICE else math.inf
+        """The time between frames that a USB camera states. In dim light, the real one is longer."""
         self._grabbed_s = math.inf
         threads = _threads(pixels * fps, cameras)
         is_video = self._number(cv2.CAP_PROP_FOURCC) != SINGLE_THREADED
@@ -152,13 +152,9 @@ class OpenCvSource:
 
         OpenCV reports a damaged packet just like the end, so only repeated failures or a time-out count as the end.
         """
-        is_stale = time.monotonic() - self._grabbed_s > self._buffered_s
-        if is_stale and not all(self._capture.grab() for _ in range(USB_BUFFERS)):
-            return False
         until_s = time.monotonic() + READ_MS / 1000
         for _ in range(self._attempts):
-            if self._capture.grab():
-                self._grabbed_s = time.monotonic()
+            if self._grab_fresh():
                 if self._has_timestamps:  # OpenCV gives 0 for a frame without a timestamp
                     self.stamp_ns = round(self._number(cv2.CAP_PROP_POS_MSEC) * 1e6) or None
                 return True
@@ -185,6 +181,18 @@ class OpenCvSource:
     def close(self) -> None:
         """Close the source."""
         self._capture.release()
+
+    def _grab_fresh(self) -> bool:
+        """Grab a frame. After a pause, skip the frames that have waited in a USB camera's buffers."""
+        may_be_stale = time.monotonic() - self._grabbed_s > USB_BUFFERS * self._usb_period_s
+        for _ in range(1 + USB_BUFFERS if may_be_stale else 1):
+            began_s = time.monotonic()
+            if not self._capture.grab():
+                return False
+            self._grabbed_s = time.monotonic()
+            if self._grabbed_s - began_s > self._usb_period_s:
+                break  # the driver had to wait for this frame, so it is fresh
+        return True
 
     def _set_resolution(self, width: int, height: int) -> None:
         """Choose a USB camera's mode. Raises SourceLost, since another mode may crop the view of a calibration."""
