@@ -39,10 +39,11 @@ class FrameRate:
             self._gaps_ns.append(captured_ns - self._captured_ns)
         self._captured_ns = captured_ns
 
-    def note_result(self, captured_ns: int, now_ns: int) -> None:
-        """Note the model's result for a frame. Its time includes the wait for other cameras that share the model."""
+    def note_result(self, captured_ns: int, now_ns: int) -> int:
+        """Note a result, and return the model's time for it, including the wait for other cameras that share it."""
         self._model_ns.append(now_ns - max(captured_ns, self._decided_ns))
         self._decided_ns = now_ns
+        return self._model_ns[-1]
 
     @property
     def longest_ns(self) -> int:

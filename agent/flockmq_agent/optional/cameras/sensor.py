@@ -42,6 +42,7 @@ from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
 from flockmq_agent.optional.cameras.detection.detector import Detector
 from flockmq_agent.optional.cameras.detection.letterbox import Masks, refitted
+from flockmq_agent.optional.cameras.detection.slowdown import Slowdown
 from flockmq_agent.optional.cameras.frame_rate import FrameRate
 from flockmq_agent.optional.cameras.images.limits import WHOLE_SIDE_MAX
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
@@ -138,6 +139,7 @@ class CameraSensor:
         """Whether the next frame is overdue. A late result of the model then restores no coverage."""
         self._stall: asyncio.TimerHandle | None = None
         self._rate = FrameRate(options.frames_per_s)
+        self._slowdown = Slowdown()
         self._loop = self._new_loop()
         self._latency_ms: float | None = None
         """The time from the last examined frame to its result."""
@@ -288,19 +290,24 @@ class CameraSensor:
         """See `FindsProblems.find_problems`."""
         yield from self._detector.problems()
         yield from self._missing_results()
-        if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
+        name = self._scene.name or UNNAMED
+        too_few_frames = self._rate.problem(name) if self._options.lines else None
+        if slow := too_few_frames or self._slowdown.problem(name, self._slowness_level):
             yield slow
         is_delivering = self._capture and self._capture.statistics().state == "delivering"
-        if is_delivering and (blind := self._sight_problem(self._scene.name or UNNAMED)):
+        if is_delivering and (blind := self._sight_problem(name)):
             yield blind
+
+    @property
+    def _slowness_level(self) -> str:
+        return BAD if self._options.is_placed else NOTE
 
     def _sight_problem(self, name: str) -> ProblemFinding | None:
         fault = self._blindness.fault
         if fault is None or fault.state != TOO_SLOW.state:
             return self._sight.problem(name)
         what = f"{name} is {fault.state}, so it counts as blind"
-        level = BAD if self._options.is_placed else NOTE
-        return ProblemFinding("sensor", what, fault.why, fault.do, level, about=name)
+        return ProblemFinding("sensor", what, fault.why, fault.do, self._slowness_level, about=name)
 
     def _missing_results(self) -> Iterator[ProblemFinding]:
         """Yield a problem if the camera reports nothing, and its detector or its file is the cause."""
@@ -440,7 +447,8 @@ class CameraSensor:
         frame = decision.reading
         self._decided_s = time.monotonic()
         self._latency_ms = round(decision.latency_ns / 1e6, 1)
-        self._rate.note_result(frame.captured_ns, time.monotonic_ns())
+        took_ns = self._rate.note_result(frame.captured_ns, time.monotonic_ns())
+        self._slowdown.note(self._detector.model, took_ns)
         if frame is self._awaited:
             self._awaited = None
         if self._capture is not None:

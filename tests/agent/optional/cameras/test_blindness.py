@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -200,3 +201,32 @@ async def test_detectors_camera_may_be_slow_only_from_the_start_or_by_its_keys(
     problem = sensor._sight_problem("front")
     assert (problem and problem.level) == level
     assert sensor._is_stalled == (level == "bad")
+
+
+@pytest.mark.parametrize(
+    ("takes_s", "is_reported"),
+    [
+        ([0.05] * 9 + [4] * 2, True),
+        ([0.05 * 1.02**step for step in range(200)], True),
+        ([4] * 9 + [0.05] * 9 + [4] * 9, True),
+        ([4] * 20, False),
+        ([0.05] * 9 + [4], False),
+        ([0.05] * 9 + [0.6] * 9, False),
+        ([0.8] * 9 + [2] * 9, False),
+        ([0.05] * 9 + [4] * 9 + [0.05] * 2, False),
+        ([0.05] * 9 + ["another model"] + [4] * 9, False),
+    ],
+)
+async def test_detector_that_slows_down_is_a_problem(monkeypatch, takes_s, is_reported):
+    sensor = CameraSensor(Options(source=0, model=str(DETECTOR), floor=FLOOR), None)
+    monkeypatch.setattr(sensor, "_observe", lambda _: None)
+    sensor._detector.model = Mock()
+    for each_s in takes_s:
+        if each_s == "another model":
+            sensor._detector.model = Mock()
+            continue
+        frame = Frame(STILL, time.monotonic_ns())
+        await asyncio.sleep(each_s)
+        sensor._decided(Mock(reading=frame, latency_ns=0))
+    levels = [each.level for each in sensor.find_problems() if "slowed down" in each.what]
+    assert levels == ["bad"] * is_reported
