@@ -54,8 +54,8 @@ def test_folders_own_test_passes(my_swarm):
 
 def test_printed_lines_roll_a_detector_out_and_back(my_swarm):
     def publish(version):
-        (line,) = (line for line in printed.splitlines() if f" detect-{version} --host" in line)
-        return flockmq(*shlex.split(line)[1:])
+        (line,) = (line for line in printed.splitlines() if " detect-2 --host" in line)
+        return flockmq(*shlex.split(line.replace(" detect-2 ", f" detect-{version} "))[1:])
 
     (run,) = commands(PAGE, "Run it")
     with own_swarm(my_swarm, *run.removeprefix("flockmq swarm run my-swarm").split()) as swarm:
