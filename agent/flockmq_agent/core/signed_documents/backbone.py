@@ -107,7 +107,7 @@ class BackboneSession:
     async def publish(self, values: Mapping[str, bytes]) -> None:
         """Make the broker retain these signed documents, or newer ones that another operator has published.
 
-        `values` has the same topic for each site. If the operator's key is new, earlier documents follow them.
+        `values` has the same topic for each site. If the operator's key is new, earlier documents go with them.
 
         Raises:
             NoDevice: The broker does not retain the documents.

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
 from flockmq_agent.core.signed_documents.kinds import MODEL, SETTING, format_key, key_of, kind_of
 from flockmq_agent.core.signed_documents.own_documents import (
     last_published,
@@ -45,7 +44,7 @@ logger = get_logger(__name__)
 
 
 async def sign_again(signer: Signer, published: Collection[str]) -> list[tuple[str, bytes]]:
-    """Return the topics and payloads to publish together with an operator's new documents. A stop is first.
+    """Return the topics and payloads to publish together with an operator's new documents.
 
     Args:
         signer: The operator, who has signed the new documents.
@@ -85,10 +84,8 @@ def _sign_again(
         documents.update(_genuine(signer, identity, key, retained))
         documents.update(_missed(signer, identity, key, site))
     payloads = {}
-    for topic in sorted(documents, key=lambda topic: not topic.endswith(f"/{STOP_SETTING}")):
-        if topic not in published and (
-            payload := _with_new_signature(signer, topic, documents[topic])
-        ):
+    for topic, document in documents.items():
+        if topic not in published and (payload := _with_new_signature(signer, topic, document)):
             payloads[topic] = payload
             if kind_of(topic) is SETTING:  # so that the next command finishes an interrupted one
                 remember_setting(identity, topic, payload)
@@ -131,13 +128,17 @@ def _missed(
 def _with_new_signature(signer: Signer, topic: str, document: Document) -> bytes:
     """Sign a document again; return no payload if that is impossible.
 
-    A renewed certificate is not valid for the date of an older document. A setting then gets a successor with the same
-    value. A version does not, since devices would repeat a rollout that has failed.
+    A renewed certificate is not valid for the date of an older document, but the document's own certificate is, and it
+    has the same key. The identity folder keeps no certificates of documents, and a reissued one has another key. In
+    these cases a setting gets a successor with the same value. A version does not, since devices would repeat a rollout
+    that has failed.
     """
     now_ms, version = wall_ms(), document.version
-    payload = signer.sign(topic, document.data, now_ms)
-    if signer.read(topic, payload) is not None:
-        return payload
+    envelope = read_envelope(signer.sign(topic, document.data, now_ms))
+    for certificate in envelope.certificate, read_envelope(document.payload).certificate:
+        payload = msgspec.json.encode(msgspec.structs.replace(envelope, certificate=certificate))
+        if signer.read(topic, payload) is not None:
+            return payload
     if kind_of(topic) is MODEL or version.counter == COUNTER_MAX:
         return b""
     fields = msgspec.json.decode(document.data, type=dict[str, msgspec.Raw])

@@ -14,6 +14,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
+from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
 from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import is_of_other_site, parse
 
@@ -98,7 +99,11 @@ def _snapshot(report: _Report, values: dict[str, bytes]) -> FleetSnapshot:
 
 
 async def retain(client: Connection, values: Sequence[tuple[str, bytes]]) -> None:
-    """Publish (topic, payload) pairs as retained values, IN_FLIGHT_MAX at a time."""
+    """Publish (topic, payload) pairs as retained values, IN_FLIGHT_MAX at a time.
+
+    A swarm's stop goes first. So an interrupted command cannot announce a new key and leave the stop under the old one.
+    """
+    values = sorted(values, key=lambda pair: not pair[0].endswith(f"/{STOP_SETTING}"))
     for at in range(0, len(values), IN_FLIGHT_MAX):
         some = values[at : at + IN_FLIGHT_MAX]
         await asyncio.gather(*(client.publish(*pair, retained=True) for pair in some))
@@ -118,7 +123,7 @@ async def publish_retained(
         topic: The topic.
         payload: The value.
         what: The word for the value in the error message.
-        further: Topics and values to retain right after it.
+        further: Topics and values to retain with it.
 
     Returns:
         Other values seen on the topic, just before or after.
@@ -130,8 +135,7 @@ async def publish_retained(
     accepted = False
     async with access.connect() as client:
         await client.subscribe(topic)
-        await client.publish(topic, payload, retained=True)
-        await retain(client, further)
+        await retain(client, [(topic, payload), *further])
         try:
             async with time_limit(WAIT_S) as limit:
                 async for message in client.messages:

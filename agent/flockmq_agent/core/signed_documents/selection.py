@@ -207,8 +207,8 @@ class DocumentValidator:
         if signature is not None and trust is not None and trust.is_superseded(signature):
             raise DocumentRefusedError(
                 "superseded key",
-                f"{version.operator} has signed with a newer key; if that is lost, run `flockmq fleet revoke "
-                f"{version.operator}`, and create a new identity",
+                f"{version.operator} has signed with a newer key, so only a copy under that key counts; if a thief "
+                f"has that key, run `flockmq fleet revoke {version.operator}`, and create a new identity",
             )
         return False
 

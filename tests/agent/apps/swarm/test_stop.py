@@ -190,7 +190,9 @@ def test_each_device_that_may_be_a_rover_must_confirm(case, why, is_complete):
 async def test_stop_warns_of_a_rover_whose_agent_does_not_listen(folder):
     async with LocalFleet() as fleet:
         done = await operate(await fleet.add_device({"device": "r1", "swarm": str(folder)}), "stop")
-    assert done.code == 0 and "stopped: r1\nwarning: no agent of r1 listens" in done.out
+        assert done.code == 0 and "warning: no agent of r1 listens" in done.out
+        assert "stopped:" not in done.out
+        assert "going on: r1" in (await operate(fleet.device("r1"), "go")).out
 
 
 @pytest.mark.slow
@@ -231,6 +233,7 @@ async def test_only_an_agent_that_names_the_stop_signal_obeys(
             await client.subscribe(topic_filter)
             done = await operate(r1, "stop")
     assert (done.code, "no agent of r1 listens" in done.out) == (0, not obeys)
+    assert ("stopped: r1" in done.out) == obeys
 
 
 @pytest.mark.slow
@@ -252,5 +255,6 @@ async def test_stop_lists_the_robots_that_it_does_not_cover(folder):
         await fleet.add_device({"device": "camera"})
         await fleet.agreed()
         done = await operate(r1, "stop")
-        assert done.code == 0 and "warning: not stopped: forklift; " in done.out
+        assert done.code == 0 and "warning: the stop does not cover forklift; " in done.out
+        assert "stopped:" not in done.out
         assert "forklift" not in (await operate(r1, "go")).out

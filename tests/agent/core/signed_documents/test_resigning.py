@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 from flockmq_agent.core.signed_documents.kinds import key_of
-from flockmq_agent.core.signed_documents.resigning import sign_again
+from flockmq_agent.core.signed_documents.own_documents import remember_setting
+from flockmq_agent.core.signed_documents.resigning import is_signed_again, sign_again
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
@@ -203,15 +204,60 @@ async def test_replayed_signature_of_the_replaced_key_does_not_stay_on_the_topic
         await until(lambda: a.node.retained_value(topic) == new, "the new signature")
 
 
+def renew(fleet, folder):
+    (fleet.directory / folder / CERTIFICATE_FILE).write_bytes(fleet.renew("desk", wall_ms()))
+
+
 @pytest.mark.slow
-async def test_setting_from_before_a_renewed_certificate_gets_a_successor(fleet):
+@pytest.mark.parametrize("folder", ["desk", "laptop"])
+async def test_documents_from_before_a_renewed_certificate_are_signed_again(fleet, folder):
+    old = rotate(fleet)
+    data = encode_manifest(manifest(made_ms=wall_ms() - 20 * DAY_MS, expires_ms=wall_ms() + DAY_MS))
+    earlier = {MODEL: old.sign(data), topic_of(STOP): backdated(old, STOP, 1, value=True)}
     async with running(fleet, "a") as a:
-        await a.node.publish(topic_of(STOP), backdated(key_in(fleet, "desk"), STOP, 1, value=True))
-        (fleet.directory / "desk" / CERTIFICATE_FILE).write_bytes(fleet.renew("desk", wall_ms()))
-        rotate(fleet)
-        await change(fleet, "desk", a, SPEED, 1)
+        for topic, payload in earlier.items():
+            await a.node.publish(topic, payload)
+        await has(a, STOP, value=True)
+        renew(fleet, folder)
+        await change(fleet, folder, a, SPEED, 1)
         async with running(fleet, "new", a) as new:
             await has(new, STOP, value=True)
+        for topic, payload in earlier.items():
+            assert is_signed_again(payload, a.node.retained_value(topic))
+
+
+@pytest.mark.slow
+async def test_missed_stop_from_before_a_renewed_certificate_gets_a_successor(fleet):
+    stop = backdated(rotate(fleet), STOP, 1, value=True)
+    remember_setting(fleet.directory / "desk", topic_of(STOP), stop)
+    renew(fleet, "desk")
+    async with running(fleet, "a") as a:
+        await change(fleet, "desk", a, SPEED, 1)
+        await has(a, STOP, value=True)
+
+
+@pytest.mark.slow
+async def test_command_that_is_cut_off_after_one_document_has_signed_the_stop(fleet, monkeypatch):
+    async with running(fleet, "a") as a:
+        await change(fleet, "desk", a, "door", 1)
+        await change(fleet, "desk", a, STOP, value=True)
+        publish, sent = a.node.publish, []
+
+        async def publish_once(topic, *arguments, **options):
+            if "/setting/" in topic:
+                sent.append(topic)
+                if len(sent) > 1:
+                    raise ConnectionError
+            return await publish(topic, *arguments, **options)
+
+        with monkeypatch.context() as patch, pytest.raises(ConnectionError):
+            patch.setattr(a.node, "publish", publish_once)
+            await change(fleet, "laptop", a, SPEED, 1)
+        async with running(fleet, "new", a) as new:
+            await until(lambda: refusals(new), "the refusal of the other setting")
+            await has(new, STOP, value=True)
+            await change(fleet, "laptop", a, SPEED, 1)
+            await has(new, "door", 1)
 
 
 @pytest.mark.slow
@@ -242,7 +288,7 @@ async def test_version_keeps_its_manifest_and_other_operators_keep_their_signatu
         assert a.node.retained_value(topic_of(SPEED)) == of_bert
 
 
-def test_backbone_gets_the_chosen_sites_documents_with_the_stop_first(fleet):
+def test_backbone_gets_the_chosen_sites_documents(fleet):
     old = rotate(fleet)
     retained = {topic_of(name): backdated(old, name, 1, value=True) for name in ("door", STOP)}
 
@@ -251,7 +297,7 @@ def test_backbone_gets_the_chosen_sites_documents_with_the_stop_first(fleet):
         signer.sign(topic := f"flock/v1/{site}/setting/speed", b"{}", wall_ms())
         return [key_of(at) for at, _ in asyncio.run(sign_again(signer, [topic]))]
 
-    assert (signed_again("north"), signed_again("town")) == ([], [STOP, "door"])
+    assert (signed_again("north"), signed_again("town")) == ([], ["door", STOP])
 
 
 @pytest.mark.slow

@@ -59,6 +59,10 @@ class Confirmations:
         """Return the rovers that have confirmed."""
         return sorted(device for device, its in self._resources.items() if self._confirms(its))
 
+    def obeying(self) -> list[str]:
+        """Return the rovers that have confirmed, except those whose agent does not listen for stops."""
+        return [each for each in self.confirmed() if self._resources[each].stop != STOP_UNHEARD]
+
     def warnings(self) -> Iterator[str]:
         """Yield a sentence for each rover whose agent may not know of the stop, and one for all other robots."""
         for device in self.confirmed():
@@ -72,7 +76,7 @@ class Confirmations:
         )
         if robots and self._is_stop:
             yield (
-                f"not stopped: {', '.join(robots)}; the stop does not cover a robot's [[command]] unless its device "
+                f"the stop does not cover {', '.join(robots)}; it holds a robot's [[command]] only if its device "
                 "runs a swarm's folder with release 0.14.0 or later"
             )
 
@@ -128,13 +132,13 @@ async def change_stop(target: Target, wait_s: float, *, is_stop: bool) -> None:
                     answers.update(message.topic, message.payload)
                     if answers.is_complete():
                         break
-    if confirmed := answers.confirmed():
-        print_line(f"{'stopped' if is_stop else 'going on'}: {', '.join(confirmed)}")
+    if obeying := answers.obeying():
+        print_line(f"{'stopped' if is_stop else 'going on'}: {', '.join(obeying)}")
     for warning in answers.warnings():
         print_line(f"warning: {warning}")
     for device, why in (unconfirmed := answers.unconfirmed()).items():
         print_line(f"{device} has not confirmed: {why}")
     if unconfirmed:
         raise SettingError(f"not confirmed by {', '.join(unconfirmed)}; the change stays in force")
-    if is_stop and not confirmed:
+    if is_stop and not answers.confirmed():
         raise SettingError(f"no device of site {site} runs a swarm's folder, so none has stopped")
