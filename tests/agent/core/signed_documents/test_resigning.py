@@ -250,9 +250,10 @@ async def test_command_that_is_cut_off_after_one_document_has_signed_the_stop(fl
                     raise ConnectionError
             return await publish(topic, *arguments, **options)
 
-        with monkeypatch.context() as patch, pytest.raises(ConnectionError):
+        with monkeypatch.context() as patch:
             patch.setattr(a.node, "publish", publish_once)
-            await change(fleet, "laptop", a, SPEED, 1)
+            with pytest.raises(ConnectionError):
+                await change(fleet, "laptop", a, SPEED, 1)
         async with running(fleet, "new", a) as new:
             await until(lambda: refusals(new), "the refusal of the other setting")
             await has(new, STOP, value=True)
