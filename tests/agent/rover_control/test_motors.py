@@ -113,9 +113,23 @@ async def test_hanging_read_stops_the_rover_until_it_returns(control, motors, cl
     assert control.hangs()
     control.rover.answer_all()
     await read
+    clock.now_s += TIMEOUT_S
+    assert motors.turn() == []
     getattr(control, method)(2)
     assert motors.turn() == [(2,)]
     assert not control.hangs()
+
+
+async def test_hanging_read_is_named_before_the_missing_commands(control, motors, clock, capsys):
+    control.steer(1)
+    assert motors.turn() == [(1,)]
+    read = asyncio.create_task(control.read(control.rover.slow))
+    await until(lambda: control.rover.reads, "the read")
+    clock.now_s += TIMEOUT_S
+    assert motors.turn() == ["stop"]
+    assert capsys.readouterr().out == "the rover stops, since a sensor's read hangs\n"
+    control.rover.answer_all()
+    await read
 
 
 async def test_device_stops_the_rover_from_the_connect_on(control, motors, capsys):
