@@ -28,7 +28,7 @@ FEATURES: Final = (
     OptionalFeature(
         "cameras",
         keys={
-            "a picture in the inputs of [model]": lambda config: (
+            "an image in the inputs of [model]": lambda config: (
                 config.model and config.model.takes_pictures
             )
         },

@@ -217,7 +217,7 @@ class LocalFleet(Startable):
     def cut(self, *names: str) -> None:
         """Silently partition these devices from all others, as a lost radio does. They still reach each other."""
         if not names:
-            raise TypeError("name the devices to cut off")
+            raise TypeError("specify the devices to cut off")
         for name in names:
             self._member(name)
         partitions = self._network.partitions

@@ -143,7 +143,7 @@ def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | Non
         TimeoutError: The coroutine has not ended by then.
     """
     if not asyncio.iscoroutine(main):
-        raise TypeError(f"{main!r} is not a coroutine; call the function: `run(story())`")
+        raise TypeError(f"{main!r} is not a coroutine; call the function: `run(main())`")
     seeded, loop = Seed(seed), VirtualLoop()
     with (
         virtual_clocks(loop),

@@ -67,7 +67,9 @@ def read_frame(fields: Mapping[str, Any], of: _Subject = "pose") -> str:
     }
     frame, *others = sorted(frames - {""}) or [""]
     if others:
-        raise PlacementError(f"it names the frames {frame!r:.40} and {others[0]!r:.40}; give one")
+        raise PlacementError(
+            f"it specifies the frames {frame!r:.40} and {others[0]!r:.40}; give one"
+        )
     return frame
 
 

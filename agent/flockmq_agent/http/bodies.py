@@ -57,7 +57,7 @@ class BodyReader:
         except BaseException as error:
             self.release(reserved)
             if isinstance(error, TimeoutError):
-                text = "the body of the request came too slowly\n"
+                text = "the request body arrived too slowly\n"
                 raise web.HTTPRequestTimeout(text=text) from None
             if isinstance(error, OSError | web.RequestPayloadError):
                 encoding = request.headers.get(hdrs.CONTENT_ENCODING)

@@ -43,7 +43,7 @@ class HealthCheck:
     def collect(self) -> Families:
         """Return the health and the problem counts as metrics."""
         yield gauge(
-            "healthy", "1 if /healthz answers 200, 0 if it names a problem", not self._failing()
+            "healthy", "1 if /healthz answers 200, 0 if it reports a problem", not self._failing()
         )
         counted = Counter(
             (problem.device, problem.kind, problem.level) for problem in self._problems()

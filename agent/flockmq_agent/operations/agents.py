@@ -206,9 +206,13 @@ class LocalAgents(StateWriter, WatchesAgents):
             if not self._subscriptions.may_read(agent_id, driven, silence_s):
                 continue
             if ends.has_crashed_throughout(from_s, until_s):
-                return AgentsVerdict(f"the agent {name} keeps crashing since the switch")
+                return AgentsVerdict(
+                    f"the agent {name} keeps crashing since the model version changed"
+                )
             if is_lost and now_s - seen_s > agent.timeout_s + RETURN_S:
-                return AgentsVerdict(f"the agent {name} was up at the switch, and is now lost")
+                return AgentsVerdict(
+                    f"the agent {name} was up when the model version changed, and is now lost"
+                )
             is_open = is_open or is_lost or not ends.is_steady(now_s)
         return AgentsVerdict(is_open=is_open)
 
@@ -240,16 +244,16 @@ class LocalAgents(StateWriter, WatchesAgents):
             if self._ends[agent_id].is_crashing(now_s):
                 yield ProblemFinding(
                     "agent", f"the agent {name} keeps crashing",
-                    f"its connection has ended at least {CRASHES_MIN} times in a row without a goodbye",
-                    "read its output, on a board with `journalctl -u flockmq-agent`; if it ends on purpose, let it "
-                    f"publish on local/flockmq/agent/{name}/goodbye; this clears {CALM_S:g} s after its last end",
+                    f"its connection has closed at least {CRASHES_MIN} times in a row without a goodbye",
+                    "check its output (on a board: `journalctl -u flockmq-agent`); if it exits on purpose, make it "
+                    f"publish on local/flockmq/agent/{name}/goodbye; this clears {CALM_S:g} s after its last exit",
                     about=agent_id,
                 )  # fmt: skip
             elif agent.state == "lost":
                 yield ProblemFinding(
                     "agent", f"the agent {name} is lost",
                     f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
-                    "start it, on a board with `sudo systemctl restart flockmq-agent`; if it will not return, publish "
+                    "start it (on a board: `sudo systemctl restart flockmq-agent`); if it will not return, publish "
                     f"an empty message on local/flockmq/agent/{name}/goodbye at its device",
                     about=agent_id, explains_s=self._span_of_consequences(agent_id),
                 )  # fmt: skip
@@ -270,7 +274,7 @@ class LocalAgents(StateWriter, WatchesAgents):
         if not lost_ids:
             raise OperationRefused(
                 f"this device already has {AGENTS_MAX} agents, so {name} is not watched",
-                "keep an agent's name across restarts, and publish a goodbye for agents that have ended",
+                "keep an agent's name across restarts, and publish a goodbye for agents that have exited",
             )
         self.goodbye(min(lost_ids, key=lambda agent_id: self._last_seen_s.get(agent_id, 0.0)))
 

@@ -47,8 +47,8 @@ class CounterBacklog:
                 "a stopped or lost device may have counted what the others have not seen",
             )
             remedy = (
-                f"start it within reach for a minute; if it will not return, run `flockmq fleet remove {min(absent)}`, "
-                "after `flockmq fleet revoke` if it has a certificate"
+                "run it within reach of the others for a minute; if it will not return, "
+                f"run `flockmq fleet remove {min(absent)}`, after `flockmq fleet revoke` if it has a certificate"
             )
         elif outdated:
             devices, why = outdated, "releases up to 0.9.0 cannot take part in the cleanup"

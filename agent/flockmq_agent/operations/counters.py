@@ -367,7 +367,7 @@ class FleetCounters(StateWriter):
         if in_use >= COUNTERS_WRITTEN_MAX:
             raise OperationRefused(
                 f"this device already has {in_use} counters, so {name} is not counted",
-                f"set an unused one to 0, or delete it by an empty message on {self._prefix}NAME at each device",
+                f"set an unused one to 0, or delete it with an empty message on {self._prefix}NAME at each device",
             )
         if self._backlog.slots_taken(
             len(written)

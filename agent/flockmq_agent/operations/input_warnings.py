@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 logger = get_logger(__name__)
 
 _IGNORED_EXPIRY: Final = InputWarning(
-    "its message expiry interval does not limit the lifetime of what it writes",
-    "give the lifetime as ttl_s in the payload",
+    "its message expiry interval does not set the TTL of what it writes",
+    "give the TTL as ttl_s in the payload",
 )
 _IGNORED_TTL: Final = InputWarning(
     "ttl_s is ignored in a record that is retained directly, so the record does not expire",

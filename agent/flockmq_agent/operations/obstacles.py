@@ -168,7 +168,7 @@ class ReportedObstacles(StateWriter):
             if owners:
                 raise OperationRefused(
                     f"the obstacle {name} was reported by {owners[0]}, not by this device",
-                    "remove it there, or let its lifetime end",
+                    "remove it there, or let it expire",
                 )
 
     def _place(self, report: ReportObstacle) -> tuple[float, float, str]:
@@ -379,7 +379,7 @@ class ReportedObstacles(StateWriter):
                 )
             if older := self._world.devices_without(Feature.SHARED_STATE):
                 raise OperationRefused(
-                    f"this device has {len(others)} obstacles, and removed ones count until their lifetime ends",
+                    f"this device has {len(others)} obstacles, and removed ones count until their TTL expires",
                     f"upgrade {older[0]}, use the same id for the same obstacle, or set a shorter ttl_s",
                 )
             cost -= others.pop(removed).cost

@@ -39,7 +39,7 @@ def as_override(change: SettingChange) -> SettingChange:
     if values is None:
         return change
     if not change.device:
-        raise SettingError(f"{change.name} belongs to one device; name it with --device")
+        raise SettingError(f"{change.name} belongs to one device; specify it with --device")
     if not isinstance(values, dict):
         raise SettingError(
             f"{change.name} takes a JSON object, or null; see docs/reference/robot-topics.md"

@@ -57,4 +57,4 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
 def check_pictures(sensors: Mapping[str, object]) -> None:
     """Raise a `ConfigError` if a sensor offers pictures that this installation cannot serve."""
     if images_of(sensors):
-        require_feature("cameras", "a sensor with pictures")
+        require_feature("cameras", "a sensor with images")

@@ -123,7 +123,7 @@ class SensorRunner:
                 self._note_failure(error, pause_s)
             else:
                 self._state = "ended"
-                logger.info("%s: the sensor has ended", self._device)
+                logger.info("%s: the sensor has stopped", self._device)
                 return
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, PAUSE_S_MAX)

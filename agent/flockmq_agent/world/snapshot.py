@@ -132,7 +132,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         """
         if not frame and len(self.floors) > 1:
             raise ValueError(
-                f"there are several floors; name one of the frames {', '.join(self.floors)}"
+                f"there are several floors; specify one of the frames {', '.join(self.floors)}"
             )
         frame = frame or next(iter(self.floors), "")
         return self.floors.get(frame) or Floor(frame)

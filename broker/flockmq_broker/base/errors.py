@@ -117,7 +117,7 @@ class PortInUse(CannotListen):
             host,
             port,
             "another program listens there; "
-            f"stop it (`ss -ltnp 'sport = :{port}'` names it) or choose another port",
+            f"stop it (`ss -ltnp 'sport = :{port}'` shows which) or choose another port",
         )
 
 

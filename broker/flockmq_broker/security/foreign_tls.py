@@ -31,11 +31,13 @@ if TYPE_CHECKING:
 
 PEM_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of a PEM file. All authorities of an operating system together have 220 KB."""
-_PLAIN: Final = "if that port is for plain MQTT, name the one for TLS, usually 8883, or remove tls"
+_PLAIN: Final = (
+    "if that port is for plain MQTT, specify the one for TLS, usually 8883, or remove tls"
+)
 _BY_CODE: Final = {
     9: "its certificate is not valid yet; is this device's clock right?",
     10: "its certificate has expired; renew it there, or set this device's clock if that is wrong",
-    18: "its certificate is self-signed; if it is the right one, name it in ca_file",
+    18: "its certificate is self-signed; if it is the right one, specify it in ca_file",
     62: "its certificate is for another name; write host as in the certificate",
 }
 """Explanations by OpenSSL's error number for certificates (X509_V_ERR)."""

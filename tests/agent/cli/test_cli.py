@@ -294,7 +294,7 @@ def make(device, options):
         process.send_signal(signal.SIGINT)
         assert process.wait(timeout=DEADLINE_S) == 0
         assert (
-            "lot-1 sensor does not end; does it suppress CancelledError?" in process.stderr.read()
+            "lot-1 sensor does not stop; does it suppress CancelledError?" in process.stderr.read()
         )
 
 

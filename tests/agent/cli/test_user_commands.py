@@ -216,7 +216,7 @@ def test_running_device_applies_changes_of_its_users(call, tmp_path, quick_hashe
         (tmp_path / "users").chmod(0o644)
         poll_until(
             lambda: status("--user", "bob", given="another one"),
-            lambda shown: "changes of the users file are not applied" in shown.out,
+            lambda shown: "changes to the users file are not applied" in shown.out,
         )
         (tmp_path / "users").chmod(0o600)
         shown = poll_until(  # the report is published every second

@@ -15,7 +15,7 @@ PUT, RECORD = LOCAL + "table/t/k/put", "flock/v1/home/table/t/k"
 @pytest.mark.parametrize(
     ("topic", "payload", "expiry_s", "record", "warning"),
     [
-        (PUT, b"4", 1, 4, "give the lifetime as ttl_s"),
+        (PUT, b"4", 1, 4, "give the TTL as ttl_s"),
         (PUT, b'{"ttl_s": 1}', 1, None, ""),
         (PUT, b"", 0, {}, "use the verb remove"),
         (PUT, b'{"lifetime": 1}', 0, {"lifetime": 1}, 'add "ttl_s": null'),

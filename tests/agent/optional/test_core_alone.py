@@ -85,7 +85,7 @@ def test_hub_is_refused(tmp_path):
 def test_own_sensor_with_pictures_is_refused(tmp_path):
     (tmp_path / "own.py").write_text(OWN_CAMERA)
     config = device_toml(tmp_path, '[sensor]\nfactory = "own:make"')
-    sentence = "a sensor with pictures needs the optional feature flockmq_agent/optional/cameras"
+    sentence = "a sensor with images needs the optional feature flockmq_agent/optional/cameras"
     assert_one_line(flockmq("run", "--config", config), sentence)
     assert sentence in flockmq("doctor", "--config", config).out
 

@@ -135,7 +135,7 @@ async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_fil
         await save(old=None)
         await until(lambda: set(device.world.floor("map").zones) == {"old", "new"}, "the zones")
         (problem,) = device._parts.require(SettingsPart).problems()
-        assert "device.toml is in force for far" in problem.what
+        assert "device.toml applies for far" in problem.what
 
 
 async def test_viewer_cannot_save(tmp_path):

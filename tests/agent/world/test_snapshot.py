@@ -87,5 +87,5 @@ def test_objects_are_those_of_all_floors_and_the_obstacles_without_a_place():
     assert (len(one.floor().objects), len(one.unplaced()), one.object_count()) == (2, 1, 3)
     assert (len(both.floor("yard").objects), len(both.objects)) == (1, 3)
     assert (one.floor("yard").frame, one.floor("yard").objects) == ("yard", {})
-    with pytest.raises(ValueError, match="name one of the frames"):
+    with pytest.raises(ValueError, match="specify one of the frames"):
         both.floor()

@@ -83,7 +83,7 @@ def _resolve(factory: str) -> Callable[..., Any]:
                 feature.require(f"factory {factory}")
         if (meant := _module_meant(module_name)) != module_name:
             raise ConfigError(
-                f"factory {factory} names a file; write the module: {meant}:{name}"
+                f"factory {factory} is a file name; specify the module: {meant}:{name}"
             ) from None
         raise ConfigError(
             f"factory {factory}: {error}; put the module beside device.toml, or install it"

@@ -29,7 +29,7 @@ _LONG_KEY: Final = re.compile(
 def read_table(
     path: Path,
     what: str = "the configuration",
-    advice: str = "name your device.toml with --config",
+    advice: str = "specify your device.toml with --config",
     prepare: Callable[[str], str] = str,
 ) -> dict[str, Any]:
     """Return the contents of a TOML file.
@@ -47,7 +47,7 @@ def read_table(
         text = read_text(path, what, bytes_max=BYTES_MAX)
     except OSError as error:
         if isinstance(error, PermissionError):
-            advice = "let the user who runs flockmq read it"
+            advice = "make it readable for the user who runs flockmq"
         raise ConfigError(f"{path} cannot be read: {error.strerror}; {advice}") from None
     except TextFileError as error:
         raise ConfigError(str(error)) from None

@@ -39,7 +39,7 @@ def temporary_folder(prefix: str = "flockmq-") -> Iterator[Path]:
         folder = tempfile.TemporaryDirectory(prefix=prefix)
     except OSError as error:
         raise ConfigError(
-            f"no temporary folder can be created: {error.strerror}; free some space, or name another folder in TMPDIR"
+            f"no temporary folder can be created: {error.strerror}; free some space, or set TMPDIR to another folder"
         ) from None
     with folder as name:
         yield Path(name)

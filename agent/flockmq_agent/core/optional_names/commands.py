@@ -275,7 +275,7 @@ def _input_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> I
     if floor is None or floor.pose is None:
         yield "input is measured from the device, which has no pose; set pose in [floor]"
     elif frame not in {"", as_id(floor.frame)}:
-        yield f"input names the frame {frame}, but the pose is in {as_id(floor.frame)}; use the frame of the pose"
+        yield f"input uses the frame {frame}, but the pose is in {as_id(floor.frame)}; use the frame of the pose"
     if measure == "distance_m" and not 0.5 <= command.curve[-1][0] <= FAR_M:
         yield f"curve ends at {command.curve[-1][0]:g}; end it at a distance from 0.5 to {FAR_M:g} metres"
 
@@ -320,7 +320,7 @@ def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:
         except TopicError as error:
             yield f"state in pause: {error}"
         if pause.state.topic in {pause.topic, command.topic}:
-            yield "state in pause has a topic that this command writes; name the one that the machine writes"
+            yield "state in pause has a topic that this command writes; specify the one that the machine writes"
     request = pause.state.request if pause.state else ""
     for key, payload in (("on", pause.on), ("off", pause.off), ("state.request", request)):
         yield from _payload_problems(key, fill_payload(payload, 1, "1970-01-01T00:00:00.000Z"))

@@ -140,9 +140,9 @@ def _name_problem(share: ShareConfig | None, ask: AskConfig | None, model: str |
 
 def _share_problem(share: ShareConfig, model: str | None) -> str:
     if not share.models and model is None:
-        return "[share] offers the model of [model], but there is no [model]; name the models to share in `models`"
+        return "[share] offers the model of [model], but there is no [model]; list the models to share in `models`"
     if share.inputs and not any("/" in name for name in share.models):
-        return 'inputs in [share] are for the last stage of a model; name it, as in models = ["forecaster/forecast"]'
+        return 'inputs in [share] are for the last stage of a model; list it, as in models = ["forecaster/forecast"]'
     twice = _twice(share.models)
     if twice:
         return f"models in [share] names {twice} twice; remove one"

@@ -193,7 +193,7 @@ class PartSupervisor:
         if tasks := [task for supervised in self._supervised.values() for task in supervised.tasks]:
             _, others = await asyncio.wait(tasks, timeout=TASKS_S)
             for task in others:
-                logger.error("%s does not end; does it suppress CancelledError?", task.get_name())
+                logger.error("%s does not stop; does it suppress CancelledError?", task.get_name())
         for supervised in reversed(self._supervised.values()):
             with supervised as part:
                 await part.stop()

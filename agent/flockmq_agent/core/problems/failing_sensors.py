@@ -24,16 +24,16 @@ def failure_problems(device: str, sensor: FailingSensor, now_ns: int) -> Iterato
     if failing_s >= FAILING_S:
         yield ProblemFinding(
             "measurement", f"the reading {sensor.name} keeps failing",
-            f"its field {field} is NaN or infinite, which is no evidence for rules or for `requires`",
-            "check the sensor; if having no value is normal for that field, list only the others in `fields` of its "
-            "mapping in [sensor]; without a mapping, leave it out or send null, but never for a failed measurement, "
-            "since even a reading with nothing but null satisfies `requires`",
+            f"its field {field} is NaN or infinite, so it does not count for rules or for `requires`",
+            "check the sensor. If that field normally has no value, list only the other fields in `fields` of its "
+            "mapping in [sensor]. Without a mapping, omit the field or send null. Never do that for a failed "
+            "measurement, because even a reading that contains only null satisfies `requires`",
             NOTE, device, sensor.name, failing_s,
         )  # fmt: skip
     elif sensor.gave_none_ns is not None and now_ns - sensor.gave_none_ns < RECENT_S * 1e9:
         yield ProblemFinding(
-            "measurement", f"the reading {sensor.name} has had NaN or infinity",
-            f"Python features and programs got None for its field {field}, beside the other fields",
-            "let them skip a reading with None, or do not publish a failed measurement",
+            "measurement", f"the reading {sensor.name} contained NaN or infinity",
+            f"Python features and programs got None for its field {field}, along with the other fields",
+            "make them skip readings that contain None, or do not publish a failed measurement",
             NOTE, device, sensor.name,
         )  # fmt: skip

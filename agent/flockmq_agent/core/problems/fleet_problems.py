@@ -62,7 +62,7 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
         hot_c = about.message.temperature_c
         if hot_c is not None and hot_c > HOT_C and states.get(device) == "up":
             yield ProblemFinding(
-                "heat", "the CPU is too hot, and slows down", f"its temperature is {hot_c:.0f} °C",
+                "heat", "the CPU is too hot and is being throttled", f"its temperature is {hot_c:.0f} °C",
                 "add a heat sink or a fan", NOTE, device, after_s=60.0,
             )  # fmt: skip
     for (device, name), status in world.model_status.items():

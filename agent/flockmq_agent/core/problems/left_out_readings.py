@@ -63,7 +63,9 @@ class LeftOutReadings:
                 self._left_out_ns[name] = at_ns
         if names := sorted(self._left_out_ns):
             more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-            delete = ", or delete a retired sensor's reading by an empty message on its topic"
+            delete = (
+                ", or delete a retired sensor's reading by publishing an empty message on its topic"
+            )
             yield ProblemFinding(
                 self._kind, f"readings are left out of {self._path}",
                 f"these readings have paused for more than {self._fresh_ms} ms: {', '.join(names[:NAMED_MAX])}{more}",

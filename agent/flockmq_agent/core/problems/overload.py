@@ -33,10 +33,10 @@ def overload_problems(
         do = "use a faster board, scan less often, or move subscribers and programs to another device"
         if load.waiting > load.running:
             do = "stop other programs on this machine, or give flockmq a core of its own"
-        why = f"flockmq computes for {load.running:.0%} of the time, and waits for a core for {load.waiting:.0%}"
+        why = f"flockmq runs for {load.running:.0%} of the time, and waits for a core for {load.waiting:.0%}"
         if not is_busy:
             why = f"most timers run late, although {why}"
-            do = "raise the CPU limit of its container or service, or stop what else holds it up"
+            do = "raise the CPU limit of its container or service, or stop whatever else is delaying it"
         yield ProblemFinding("cpu", "the CPU cannot keep up", why, do, after_s=LASTS_S)
 
 

@@ -46,7 +46,7 @@ IPV6_REMEDY: Final = (
     "see docs/guide/install.md#an-ipv6-network"
 )
 _LOG: Final = "see the device's log for details"
-_FIX_DISK: Final = "free some space or replace the disk; `flockmq doctor` names the folder"
+_FIX_DISK: Final = "free some space or replace the disk; `flockmq doctor` shows the folder"
 _STEADY: Final = "raise steady_kbit_s in device.toml"
 MIB: Final = 1024 * 1024
 _DELETE: Final = "delete unused topics by publishing an empty retained message"
@@ -102,7 +102,7 @@ def _sessions(report: DeviceReport) -> Iterator[ProblemFinding]:
     if sessions.duplicates:
         yield ProblemFinding(
             "sessions_duplicate", "two clients use the same client id", ", ".join(sessions.duplicates),
-            "give each a client id of its own; a clean start with the old id ends both sessions", NOTE,
+            "give each its own client id; a clean start with the old id ends both sessions", NOTE,
         )  # fmt: skip
 
 
@@ -159,13 +159,14 @@ def _links(
         if not hub.connected:
             yield ProblemFinding(
                 "hub", f"the hub {hub.name} is not connected", hub.last_failure,
-                "check that its broker runs, and its address under [[hub]]", about=hub.name, after_s=ALONE_S,
+                "check that its broker is running, and check its address under [[hub]]",
+                about=hub.name, after_s=ALONE_S,
             )  # fmt: skip
     for bridge in report.bridges:
         if bridge.state not in {"active", "standby"}:
             yield ProblemFinding(
                 "bridge", f"the bridge {bridge.name} is {bridge.state}", bridge.last_failure,
-                f"check that the broker on {bridge.address} runs, and its settings in device.toml",
+                f"check that the broker on {bridge.address} is running, and check its configuration in device.toml",
                 about=bridge.name, after_s=ALONE_S,
             )  # fmt: skip
         elif bridge.counters.get("in_gaps", 0) > bridge.counters.get("in_gaps_ended", 0):
@@ -176,7 +177,7 @@ def _links(
             )  # fmt: skip
         elif bridge.counters.get("in_filters_refused"):
             yield ProblemFinding(
-                "bridge", f"the bridge {bridge.name} lacks a subscription", bridge.last_failure,
+                "bridge", f"the bridge {bridge.name} is missing a subscription", bridge.last_failure,
                 f"allow the filter at the broker on {bridge.address}, or remove it from `in`",
                 about=bridge.name,
             )  # fmt: skip
@@ -229,7 +230,7 @@ def _unreachable(name: str, reason: str, state: str | None) -> Iterator[ProblemF
 def _identity(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.users_problem:
         yield ProblemFinding(
-            "users", "changes of the users file are not applied", report.users_problem,
+            "users", "changes to the users file are not applied", report.users_problem,
             "correct the file, or write it again with `flockmq user add`",
         )  # fmt: skip
     identity = report.identity
@@ -251,7 +252,7 @@ def _identity(report: DeviceReport) -> Iterator[ProblemFinding]:
 def _servers(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.http is not None and report.http.problem:
         yield ProblemFinding(
-            "http", "the page and metrics cannot be reached", report.http.problem,
+            "http", "the dashboard and metrics cannot be reached", report.http.problem,
             "set another port under [http], or stop the program that uses the port", NOTE,
         )  # fmt: skip
 
@@ -267,7 +268,7 @@ def _sensor(name: str, sensor: SensorState) -> Iterator[ProblemFinding]:
         return
     if sensor.state == BLIND:
         yield ProblemFinding(
-            "sensor", f"{name} is blind: all its detections are refused", sensor.last_problem,
+            "sensor", f"{name} has failed: all its detections are refused", sensor.last_problem,
             "correct what it reports, or [floor] in device.toml", about=name,
         )  # fmt: skip
     elif sensor.state not in {"", *WORKING_STATES}:
@@ -278,7 +279,7 @@ def _sensor(name: str, sensor: SensorState) -> Iterator[ProblemFinding]:
     elif sensor.state != "delivering" and sensor.quiet_s:
         yield ProblemFinding(
             "sensor", f"{name} has been silent since the start", sensor.last_problem or f"it is {sensor.state}",
-            "check that it runs, and its settings in device.toml", about=name, for_s=sensor.quiet_s,
+            "check that it is running, and check its configuration in device.toml", about=name, for_s=sensor.quiet_s,
         )  # fmt: skip
 
 
@@ -292,8 +293,8 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
     elif report.worker.lacks_required:
         yield ProblemFinding(
             "model", f"model {report.follows} {NO_RESULTS}", report.worker.problem,
-            'check that sensor, and its entry in `requires` of [model], such as "{device}/front"; results resume by '
-            "themselves", about="results", after_s=REQUIRED_S,
+            'check that sensor, and its entry in `requires` of [model], such as "{device}/front"; results resume '
+            "automatically", about="results", after_s=REQUIRED_S,
         )  # fmt: skip
     elif report.worker.problem:
         # Without readings, their sensor may just not have started yet.
@@ -305,7 +306,7 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
         )  # fmt: skip
     if report.worker.ended:
         yield ProblemFinding(
-            "model", "inference has ended because of a bug", report.worker.ended,
+            "model", "inference has stopped because of a bug", report.worker.ended,
             "report the traceback in its log; restart the device if the problem persists", about="worker",
         )  # fmt: skip
     if report.hourly is not None and report.hourly.problem:
@@ -384,13 +385,13 @@ _EVENTS: Final = (
     ("clients_unfit", "last_unfit", "messages dropped because they are too long or invalid",
      "shorten or correct the payload or topic"),
     ("clients_dropped_offline", "last_dropped", "messages dropped for disconnected clients",
-     "connect the client more often, or let its session end"),
+     "connect the client more often, or let its session expire"),
     ("clients_connections_refused", "last_client_refused", "too many MQTT clients",
      "connect some of them to another device"),
     ("clients_slow_consumers", "last_slow_client", "MQTT clients disconnected as too slow",
-     "let them read faster, or subscribe to fewer topics"),
+     "make them read faster, or subscribe to fewer topics"),
     ("clients_shared_ids", "last_shared_id", "clients with the same client id disconnect each other",
-     "give each a client id of its own"),
+     "give each its own client id"),
     ("clients_logins_refused", "last_login_refused", "logins refused",
      "correct the client's name or password; `flockmq user add` sets a new one"),
     ("messages_stranded", "",
@@ -398,7 +399,7 @@ _EVENTS: Final = (
      "publish them again; set the clock before you start a device with a new or restored disk"),
     ("steady_exceeded", "", "messages too long for steady links were visible to eavesdroppers", _STEADY),
     ("streams_refused", "", "messages of new devices refused: too many names are active at once",
-     "let programs reuse their device names; a name is freed after ten minutes of silence"),
+     "make programs reuse their device names; a name is freed after ten minutes of silence"),
 )  # fmt: skip
 """For each kind of event: its counter in the report, the field that describes the last one, the text, and advice."""
 
@@ -427,7 +428,7 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
         yield ProblemFinding(
             "missing", f"messages of {origin} are missing",
             f"{missed.describe_count()} that no reachable device has; {missed.describe_subscribers()}",
-            "start the devices that are off; the messages still come if one of them has them", NOTE,
+            "start the devices that are off; the messages will still arrive if one of them has them", NOTE,
             about=origin, times=missed.messages,
         )  # fmt: skip
     for counter, field, what, do in _EVENTS:

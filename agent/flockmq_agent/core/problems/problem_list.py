@@ -101,7 +101,7 @@ def _with_split(findings: dict[_Key, ProblemFinding]) -> dict[_Key, ProblemFindi
         return findings
     split = ProblemFinding(
         "split", f"the network seems split: {len(cut_off)} devices are out of reach",
-        f"these devices fell silent at the same moment: {_named(finding.device for finding in cut_off)}",
+        f"these devices stopped responding at the same time: {_named(finding.device for finding in cut_off)}",
         "check the network between them and the others; if it works, they or a device that links them have failed",
         for_s=max(finding.for_s for finding in cut_off),
     )  # fmt: skip

@@ -25,7 +25,7 @@ def lost_writes(device: str, kind: str, names: Collection[str]) -> ProblemFindin
         f"an older write may have replaced a newer one on {some_of(names)}",
         f"{device} wrote these {kind} while its clock was behind, and the later date wins",
         f"write the right values again; the log of {device} has the replaced ones. To prevent this, give the boards "
-        "clock batteries or a time server, or write each key at one device only",
+        "RTC batteries or a time server, or write each key at one device only",
         about=f"early {kind} of {device}",
     )
 

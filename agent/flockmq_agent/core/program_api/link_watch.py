@@ -31,7 +31,7 @@ class LinkWatch:
         device, links = self._node.device, self._node.links
         check_name(neighbour)
         if neighbour == device:
-            raise ConfigError(f"{device} is this device itself; name a neighbour")
+            raise ConfigError(f"{device} is this device itself; specify a neighbour")
         try:
             async with time_limit(None if timeout is None else timeout_ms(timeout) / 1000):
                 while not self._is_closed and neighbour not in links:

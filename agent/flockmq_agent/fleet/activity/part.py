@@ -86,7 +86,7 @@ def _why_no_results(report: Mapping[str, Any]) -> str:
     """Return what a report says against results. The list of problems would name it only after some time."""
     name = report.get("follows")
     if not name:
-        return "the settings have no [model]"
+        return "the configuration has no [model]"
     if name not in report["models"]:
         return f"no version of {name} is published"
     worker = report["worker"]

@@ -68,7 +68,7 @@ class Overrides:
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem for each refused setting."""
         for name, why in self._refused.items():
-            what, undo = f"the setting {name} is refused, so device.toml is in force", "null"
+            what, undo = f"the setting {name} is refused, so device.toml applies", "null"
             if applied := self._applied[name]:
                 keys = [key for key in self._values[name] if key not in applied]
                 what = f"a part of {what} for {', '.join(keys)}"

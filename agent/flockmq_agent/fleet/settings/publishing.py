@@ -171,7 +171,7 @@ def _checked(change: SettingChange) -> bytes:
         return value
     if is_hall(change.name):
         if change.device:
-            raise SettingError("a hall is for all devices; leave out --device")
+            raise SettingError("a floor plan applies to all devices; leave out --device")
         checked_hall(change.name, json.loads(value))
     return value
 

@@ -66,7 +66,7 @@ def _problem(topic: str, error: Exception) -> ProblemFinding:
         "`flockmq setting set`",
     )
     if is_hall(ids["name"]):
-        what, command = f"{what}, so the previous hall stays in force", "`flockmq hall set`"
+        what, command = f"{what}, so the previous floor plan still applies", "`flockmq hall set`"
     elif key == STOP_SETTING:
         what, command = (
             f"{what}, so the last stop or go has no effect",

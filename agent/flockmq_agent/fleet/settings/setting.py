@@ -128,7 +128,8 @@ def encode_value(text: str, name: str = "") -> bytes:
         raise SettingError(f"the value is not JSON: {error}; {_advice(text)}") from None
     if is_hall(name) and len(data) > HALL_BYTES_MAX:
         raise SettingError(
-            f"the hall has {len(data):,} bytes, and the limit is {HALL_BYTES_MAX:,}; make each row of shelves one solid"
+            f"the floor plan has {len(data):,} bytes, and the limit is {HALL_BYTES_MAX:,}; "
+            "make each row of shelves one solid"
         )
     if not is_hall(name) and len(data) > VALUE_BYTES_MAX:
         raise SettingError(
@@ -144,7 +145,7 @@ def _advice(text: str) -> str:
     if word.lower() in {"true", "false", "null"}:
         return f"write {word.lower()}"
     if _COMMA.fullmatch(word):
-        return "write a point before decimals, as in 30.5, and nothing between thousands"
+        return "use a decimal point, as in 30.5, and no thousands separator"
     if number := normalised_number(word):
         return f"write {number}, or '\"{word}\"' for text"
     if word.startswith(("{", "[")):

@@ -57,7 +57,7 @@ class StopSignalPart(Part):
     def problems(self) -> Iterator[ProblemFinding]:
         if why := self._reasons.get(OPERATOR_CAUSE):
             yield ProblemFinding(
-                "stop", "the rover is stopped", why, "`flockmq swarm go` lets it go on", NOTE
+                "stop", "the rover is stopped", why, "run `flockmq swarm go` to resume", NOTE
             )
 
     def _on_stop(self, stop: StopEvent) -> None:

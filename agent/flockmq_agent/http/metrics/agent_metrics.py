@@ -40,7 +40,7 @@ def world_metrics(world: World) -> Families:
     heard = snapshot.resources.get(world.device)
     own = heard.message if heard is not None else None
     lag_s = own.loop_lag_ms / 1000 if own is not None else None
-    yield gauge("event_loop_lag_seconds", "The event loop's greatest recent delay", lag_s)
+    yield gauge("event_loop_lag_seconds", "Maximum recent delay of the event loop", lag_s)
     celsius = own.temperature_c if own is not None else None
     yield gauge("temperature_celsius", "The CPU's temperature", celsius)
 
@@ -70,7 +70,7 @@ def report_metrics(report: Mapping[str, Any]) -> Families:
         },
     )
     worker = report["worker"]
-    yield count("inferences", "Inferences of the model", worker.get("inferences"))
+    yield count("inferences", "Inferences that the model has run", worker.get("inferences"))
     skipped = {name: worker[name] for name in _SKIPPED if name in worker} | worker.get(
         "dropped", {}
     )
@@ -108,7 +108,7 @@ def _command_metrics(commands: Sequence[Mapping[str, Any]]) -> Families:
         "command_age_seconds", "Age of the oldest evidence behind a command", "topic", ages_s
     )
     active = {command["topic"]: bool(command["why"]) for command in commands}
-    yield gauges("command_fallback_active", "1 while a command has its fallback", "topic", active)
+    yield gauges("command_fallback_active", "1 while a command uses its fallback", "topic", active)
     fallbacks = {command["topic"]: command["fallbacks"] for command in commands}
     yield counts("command_fallbacks", "Switches from a result to the fallback", "topic", fallbacks)
 
@@ -120,13 +120,13 @@ def _sensor_metrics(report: Mapping[str, Any]) -> Families:
         sensor = report.get("sensor") or {"state": None, "counters": {}}
         yield gauge(
             "sensor_delivering",
-            "1 if the sensor delivers",
+            "1 if the sensor is delivering data",
             sensor["state"] and sensor["state"] == "delivering",
         )
         yield counts("sensor_events", "What the sensor has counted", "event", sensor["counters"])
         return
     states = {name: sensor["state"] == "delivering" for name, sensor in sensors.items()}
-    yield gauges("sensor_delivering", "1 if the sensor delivers", "sensor", states)
+    yield gauges("sensor_delivering", "1 if the sensor is delivering data", "sensor", states)
     events = {
         (name, event): n
         for name, sensor in sensors.items()

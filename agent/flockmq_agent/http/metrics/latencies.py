@@ -51,7 +51,7 @@ class LatencyHistograms:
         )
         yield histograms(
             "message_wait_seconds",
-            "How long others' messages took to arrive",
+            "How long messages from other devices took to arrive",
             "",
             {"": self._waits},
         )

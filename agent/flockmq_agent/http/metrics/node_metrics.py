@@ -97,7 +97,7 @@ def _links(peers: tuple[PeerStatistics, ...], failing: set[str]) -> Families:
     )
     yield gauges(
         "link_queued_bytes",
-        "Bytes that wait for the neighbour",
+        "Bytes queued for the neighbour",
         "neighbour",
         {peer.name: peer.queued_bytes for peer in peers},
     )
@@ -133,7 +133,7 @@ def _mesh(node: NodeStatistics) -> Families:
         name: max(share.topics / share.topics_max, share.size_bytes / share.bytes_max)
         for name, share in zip(QUOTA_NAMES, node.retained.shares, strict=True)
     }
-    yield gauges("retained_used_ratio", "Used room for retained values, by owner", "owner", used)
+    yield gauges("retained_used_ratio", "Space used by retained values, by owner", "owner", used)
     yield count(
         "retained_refused",
         "Values of this device that found no room to be retained",
@@ -173,7 +173,7 @@ def identity_metrics(trust: Trust | None) -> Families:
     )
     yield gauge(
         "expiring_certificates",
-        "Certificates that need to be renewed, by what this device knows",
+        "Certificates that need to be renewed, as far as this device knows",
         None if trust is None else len(trust.expiring()),
     )
     refused = {} if trust is None else trust.statistics().refused

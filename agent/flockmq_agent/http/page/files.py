@@ -62,7 +62,9 @@ class PageFiles:
         name = params.get("name", _INDEX)
         content = self._files.compressed.get(name)
         if content is None or params.get("version", self._files.version) != self._files.version:
-            raise web.HTTPNotFound(text="this file is not part of the page; load the page again\n")
+            raise web.HTTPNotFound(
+                text="this file is not part of the dashboard; reload the dashboard\n"
+            )
         headers: dict[str, str] = {hdrs.VARY: hdrs.ACCEPT_ENCODING}
         if "name" in params:
             headers[hdrs.CACHE_CONTROL] = _CACHE_FOREVER

@@ -122,7 +122,7 @@ class LiveFeed:
     async def serve(self, request: web.Request) -> web.WebSocketResponse:
         """Serve one page until it is closed."""
         if len(self._pages) >= PAGES_MAX:
-            raise web.HTTPServiceUnavailable(text=f"{PAGES_MAX} pages are open already\n")
+            raise web.HTTPServiceUnavailable(text=f"{PAGES_MAX} dashboards are already open\n")
         socket = web.WebSocketResponse(
             compress=False, heartbeat=PING_S, max_msg_size=_MESSAGE_BYTES_MAX
         )

@@ -51,14 +51,14 @@ def read_map(text: bytes, folder: Path) -> tuple[bytes, tuple[float, float, floa
             image = file.read(IMAGE_BYTES_MAX + 1)
     except OSError as error:
         raise ValueError(
-            f"names {nav2_map.image}, which cannot be read: {error.strerror}"
+            f"refers to {nav2_map.image}, which cannot be read: {error.strerror}"
         ) from None
     if len(image) > IMAGE_BYTES_MAX:
-        raise ValueError(f"names {nav2_map.image}, which has over {IMAGE_BYTES_MAX // MIB} MiB")
+        raise ValueError(f"refers to {nav2_map.image}, which has over {IMAGE_BYTES_MAX // MIB} MiB")
     png = image if image.startswith(PNG_SIGNATURE) else _png_of(image, negate=nav2_map.negate)
     if (size := png_size(png)) is None:
         raise ValueError(
-            f"names {nav2_map.image}, which is neither a PNG nor a complete 8-bit binary PGM"
+            f"refers to {nav2_map.image}, which is neither a PNG nor a complete 8-bit binary PGM"
         )
     width, height = size
     return png, (

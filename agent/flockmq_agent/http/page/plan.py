@@ -76,8 +76,8 @@ class FloorPlan:
         """Yield a problem if the file was unusable when it was last read."""
         if self._flaw:
             yield ProblemFinding(
-                "plan", "the map has no floor plan", f"the file {self._flaw}",
-                "put an image there and load the page again, or correct file in [floor.plan]", NOTE,
+                "plan", "the map has no background image", f"the file {self._flaw}",
+                "put an image there and reload the dashboard, or correct file in [floor.plan]", NOTE,
             )  # fmt: skip
 
     async def _send(self, request: web.Request) -> web.Response:
@@ -101,4 +101,4 @@ def _read_image(path: Path, area: tuple[float, ...] | None) -> _Image:
     for start, content_type in _TYPES.items():
         if content.startswith(start):
             return _Image(content, content_type, area)
-    raise ValueError("is not a PNG or JPEG image; for a map of Nav2, name its YAML file")
+    raise ValueError("is not a PNG or JPEG image; for a Nav2 map, specify its YAML file")

@@ -174,7 +174,7 @@ class PageRequests:
         answers = self._answers if other is None else other.answers
         if not answers.is_watched:
             raise web.HTTPConflict(
-                text="this request works only while the live page is open; open the page first\n"
+                text="this request works only while the dashboard is open; open the dashboard first\n"
             )
         return answers, read_query(request, kind)
 
@@ -243,7 +243,7 @@ def check_read_access(client: HttpClient) -> None:
     """
     if not client.may_subscribe:
         raise web.HTTPForbidden(
-            text="plugins of this device decide who may read which topic, but the page shows them all; use MQTT\n"
+            text="plugins of this device decide who may read which topic, but the dashboard shows them all; use MQTT\n"
         )
 
 

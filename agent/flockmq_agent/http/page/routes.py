@@ -139,7 +139,9 @@ class LivePage:
         for key in [key for key, ticket in self._tickets.items() if ticket.until_s < now_s]:
             del self._tickets[key]
         if len(self._tickets) >= TICKETS_MAX:
-            raise web.HTTPServiceUnavailable(text="too many pages are being opened; try again\n")
+            raise web.HTTPServiceUnavailable(
+                text="too many dashboards are being opened; try again\n"
+            )
         key = secrets.token_urlsafe()
         live = self._live if other is None else other.live
         self._tickets[key] = _Ticket(client, now_s + TICKET_S, live)
@@ -166,7 +168,7 @@ class LivePage:
         ticket = self._tickets.pop(request.query.get("ticket", ""), None)
         if ticket is None or ticket.until_s < time.monotonic():
             raise web.HTTPForbidden(
-                text="the page's access ticket is missing or has expired; load the page again\n"
+                text="the dashboard's access ticket is missing or has expired; reload the dashboard\n"
             )
         connection = request.protocol
         assert isinstance(connection, HttpConnection)

@@ -79,7 +79,7 @@ class SaveRoute:
         check_read_access(client)
         if request.query.get("site", "") not in {"", self._context.config.site}:
             raise web.HTTPNotFound(
-                text="only the page of a device in that site can save this setting\n"
+                text="only the dashboard of a device in that site can save this setting\n"
             )
         name = ZONES_SETTING if ask.sensor is None else camera_setting(ask.sensor)
         value = json.dumps(ask.values)

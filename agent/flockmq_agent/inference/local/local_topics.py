@@ -38,7 +38,7 @@ def parse_local_path(text: str) -> LocalPath:
         topic = ""
     if not (topic.startswith(LOCAL) and field):
         raise ValuePathError(
-            f"{text:.64} does not name one topic and a field; write local/TOPIC/FIELD, such as local/mic/pcm"
+            f"{text:.64} does not specify one topic and a field; write local/TOPIC/FIELD, such as local/mic/pcm"
         )
     return LocalPath("local", "", topic, field)
 

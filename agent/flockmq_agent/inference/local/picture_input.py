@@ -36,7 +36,7 @@ class PictureSource:
         self.config: CameraInput | PicturesInput | ObjectsInput
         if "crop" in table and not _is_crop(table["crop"]):
             raise ConfigError(
-                f"[model]: {self.setting}: crop = {table['crop']!r:.60} is not a region within the picture; write "
+                f"[model]: {self.setting}: crop = {table['crop']!r:.60} is not a region within the image; write "
                 "[left, top, right, bottom] as fractions from 0 to 1, or one fraction for a square in the centre"
             )
         kind: Any = next(kind for key, kind in PICTURE_TABLES.items() if key in table)
@@ -60,12 +60,12 @@ class PictureSource:
         layout = picture_layout(tensor)
         if layout is None:
             raise InputRefused(
-                f"{self.setting} is a picture, but the model takes {tensor.shape_text}; for an open size, pack it "
+                f"{self.setting} is an image, but the model takes {tensor.shape_text}; for an open size, pack it "
                 "with --size"
             )
         if not says_how_to_scale(tensor):
             raise InputRefused(
-                f"{self.setting} is a picture, and the package does not say how to scale it; pack it with --mean and "
+                f"{self.setting} is an image, and the package does not say how to scale it; pack it with --mean and "
                 "--deviation"
             )
         return layout
@@ -74,7 +74,7 @@ class PictureSource:
         """Return the newest picture as a model's input, or without a model as it is. Raises InputRefused."""
         picture = self.picture
         if picture is None:
-            raise InputIncomplete(f"{self.setting}: no picture has arrived yet")
+            raise InputIncomplete(f"{self.setting}: no image has arrived yet")
         if tensor is None:
             return picture
         self.layout_for(tensor)

@@ -48,8 +48,9 @@ def advise_requires(config: Config) -> list[Advice]:
     entries = [*model.requires, *(f"{DEVICE}/{camera.name}".rstrip("/") for camera in cameras)]
     return [
         Advice(
-            f"if the {f'camera {camera.name}'.rstrip()} fails, the model {model.name} runs on as if nothing were there",
-            f"to stop its results then, write requires = {json.dumps(entries, ensure_ascii=False)} in [model]",
+            f"if the {f'camera {camera.name}'.rstrip()} fails, the model {model.name} "
+            "keeps running as if nothing were there",
+            f"to stop its results in that case, write requires = {json.dumps(entries, ensure_ascii=False)} in [model]",
         )
         for camera in cameras
     ]

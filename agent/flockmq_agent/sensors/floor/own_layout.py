@@ -107,8 +107,9 @@ class OwnLayout:
                 floor.frame for floor in floors if floor.hall is not NO_HALL and not floor.observers
             ):
                 yield ProblemFinding(
-                    "hall", f'no observer uses the frame "{frame}" of a hall', f"they use {', '.join(lacking)}",
-                    "write the observers' frame into the hall's file", NOTE, about=frame_level(frame), after_s=SETTLE_S,
+                    "hall", f'no observer uses the frame "{frame}" of a floor plan', f"they use {', '.join(lacking)}",
+                    "write the observers' frame into the floor plan file", NOTE,
+                    about=frame_level(frame), after_s=SETTLE_S,
                 )  # fmt: skip
         yield from self._zone_problems(self._world.floor(self._config.frame))
         yield from self._origin_problems(self._world.floor(self._config.frame))
@@ -153,15 +154,16 @@ class OwnLayout:
         parts += [f"none on {_listed(without)} (or a release before 0.7.0)"] if without else []
         yield ProblemFinding(
             "hall", f"devices disagree about the walls and shelves of the frame {floor.frame}", "; ".join(parts),
-            "give all devices one hall with `flockmq hall set FILE`", about=frame_level(floor.frame), after_s=SETTLE_S,
+            "give all devices the same floor plan with `flockmq hall set FILE`",
+            about=frame_level(floor.frame), after_s=SETTLE_S,
         )  # fmt: skip
 
     def _zone_problems(self, floor: Floor) -> Iterator[ProblemFinding]:
         for name, outline in self._zones.items():
             if name in floor.hall.zones and shape_of(outline) != shape_of(floor.hall.zones[name]):
                 yield ProblemFinding(
-                    "zone", f"the hall overrides this device's zone {name}", "the two have different outlines",
-                    "change the zone in the hall's file, and remove it from this device", NOTE, about=name,
+                    "zone", f"the floor plan overrides this device's zone {name}", "the two have different outlines",
+                    "change the zone in the floor plan file, and remove it from this device", NOTE, about=name,
                 )  # fmt: skip
             elif devices := floor.disputed_zones.get(name):
                 yield ProblemFinding(

@@ -77,7 +77,9 @@ def detection_of(
         values = sighting.x_m, sighting.y_m, sighting.error_m
         raise PlacementError(f"x_m, y_m and error_m are {values!r:.80}; give numbers") from None
     if not isinstance(sighting.kind, str) or not sighting.kind.strip():  # type: ignore[redundant-expr]  # a user's value
-        raise PlacementError(f"its kind is {sighting.kind!r:.40}; give text, such as person")
+        raise PlacementError(
+            f"its class (`kind`) is {sighting.kind!r:.40}; give text, such as person"
+        )
     if not isinstance(sighting.id or "", str):
         raise PlacementError(f"its id is {sighting.id!r:.40}; give text or a whole number")
     if math.isnan(across):
@@ -201,7 +203,9 @@ def coverage_of(
     if outline is None:
         return None
     if not occluders.hall.is_confirmed:
-        raise PlacementError("a revoked operator has saved the hall; run `flockmq setting confirm`")
+        raise PlacementError(
+            "a revoked operator has saved the floor plan; run `flockmq setting confirm`"
+        )
     for spot in scan.blind:
         check_polygon("blind", spot, extent_m)
     outline, blind = _rounded(outline), tuple(map(_rounded, (*config.blind, *scan.blind)))

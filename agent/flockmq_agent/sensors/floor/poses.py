@@ -191,7 +191,7 @@ class PoseHistory:
         if self.is_off_map:
             raise PlacementError(
                 f"the pose ({x:.1f}, {y:.1f}) is inside a solid, or outside the walls; "
-                "localise the vehicle, or correct the hall"
+                "localise the vehicle, or correct the floor plan"
             )
 
     def refuse(self, error: PlacementError | PayloadInvalid, at_ns: int) -> None:
@@ -225,9 +225,9 @@ class PoseHistory:
         """Return the cause and the remedy for a robot that has no current pose."""
         name = self._config.pose_reading
         if self.own is None:
-            return f'the reading "{name}" with the pose has not come yet; publish it with {_REQUIRED_KEYS}'
+            return f'the reading "{name}" with the pose has not arrived yet; publish it with {_REQUIRED_KEYS}'
         if self._repetitions.is_frozen and not self.problem:
-            return f'the reading "{name}" repeats a pose with the same time stamp; check the localisation'
+            return f'the reading "{name}" repeats a pose with the same timestamp; check the localisation'
         return (
             self.problem
             or f'the pose is too old; publish the reading "{name}" at least once a second'

@@ -53,7 +53,7 @@ SCAN_BYTES_MAX: Final = 256 * 1024
 """A kilobyte for each of the most objects that an observer follows."""
 AGE_SPREAD_MS: Final = 200
 """By how much the ages within one scan may differ: a turn of a slow LiDAR, in which a walker moves 0.3 m."""
-FROZEN: Final = "it is repeated with the same time stamp; check the sensor and its driver"
+FROZEN: Final = "it is repeated with the same timestamp; check the sensor and its driver"
 _SCAN_KEYS: Final = frozenset({"objects", "frame", "pose", "covers", "age_ms"})
 _ALLOWED_KEYS: Final = (
     _SCAN_KEYS | MEANING_KEYS | {"seq", "sequence", "headerId", "stamp", "time", "ts"}

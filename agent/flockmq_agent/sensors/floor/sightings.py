@@ -44,7 +44,7 @@ def read_sighting(entry: object, frame: str, pose: Pose | None, faults: ScanFaul
         raise PlacementError(f"{entry!r:.40} is not a JSON object; send {EXAMPLE}")
     kind = read_text(entry, "kind")[:32]
     if not kind:
-        raise PlacementError(f"an entry has no kind, but {_keys(entry)}; send {EXAMPLE}")
+        raise PlacementError(f"an entry has no `kind`, but {_keys(entry)}; send {EXAMPLE}")
     frame, places = read_frame(entry, "sighting") or frame, _cartesian(entry, faults)
     if not places:
         frame, places = OWN_FRAME, _polar(entry, faults)

@@ -60,6 +60,6 @@ class UnusedKinds:
                     yield ProblemFinding(
                         "unused_kinds", f"no input or rule uses what {observer.name} reports",
                         f"it reports {', '.join(named)}, but this device uses only {', '.join(sorted(used))}",
-                        "if that is another word for the same kind, set rename in its [floor.observers]",
+                        "if that is another name for the same class, set rename in its [floor.observers]",
                         NOTE, about=observer.name,
                     )  # fmt: skip

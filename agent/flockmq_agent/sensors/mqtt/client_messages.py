@@ -33,7 +33,7 @@ def filter_problem(topic: str) -> str:
     except TopicError as error:
         return f"topic {topic}: {error}"
     if topic.partition("/")[0] in OWN_TOPICS or topic.startswith("$"):
-        return f"topic {topic} is flockmq's own; name one that a board or program publishes on"
+        return f"topic {topic} is flockmq's own; specify one that a board or program publishes on"
     return ""
 
 

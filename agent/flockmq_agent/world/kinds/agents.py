@@ -41,14 +41,14 @@ def _read_heartbeat(text: str) -> float | WithWarning:
     if text.startswith("{"):
         return read_struct(read_free_form(text, "timeout_s"), text, _Heartbeat).timeout_s
     if "timeout_s" in text:
-        reason = f"{text!r:.60} is not a JSON object, so the time-out is {AGENT_TIMEOUT_S:g} s"
+        reason = f"{text!r:.60} is not a JSON object, so the timeout is {AGENT_TIMEOUT_S:g} s"
         remedy = 'send {"timeout_s": 30} without quotes or a comment around it'
         return WithWarning(AGENT_TIMEOUT_S, InputWarning(reason, remedy))
     timeout_s = read_number(text)
     if timeout_s is None and not _DURATION.fullmatch(text.strip('"')):
         return AGENT_TIMEOUT_S
     if timeout_s is None or not 1 <= timeout_s <= AGENT_TIMEOUT_S_MAX:
-        raise ValueError(f"it is not a time-out from 1 to {AGENT_TIMEOUT_S_MAX} seconds")
+        raise ValueError(f"it is not a timeout from 1 to {AGENT_TIMEOUT_S_MAX} seconds")
     return timeout_s
 
 
@@ -79,7 +79,7 @@ def _find(world: Snapshot, name: str, field: str, now_ns: int) -> int | bool:
 
 
 _EXAMPLE: Final = (
-    "an empty message, the time-out in seconds such as 30, "
+    "an empty message, the timeout in seconds such as 30, "
     'or JSON such as {"timeout_s": 30, "battery": 80}'
 )
 _FORMS: Final = "alive/devices/ or alive/agents/, and then size, has.DEVICE or has.DEVICE/AGENT"

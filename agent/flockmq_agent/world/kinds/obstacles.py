@@ -126,7 +126,7 @@ def _warning_about(report: ReportObstacle, text: str) -> InputWarning | None:
         ignored = "an infinite ttl_s" if is_endless else "ttl_ms"
         return InputWarning(
             f"{ignored} is ignored, so the obstacle lasts {report.ttl_ms / 1000:g} s",
-            "give one lifetime of up to an hour, as ttl_s",
+            "give one TTL of up to an hour, as ttl_s",
         )
     for keys, tolerance in _SPELLINGS if fields else ():
         present_keys = [key for key in keys if isinstance(fields.get(key), int | float)]

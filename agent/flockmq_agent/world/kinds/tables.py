@@ -73,7 +73,7 @@ def _read_record(text: str) -> RecordToPut | WithWarning:
     record = RecordToPut(with_nulls(text.encode()), ttl_s, failed_fields_of_record(text))
     if not (other := near_miss(fields, "ttl_s")):
         return record
-    remedy = 'give the lifetime as ttl_s, or add "ttl_s": null if the record has none'
+    remedy = 'give the TTL as ttl_s, or add "ttl_s": null if the record has none'
     if not _OWN_FIELD.fullmatch(other):
         raise ValueError(f"{other!r:.40} looks like ttl_s; {remedy}")
     reason = f"{other!r:.40} is stored as a field, so the record does not expire"

@@ -395,7 +395,7 @@ def _parse_without_function(text: str, shown: str) -> ValuePath:
             )
     if kind != "count" and ("+" in field.split(".") or "" in field.split(".")):
         raise ValuePathError(
-            f"{shown} does not name a field; write {form}, with dots for nested fields"
+            f"{shown} does not specify a field; write {form}, with dots for nested fields"
         )
     if kind == "floor" and levels[0] == "+":
         raise ValuePathError(f"{shown} has a + for the frame; write the frame of [floor]")

@@ -207,7 +207,7 @@ class Unicast:
         state = self._state
         header, head, body, remaining_ms, hops = frame.decode_bundle(data, frame.UNICAST)
         if not 0 < header.lifetime_ms <= UNICAST_LIFETIME_MAX_MS:
-            raise InvalidFrameError("unicast without a lifetime, or with one over the limit")
+            raise InvalidFrameError("unicast without a TTL, or with one over the limit")
         validator = self._validator
         if validator.find_fault(peer, frame.UNICAST, data, header, head, body, now_ns):
             return

@@ -154,9 +154,9 @@ def decode_bundle(data: bytes, kind: int = BUNDLE) -> tuple[Header, bytes, bytes
     if (kind == UNICAST) is not bool(header.to):
         raise InvalidFrameError("a unicast bundle in a BUNDLE record, or the reverse")
     if (remaining_ms == NO_EXPIRY) is not (header.lifetime_ms == 0):
-        raise InvalidFrameError("remaining lifetime contradicts the bundle's lifetime")
+        raise InvalidFrameError("remaining TTL contradicts the bundle's TTL")
     if remaining_ms != NO_EXPIRY and remaining_ms > header.lifetime_ms:
-        raise InvalidFrameError("remaining lifetime exceeds the bundle's lifetime")
+        raise InvalidFrameError("remaining TTL exceeds the bundle's TTL")
     if len(body) != (header.body_bytes if remaining_ms else 0):
         raise InvalidFrameError("bundle body length contradicts its header")
     return header, head, body, remaining_ms, hops

@@ -30,7 +30,7 @@ async def test_both_sides_call_a_split_a_split_until_it_heals():
         for name, others in (("a", "c, d"), ("d", "a, b")):
             (found,) = problems(fleet, name)
             assert found["what"] == "the network seems split: 2 devices are out of reach"
-            assert found["why"] == f"these devices fell silent at the same moment: {others}"
+            assert found["why"] == f"these devices stopped responding at the same time: {others}"
         await fleet.heal()
         await asyncio.sleep(SETTLED_S)
         assert not problems(fleet, "a")

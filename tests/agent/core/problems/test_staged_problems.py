@@ -121,7 +121,7 @@ STAGED = [
         {"sensors": {"door": {"state": "failed", "last_problem": "lens is dirty"}}},
     ),
     Staged(
-        "a: till has been silent since the start", "it is starting", "check that it runs",
+        "a: till has been silent since the start", "it is starting", "check that it is running",
         {"sensors": {"till": {"state": "starting", "quiet_s": 90}}},
     ),
     Staged(
@@ -183,11 +183,11 @@ STAGED = [
         {"bridges": [{"name": "plant", "state": "standby", "counters": {"in_gaps_lost": 1}}]},
     ),
     Staged(
-        "a: the hub h:1883 is not connected", "no answer", "check that its broker runs",
+        "a: the hub h:1883 is not connected", "no answer", "check that its broker is running",
         {"hubs": [{"name": "h:1883", "last_failure": "no answer"}]},
     ),
     Staged(
-        "a: the page and metrics cannot be reached", "another program uses it", "set another port",
+        "a: the dashboard and metrics cannot be reached", "another program uses it", "set another port",
         {"http": {"problem": "another program uses it"}},
     ),
     Staged(
@@ -199,11 +199,11 @@ STAGED = [
         {"counters": {"clients_logins_refused": 4}, "last_login_refused": "anna"},
     ),
     Staged(
-        "a: clients with the same client id disconnect each other", "esp", "client id of its own",
+        "a: clients with the same client id disconnect each other", "esp", "its own client id",
         {"counters": {"clients_shared_ids": 2}, "last_shared_id": "esp"},
     ),
     Staged(
-        "a: inference has ended because of a bug", "KeyError", "restart the device",
+        "a: inference has stopped because of a bug", "KeyError", "restart the device",
         {"worker": {"ended": "KeyError"}},
     ),
     Staged(

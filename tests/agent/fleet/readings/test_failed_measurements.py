@@ -162,7 +162,8 @@ async def test_single_failure_is_named_only_if_programs_get_none(name, payload, 
             assert device.readings["pump", name.replace("board", "motor")] == fields
         await measure(fleet, name, {"temp": 80}, 12)
         assert (
-            notes(fleet.device("base")) == ["the reading motor has had NaN or infinity"] * is_named
+            notes(fleet.device("base"))
+            == ["the reading motor contained NaN or infinity"] * is_named
         )
 
 

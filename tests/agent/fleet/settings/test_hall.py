@@ -147,7 +147,7 @@ async def test_old_hall_stays_when_a_wrong_one_arrives_also_after_a_restart():
         await set_to(a, {"walls": WALLS})
         for value, options, cause in (
             (crossed, {}, "crosses itself"),
-            ({"walls": WALLS}, {"device": "a"}, "for all devices"),
+            ({"walls": WALLS}, {"device": "a"}, "applies to all devices"),
             ({"walls": WALLS}, {"name": "flockmq-hall-yard"}, "must be named flockmq-hall-map"),
         ):
             with pytest.raises(SettingError, match=cause):

@@ -35,8 +35,8 @@ def test_any_json_is_a_value(text, value):
     [
         ("slow", """needs quotes, also for the shell: '"slow"'"""),
         ("", "the value is not JSON"),
-        ("28,5", "; write a point before decimals, as in 30.5"),
-        ("10 000", "nothing between thousands"),
+        ("28,5", "; use a decimal point, as in 30.5"),
+        ("10 000", "no thousands separator"),
         (".5", """; write 0.5, or '".5"' for text"""),
         ("don't", """for the shell: '"don'"'"'t"'"""),
         ("False", "; write false"),

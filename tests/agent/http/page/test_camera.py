@@ -158,7 +158,7 @@ def test_proposal_of_a_self_calibration_is_shown_and_saved_only_on_request(
             await user.dialog.get_by_text("The floor points are off by 0.0").wait_for()
             assert shop.setting("flockmq-camera-door") is None
             await user.press("Save")
-            await page.get_by_text("In force: the saved delay_ms, floor").wait_for()
+            await page.get_by_text("Active: the saved delay_ms, floor").wait_for()
 
     in_browser(story)
 
@@ -190,16 +190,16 @@ def test_drawing_is_saved_for_another_device_and_taken_back(in_browser, tmp_path
         async with fleet(tmp_path, "fleet") as (shop, desk, heard):
             await until(lambda: heard, "a picture on the mesh")
             async with opened(page, desk) as user:
-                await page.get_by_text("In force: device.toml.").wait_for()
+                await page.get_by_text("Active: device.toml.").wait_for()
                 await user.press("Line")
                 await user.click(*GATE)
                 await user.type("entry")
                 await user.press("Save")
-                await page.get_by_text("In force: the saved lines; otherwise").wait_for()
+                await page.get_by_text("Active: the saved lines; otherwise").wait_for()
                 await user.dialog.get_by_text("entry: 0 in, 0 out").wait_for()
                 assert shop.setting("flockmq-camera-door")["lines"]["entry"] == near(GATE)
                 await user.press("Use device.toml")
-                await page.get_by_text("In force: device.toml.").wait_for()
+                await page.get_by_text("Active: device.toml.").wait_for()
                 await user.press("Close")
 
                 await page.locator("#devices").get_by_text("shop", exact=True).click()

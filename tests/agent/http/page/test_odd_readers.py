@@ -209,7 +209,7 @@ def test_page_shows_nothing_outdated_and_leaves_nothing_out(run, tmp_path):
       verdict.update(fleet);
       localStorage.setItem("flockmq readings ", "{}");
       const chosen = new Chosen(copy("chosen"));
-      chosen.about.textContent = "The device does not answer.";
+      chosen.about.textContent = "The device is not responding.";
       await chosen.draw({ rows: [], units: {} }).catch(() => null);
       return {
         events: [...events.list.querySelectorAll("li > span")].map((each) => each.textContent),

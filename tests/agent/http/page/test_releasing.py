@@ -19,7 +19,7 @@ def test_button_releases_its_robot_alone_and_the_stops_say_so(in_browser):
             await page.locator("#devices").get_by_role("button", name="r2").click()
             await page.get_by_role("button", name="Release…").click()
             assert speed_of(r2) == 0
-            await page.get_by_role("button", name="The way of r2 is free").click()
+            await page.get_by_role("button", name="The path of r2 is clear").click()
             await page.get_by_text("r2 is released.").wait_for()
             await until(lambda: speed_of(r2) == 0.2, "the fallback")
             assert speed_of(r1) == 0

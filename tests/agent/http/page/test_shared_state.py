@@ -52,7 +52,7 @@ def test_counters_and_sets_are_shown_unless_they_are_empty(run, tmp_path):
         await shows(many[ELEMENTS_SHOWN - 1], " · 3 more")
         for number in range(SHARED_MAX + 1):
             here.node.publish_nowait(*share("a", f"line-{number}", 1))
-        await page.locator("#shared").get_by_text("2 more are left out").wait_for()
+        await page.locator("#shared").get_by_text("2 more are not shown").wait_for()
 
     run(story, tmp_path)
 

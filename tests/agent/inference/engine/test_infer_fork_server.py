@@ -213,7 +213,7 @@ async def test_workers_continue_without_their_fork_server_and_the_next_start_cre
             os.kill(worker, signal.SIGKILL)
             with pytest.raises(WorkerLost) as caught:
                 await answers(client)
-            assert "ended with an unknown status" in caught.value.reason
+            assert "exited with an unknown status" in caught.value.reason
             await answers(client)
             assert fork_server_pid() != lost
             assert parent(client.statistics().worker_pid) == fork_server_pid()
@@ -227,7 +227,7 @@ async def test_fork_server_that_fails_to_start_is_reported_with_its_last_output(
     code = "import os, sys\nprint('no such disk', file=sys.stderr, flush=True)\nos._exit(7)\n"
     on_every_start(monkeypatch, tmp_path, code)
 
-    match = r"its fork server ended with status 7 \(no such disk\)"
+    match = r"its fork server exited with status 7 \(no such disk\)"
     with pytest.raises(WorkerLost, match=match):
         await InferenceClient().start()
     with pytest.raises(WorkerLost, match=match):
@@ -259,7 +259,7 @@ async def test_stuck_fork_server_is_replaced(monkeypatch):
         os.kill(stuck, signal.SIGSTOP)
         await answers(client)
         os.kill(client.statistics().worker_pid, signal.SIGKILL)
-        with pytest.raises(WorkerLost, match="ended with an unknown status"):
+        with pytest.raises(WorkerLost, match="exited with an unknown status"):
             await answers(client)
         await answers(client)
         wait_for_end(stuck)

@@ -196,7 +196,7 @@ os._exit(7) if os.fstat(starts).st_size in (2, 3) else os.close(starts)
         await answers(client)
         statistics = client.statistics()
         assert (statistics.workers_lost, statistics.workers_started) == (3, 2)
-        assert statistics.last_loss == "ended with status 7"
+        assert statistics.last_loss == "exited with status 7"
     assert log.stat().st_size == 4
 
 
@@ -212,7 +212,7 @@ async def test_caller_waits_only_a_limited_time_for_a_worker(monkeypatch, tmp_pa
         with pytest.raises(WorkerLost):
             await answers(client)
         await until(lambda: "status 7" in client.statistics().last_loss, "another loss")
-        with pytest.raises(WorkerLost, match=r"was unavailable for 0\.3 s: ended with status 7"):
+        with pytest.raises(WorkerLost, match=r"was unavailable for 0\.3 s: exited with status 7"):
             await answers(client)
 
 

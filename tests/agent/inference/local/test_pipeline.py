@@ -292,7 +292,7 @@ async def test_bug_ends_the_inference_and_is_reported_until_the_next_start():
     rig.follower.run = fail
     with pytest.raises(ExceptionGroup):
         await rig.own.run()
-    reason = "inference has ended because of a bug: RuntimeError: a bug"
+    reason = "inference has stopped because of a bug: RuntimeError: a bug"
     assert (rig.events, rig.follower.stopped_by) == ([NoResultEvent(reason)], reason)
     assert (rig.status.ended, rig.worker.is_running) == ("RuntimeError: a bug", False)
     assert rig.own.report()["models"]["m"].version is None

@@ -88,7 +88,7 @@ async def test_classifier_that_differs_only_on_pictures_fails():
         is_noise = np.abs(np.diff(x)).mean() > 0.2
         return network(1)(x) if is_noise else np.roll(network(1)(x), 1)
 
-    assert "on test pictures" in await check(network(1), other, PICTURE)
+    assert "on test images" in await check(network(1), other, PICTURE)
 
 
 @pytest.mark.parametrize("classes", [1, 4])
@@ -99,4 +99,4 @@ async def test_detector_may_round_but_not_have_other_classes_whatever_the_tolera
     kind = {"columns": columns, "classes": classes}
     assert await check(detector(**kind), detector(**kind, rounding=np.floor), PICTURE) == ""
     refusal = await check(detector(**kind), detector(**kind, shift=1), PICTURE, tolerance=100)
-    assert refusal.startswith(f"{REFUSED}on test pictures")
+    assert refusal.startswith(f"{REFUSED}on test images")

@@ -79,7 +79,7 @@ def test_file_is_read_as_editors_save_it(tmp_path, encoding):
         (PERSON.replace("0.3", "0.3, min = 1"), "above its max"),
         (PERSON.replace("0.3", "0,3"), "is not TOML"),
         (PERSON.replace("[1,", "[inf,"), "inputs.x has inf"),
-        (PERSON * 2, 'two cases are named "a person"'),
+        (PERSON * 2, 'two test cases are named "a person"'),
         ("".join(PERSON.replace("person", str(n)) for n in range(101)), "the limits are 100"),
     ],
     ids=lambda value: value[-24:],

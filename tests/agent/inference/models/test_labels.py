@@ -61,7 +61,7 @@ def test_package_has_the_file_of_labels(tmp_path):
     listed = json.loads(path.read_bytes())
     assert listed.pop("labels") == "occupancy.labels"
     path.write_text(json.dumps(listed))
-    with pytest.raises(ModelMissing, match="does not name the file of its labels"):
+    with pytest.raises(ModelMissing, match="does not list the file of its labels"):
         read_package(found.folder)
     good(tmp_path, "2")
     assert "labels" not in json.loads((tmp_path / "occupancy-2" / PACKAGE_FILE).read_bytes())

@@ -28,7 +28,7 @@ from flockmq_agent.inference.models.publishing.signing import sign_package
 from flockmq_broker.api.security import write_envelope
 from tests.agent.inference.models.manifests import manifest
 
-NO_CONSENT = "wrong shape: it no longer takes inputs.rock; --ignore-readers overrules this"
+NO_CONSENT = "wrong shape: it no longer takes inputs.rock; --ignore-readers overrides this"
 
 
 def driver(version, inputs="lidar", output="speed", cases=""):

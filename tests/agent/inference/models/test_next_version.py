@@ -244,5 +244,8 @@ async def test_fleet_does_not_follow_a_version_that_ends_its_canarys_agent(fleet
             "the canary's rollback",
         )
         for rover in rovers:
-            assert "the agent driver was up at the switch, and is now lost" in rover.model["reason"]
+            assert (
+                "the agent driver was up when the model version changed, and is now lost"
+                in rover.model["reason"]
+            )
             await rover.drives_with("1")

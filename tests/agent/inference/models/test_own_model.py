@@ -70,18 +70,22 @@ async def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_
         await each.publish_model(payload(draft, 1))
         await until(running(each, "1"), "version 1")
         assert ended(each) == ""
-        assert "has ended because of a bug" not in shown(each)
+        assert "has stopped because of a bug" not in shown(each)
         may_start.clear()
         defect.set()
         await until(lambda: ended(each), "that it is told")
         assert ended(each) == "RuntimeError: as the test says"
-        assert "inference has ended because of a bug: RuntimeError: as the test says" in shown(each)
+        assert "inference has stopped because of a bug: RuntimeError: as the test says" in shown(
+            each
+        )
         assert going[-1] == "ended"
         await until(lambda: each.report()["worker"]["pid"] is None, "the worker's end")
         assert each.report()["models"]["occupancy"]["version"] is None
         told = each.world.snapshot().model_status["a", "occupancy"]
         assert (told.version, told.state, told.running) == ("1", "rolled-back", None)
-        assert told.reason == "inference has ended because of a bug: RuntimeError: as the test says"
+        assert (
+            told.reason == "inference has stopped because of a bug: RuntimeError: as the test says"
+        )
         await each.node.publish("still", b"here", qos=1)
         defect.clear()
         may_start.set()

@@ -162,7 +162,7 @@ async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
     with pytest.raises(NoDevice) as told:
         await prepared.publish()
     assert str(told.value) == (
-        "the broker closed the connection; version 1 may be published all the same, so repeat this with "
+        "the broker closed the connection; version 1 may have been published anyway, so repeat this with "
         "`flockmq model rollback forecast --to 1`: without --to, it could return to the version that you replace"
     )
 
@@ -238,7 +238,7 @@ def test_rollback_gives_no_consent_to_a_version_that_only_a_new_robot_has_run(
     desk.publish("1", "active")
     desk.publish("2", "active")
     running = decode("model-status", desk.fleet.retained["flock/v1/town/model-status/a/forecast"])
-    refusal = msgspec.structs.replace(running, state="failed", reason="--ignore-readers overrules")
+    refusal = msgspec.structs.replace(running, state="failed", reason="--ignore-readers overrides")
     desk.fleet.retained["flock/v1/town/model-status/b/forecast"] = encode(refusal)
     desk.publish("3", "active")
     prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, version="2"))

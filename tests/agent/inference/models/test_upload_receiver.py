@@ -346,7 +346,7 @@ async def test_device_that_does_not_answer_is_reported_in_one_line(tmp_path, mon
         (OfferReply(refused="unsigned: no identities"), "unsigned: no identities$"),
         (
             OfferReply(refused="another model's: no"),
-            r"no; name the model in \[model\] or \[share\] there$",
+            r"no; specify the model in \[model\] or \[share\] there$",
         ),
         (OfferReply(refused="expired"), "expired$"),
     ],

@@ -85,9 +85,9 @@ def test_age_is_that_of_the_oldest_value():
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ({}, "inputs names no input of the model; write inputs = "),
-        ({"inputs": []}, "inputs names no input of the model"),
-        ({"inputs": {}}, "inputs names no input of the model"),
+        ({}, "inputs lists none of the model's inputs; write inputs = "),
+        ({"inputs": []}, "inputs lists none of the model's inputs"),
+        ({"inputs": {}}, "inputs lists none of the model's inputs"),
         ({"input": {"x": [RMS]}}, "input is unknown; write inputs = "),
         ({"inputs": {"x": []}}, r"inputs\.x is not a list of paths; write x = "),
         ({"inputs": {"x": [5]}}, r"inputs\.x is not a list of paths"),

@@ -164,7 +164,8 @@ def test_texts_totals_and_fixed_values_fill_inputs(monkeypatch):
     assert fed.x() == ["open", "shut", "at pump"]
     fed.hear(measurement("hall", "door", at=3, state=True))
     with pytest.raises(
-        InputRefused, match=r"state is true, but the model takes text; name both states, as"
+        InputRefused,
+        match=r"state is true, but the model takes text; give a text for both states, as",
     ):
         fed.x()
 
@@ -201,8 +202,8 @@ def test_true_and_false_may_have_names(monkeypatch):
         ({"last": "64", "of": RMS}, "`last` is '64'; write how"),
         ({"last": True, "of": RMS}, "`last` is True; write how"),
         ({"last": float("inf"), "of": RMS}, "`last` is inf; write how"),
-        ({"last": 4}, "`of` names no values; write { last = 64, of = "),
-        ({"last": 4, "of": []}, "`of` names no values"),
+        ({"last": 4}, "`of` lists no values; write { last = 64, of = "),
+        ({"last": 4, "of": []}, "`of` lists no values"),
         ({"last": 4, "of": "sensor/+/motor/rms"}, "may match several values"),
         ({"last": 4, "of": RMS, "every": 1}, "every is unknown; write { value = "),
         ({"last": 4, "of": RMS, "every_s": "1s"}, "every_s is '1s'; write seconds from"),

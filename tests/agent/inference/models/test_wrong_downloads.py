@@ -11,8 +11,8 @@ from tests.support.paths import ROOT
     [
         (b'\n\n\n<!DOCTYPE html>\n<html lang="en">', "a web page"),
         (b"\xef\xbb\xbf<HTML>", "a web page"),
-        (b"version https://git-lfs.github.com/spec/v1\noid sha256:1f", "a pointer of Git LFS"),
-        (b"/annex/objects/SHA256E-s1--1f.tflite", "a pointer of git-annex"),
+        (b"version https://git-lfs.github.com/spec/v1\noid sha256:1f", "a Git LFS pointer"),
+        (b"/annex/objects/SHA256E-s1--1f.tflite", "a git-annex pointer"),
         (b"404: Not Found", "a web server's message"),
         (b"Entry not found", "a web server's message"),
         (b'<?xml version="1.0"?><Error><Code>AccessDenied', "a web server's message"),
@@ -24,8 +24,8 @@ def test_download_that_is_no_model_is_called_what_it_is(call, tmp_path, data, wh
     about = "--name", "detect", "--version", 1, "--task", "t", "--format", "ssd"
     told = call("model", "pack", file, *about).err
     assert (
-        f"detect-1.tflite is {what}, and no model" in told
-        and "format" not in told.split("no model")[1]
+        f"detect-1.tflite is {what}, not a model" in told
+        and "format" not in told.split("not a model")[1]
     )
 
 

@@ -186,7 +186,7 @@ def test_labels_are_read_in_usual_formats(tmp_path, text, labels):
     ("text", "reason"),
     [
         ("<annotation><name>person</name></annotation>", "one name on each line"),
-        ("item {\n  name: 'person'\n}", "lacks id or name"),
+        ("item {\n  name: 'person'\n}", "has no id or name"),
         ('{"model": {"classes": 3}}', "is not a valid class number"),
         ("{}", "it has no names"),
         ("[" * 50_000, "write one name on each line"),

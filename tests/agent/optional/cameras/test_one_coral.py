@@ -114,7 +114,7 @@ async def test_status_says_why_the_compiled_file_of_a_published_detector_is_refu
             pi,
             "model detect: version 2 on the CPU",
             "the detector detect runs on the CPU instead of the Edge TPU",
-            "its file for the Edge TPU is refused: on test pictures, it differs from the CPU's",
+            "its file for the Edge TPU is refused: on test images, it differs from the CPU's",
             "m has no Edge TPU: the version has no file",
         )
 

@@ -23,7 +23,7 @@ pose = "base-pose"
         ("seen []", 0, "eye: nothing is in view"),
         ("at home", 0, "base: jq gives no result"),
         ("at 4200", 1, "base: refused: the pose"),
-        ("seen [3]", 1, "has not come yet"),
+        ("seen [3]", 1, "has not arrived yet"),
         ("seen 3\nseen []", 1, "eye: refused: jq fails: Cannot iterate over number (3) (message on seen: 3)"),
     ],
 )  # fmt: skip

@@ -35,7 +35,7 @@ def test_processor_that_stays_hot_is_named(monkeypatch):
     view, times_ns = MeshView(local_device, world, frozenset), iter([S, 61 * S])
     monkeypatch.setattr(mesh_view, "time", SimpleNamespace(monotonic_ns=lambda: next(times_ns)))
     assert view.summary().problems == ()
-    assert view.summary().problems == ("a: the CPU is too hot, and slows down",)
+    assert view.summary().problems == ("a: the CPU is too hot and is being throttled",)
 
 
 def test_view_tells_known_and_revoked_devices_from_strangers():

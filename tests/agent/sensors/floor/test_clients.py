@@ -163,7 +163,7 @@ async def test_status_shows_objects_with_coordinates_and_zones(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("scan", "cause"), [(None, "no scan"), (b"{", "lidar is blind")])
+@pytest.mark.parametrize(("scan", "cause"), [(None, "no scan"), (b"{", "lidar has failed")])
 async def test_status_check_fails_for_a_hung_or_blind_observer(tmp_path, monkeypatch, scan, cause):
     monkeypatch.setattr("flockmq_agent.sensors.floor.scans.ScanSensor.ttl_ms", 1_000)
     async with watching(tmp_path, {}) as (device, program):

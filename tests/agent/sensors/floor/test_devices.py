@@ -104,7 +104,7 @@ async def test_program_gives_the_pose_and_a_robot_whose_pose_stops_is_blind():
         assert robot.world.floor("hall").zones["press"].count() == 1
         await asyncio.sleep(1.8)
         assert robot.world.floor("hall").zones["press"].count() is None
-        await until(lambda: "lidar is blind" in problems(robot))
+        await until(lambda: "lidar has failed" in problems(robot))
         await until(lambda: "its position on the floor is unknown" in problems(robot))
         assert "the pose is too old" in problems(robot)
         assert places(robot) == [("person", 1, 1)], "the detection counts at the last pose"
@@ -146,7 +146,7 @@ async def test_program_that_signs_off_leaves_nothing_and_may_come_back():
     [
         ([thing("person", 1_500, 2_000)], "2.5 km from the origin"),
         ({"frame": "odom", "objects": [PERSON]}, "'odom' is unknown"),
-        (b'[{"\\ud800": 1}]', "has no kind"),
+        (b'[{"\\ud800": 1}]', "has no `kind`"),
         (b"person at 1, 2", "not JSON"),
     ],
 )
@@ -154,10 +154,10 @@ async def test_observer_whose_scans_are_all_refused_is_a_problem_until_one_is_go
     async with LocalFleet() as fleet:
         device = await fleet.add_device(observer("a"))
         fleet.run("a", scanning(lambda: scan))
-        await until(lambda: "lidar is blind" in problems(device), timeout=20)
+        await until(lambda: "lidar has failed" in problems(device), timeout=20)
         assert cause in problems(device)
         scan = [PERSON]
-        await until(lambda: "blind" not in problems(device))
+        await until(lambda: "has failed" not in problems(device))
 
 
 @pytest.mark.slow

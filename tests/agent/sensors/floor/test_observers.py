@@ -156,7 +156,7 @@ async def test_zone_has_no_count_once_its_observer_has_died():
         ([Sighting("p", "person", "", 1.0, 2.0, 2.0, frame="self")], "", "has no pose"),
         ([Sighting("p", "person", "", 1.0, "left", 2.0)], "", "give numbers"),
         ([Sighting("p", "person", "", 1.0, 10**400, 2.0)], "", "give numbers"),
-        ([Sighting("p", None, "", 1.0, 2.0, 2.0)], "", "its kind is None"),
+        ([Sighting("p", None, "", 1.0, 2.0, 2.0)], "", "its class (`kind`) is None"),
         ([Sighting(1.5, "person", "", 1.0, 2.0, 2.0)], "", "its id is 1.5"),
         ([Sighting("p", "person", "", 1.0, 2.0, 2.0, error_m=math.nan)], "", "error_m is nan"),
         ([], "odom", "'odom' is unknown"),

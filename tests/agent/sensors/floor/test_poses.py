@@ -38,7 +38,7 @@ def test_pose_lasts_for_a_second_and_a_half():
     assert poses.at(3 * S // 2) == (1, 2, 0)
     with pytest.raises(PlacementError, match='too old; publish the reading "pose"'):
         poses.at(3 * S // 2 + 1)
-    with pytest.raises(PlacementError, match="has not come yet"):
+    with pytest.raises(PlacementError, match="has not arrived yet"):
         history().at(0)
 
 
@@ -92,7 +92,7 @@ def test_non_finite_number_refuses_a_pose_only_if_it_is_needed(more, problem):
         ({"walls": []}, "walls in .* too few points"),
         ({"solid": [box(0, 0, 1, 1), box(0, 0, 3_000, 1)]}, "polygon 2 of solid .* 3 km"),
         ({"observers": {"eye": {"rename": {"Man": "person", "man": "cart"}}}}, '"man" twice'),
-        ({"observers": {"eye": {"rename": {"man": " "}}}}, "an empty kind"),
+        ({"observers": {"eye": {"rename": {"man": " "}}}}, "an empty class"),
         ({"pose": [math.nan, 2, 0]}, "floor.pose is nan"),
         ({"pose": "sensor/other/pose"}, "name one of this device's readings"),
         ({"zones": {"Press 1": box(0, 0, 1, 1)}}, "the name .Press 1. must be"),
@@ -175,7 +175,7 @@ def test_repeated_pose_is_fresh_only_within_the_resolution_of_its_stamp(value, f
     for step in range(30):
         poses.add_payload(json.dumps(pose(1, 2, 0) | stamp).encode(), step * S // 10)
     assert poses.own.at_ns == fresh_ms * 10**6
-    with pytest.raises(PlacementError, match="with the same time stamp"):
+    with pytest.raises(PlacementError, match="with the same timestamp"):
         poses.at(3 * S)
     assert history(pose(1, 2, 0) | stamp, pose(2, 2, 0) | stamp).own.at_ns == S
 

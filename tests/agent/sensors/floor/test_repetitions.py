@@ -19,8 +19,8 @@ async def test_scan_with_a_frozen_stamp_renews_nothing_and_is_named():
         device = await fleet.add_device({"device": "a"})
         assert max([await age_s_after(1 + step // 5) for step in range(10)]) < 0.3
         assert max([await age_s_after(3.5) for _ in range(4)]) > 0.7
-        assert "time stamp" not in problems(device)
+        assert "timestamp" not in problems(device)
         for _ in range(25):
             await send(device, {"objects": [], "timestamp": 3.5})
-        assert "repeated with the same time stamp" in problems(device)
+        assert "repeated with the same timestamp" in problems(device)
         assert await age_s_after(9.5) < 0.3

@@ -93,7 +93,7 @@ def test_scan_may_give_its_age_its_pose_and_what_it_covers():
         (thing("person", "1,5", 2), "x is '1,5'"),
         (thing("person", True, 2), "x is True"),
         (thing("person", 10**400, 2), "x is 1000"),
-        ({"class": "person", "x": 1, "y": 2}, "has no kind, but class, x, y"),
+        ({"class": "person", "x": 1, "y": 2}, "has no `kind`, but class, x, y"),
         ({"kind": "person", "range_m": 3, "bearing_rad": 90}, "use bearing_deg"),
         ({"kind": "person", "range_m": -1, "bearing_rad": 0}, "range_m is -1"),
         ({**PERSON, "unit": "CM"}, "unit is 'CM'; convert"),

@@ -69,7 +69,7 @@ def test_frames_are_not_fused_and_one_of_several_must_be_named():
     snapshot = world_of(report("a", track("1-a", 0, 0)), yard).snapshot()
     assert ([*snapshot.objects], [*snapshot.floor("yard").objects]) == (["1-a", "2-b"], ["2-b"])
     assert not snapshot.floor("roof").objects
-    with pytest.raises(ValueError, match="name one of the frames hall, yard"):
+    with pytest.raises(ValueError, match="specify one of the frames hall, yard"):
         snapshot.floor()
 
 

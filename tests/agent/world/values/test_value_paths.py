@@ -99,9 +99,9 @@ def test_path_finds_values(world, path, found):
         ("count/a/entry", "write count/NAME"),
         ("sensor/A b/+/c", '"A b" is not a valid name'),
         ("sensor/a//c", '"" is not a valid name'),
-        ("sensor/a/b/", "does not name a field"),
-        ("sensor/a/b/+", "does not name a field"),
-        ("sensor/a/b/c..d", "does not name a field"),
+        ("sensor/a/b/", "does not specify a field"),
+        ("sensor/a/b/+", "does not specify a field"),
+        ("sensor/a/b/c..d", "does not specify a field"),
         ("sensor/a/b/" + 300 * "x", "longer than 256 characters"),
     ],
 )

@@ -241,7 +241,7 @@ async def test_damaged_users_file_keeps_logins_and_connections(path, monkeypatch
         assert await connack(node) == 5
         assert "line 1 of the users file" in node.broker.statistics().users_problem
         looking.cancel()
-    assert "changes of the users file are not applied: line 1" in caplog.text
+    assert "changes to the users file are not applied: line 1" in caplog.text
     assert "secret-in-clear" not in caplog.text
 
 

@@ -186,15 +186,15 @@ def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
         name, path = floor.pose_reading, normal_text(floor.pose).replace("{device}", device)
         if not read_name(name) or path not in {name, f"sensor/{device}/{name}"}:
             yield (
-                f'pose in [floor] is "{floor.pose[:64]}"; name one of this device\'s readings, or write [x, y, '
+                f'pose in [floor] is "{floor.pose[:64]}"; specify one of this device\'s readings, or write [x, y, '
                 "heading]"
             )
     elif floor.pose is not None:
         yield _at("pose in [floor]", _pose_problem(floor.pose, extent_m))
     if floor.body is not None and not floor.pose_reading:
         yield (
-            'body in [floor] needs a pose that moves; name the reading that has the pose, as in pose = "pose", or '
-            "remove body"
+            'body in [floor] needs a pose that moves; specify the reading that contains the pose, as in pose = "pose", '
+            "or remove body"
         )
     if floor.walls is not None:
         yield _at("walls in [floor]", polygon_problem(floor.walls, extent_m))
@@ -207,7 +207,7 @@ def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
     for name, observer in floor.observers.items():
         yield from _observer_problems(name, observer, extent_m)
     if floor.plan and floor.plan.file.lower().endswith((".yaml", ".yml")) == bool(floor.plan.area):
-        yield "[floor.plan] needs either an image with its area, or the YAML file of a map of Nav2 without area"
+        yield "[floor.plan] needs either an image with its area, or the YAML file of a Nav2 map without area"
     if floor.plan is not None and floor.plan.area is not None:
         left, bottom, right, top = floor.plan.area
         if not (left < right and bottom < top and math.isfinite(right - left + top - bottom)):
@@ -230,7 +230,7 @@ def _observer_problems(name: str, observer: ObserverConfig, extent_m: float) -> 
     for pair in observer.rename.items():
         old, new = (kind.strip().lower() for kind in pair)
         if not (old and new):
-            yield f'rename in {where} has an empty kind; write it as in {{ pedestrian = "person" }}'
+            yield f'rename in {where} has an empty class; write it as in {{ pedestrian = "person" }}'
         if renamed.setdefault(old, new) != new:
             yield f'rename in {where} has "{old}" twice, since case does not matter; remove one'
 

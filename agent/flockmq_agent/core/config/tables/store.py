@@ -49,7 +49,9 @@ def store_problem(store: StoreConfig) -> str:
     if store.keep_topics is not None and not keeps:
         return 'keep_topics in [store] needs a time; add keep = "24h", or remove it'
     if store.keep_topics == ():
-        return "keep_topics in [store] is empty; name filters, or remove it to keep all topics"
+        return (
+            "keep_topics in [store] is empty; list topic filters, or remove it to keep all topics"
+        )
     for topic_filter in store.keep_topics or ():
         try:
             check_topic_filter(topic_filter)

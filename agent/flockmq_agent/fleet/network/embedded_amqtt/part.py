@@ -171,7 +171,7 @@ class AmqttPart(Part):
             yield ProblemFinding(
                 "amqtt_bypassed", "flockmq's own port bypasses amqtt's logins",
                 f"the plugins in {source} check logins at port {ports}, but port {self._server.port} admits anybody",
-                "add [users] to device.toml, or name the same plugin in plugins of [broker]", NOTE,
+                "add [users] to device.toml, or list the same plugin in plugins of [broker]", NOTE,
             )  # fmt: skip
         for name, reason in self._unrenewed.items():
             yield ProblemFinding(

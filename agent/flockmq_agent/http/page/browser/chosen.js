@@ -58,7 +58,7 @@ export class Chosen extends Polled {
     show(this.list, this.paths, (path) => path, (path) => this.make(path), (item, path) => {
       const [now, at, unit] = this.known.get(path) ?? [];
       write(item.querySelector("b"), glanceOf(path, now, unit));
-      writeAge(item.querySelector("small"), at, now == null ? "not heard yet" : "");
+      writeAge(item.querySelector("small"), at, now == null ? "not seen yet" : "");
     });
     if (!this.records || Date.now() - this.charted < CHARTS_MS) return;
     this.charted = Date.now();

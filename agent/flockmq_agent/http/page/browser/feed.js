@@ -19,7 +19,7 @@ export async function ask(path, question = {}, answerMs = ANSWER_MS) {
     const signal = AbortSignal.timeout(answerMs);
     answer = await fetch(url, { method: "POST", body: JSON.stringify(question), signal });
   } catch {
-    throw new Error("The device does not answer.");
+    throw new Error("The device is not responding.");
   }
   if (!answer.ok) {
     const reason = (await answer.text()).trim();
@@ -73,7 +73,7 @@ export function follow({ onEnter, onFrame, onState }) {
       onState(transit - quickest > LATE_MS ? "late" : "live");
       onFrame(frame);
     };
-    live.onclose = () => live === socket && fail("The device does not answer.");
+    live.onclose = () => live === socket && fail("The device is not responding.");
   }
 
   function fail(reason) {
@@ -99,7 +99,7 @@ export function follow({ onEnter, onFrame, onState }) {
   function check() {
     const slept = Date.now() - checked > SLEPT_MS;
     checked = Date.now();
-    if (slept || --checksLeft <= 0) fail("The device does not answer.");
+    if (slept || --checksLeft <= 0) fail("The device is not responding.");
   }
 
   document.addEventListener("visibilitychange", () => {

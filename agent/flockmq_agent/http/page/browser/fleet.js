@@ -10,7 +10,7 @@ const SECONDS_MAX = 300;
 
 const BROKEN_MS = 30_000; // how long a link between two live devices is shown as broken; they may no longer need it
 
-export const STATES = { up: "up", lost: "lost", stopped: "stopped", unheard: "not heard yet" };
+export const STATES = { up: "up", lost: "lost", stopped: "stopped", unheard: "not seen yet" };
 
 /** The fleet as the device sees it. `apply` updates it with the frames of the live feed. */
 export class Fleet {
@@ -188,7 +188,7 @@ export class Fleet {
     const devices = this.devices();
     const { other } = this.reader;
     if (this.silent != null) return { level: "bad", title: `${other} is lost`, text: this.silence(devices.length) };
-    if (other && !devices.length) return { level: "note", title: `Asking ${other}`, text: "Its state arrives within a few seconds." };
+    if (other && !devices.length) return { level: "note", title: `Waiting for ${other}`, text: "Its state arrives within a few seconds." };
     const [worst, ...others] = byDevices(this.figures.problems ?? [], sameProblem).map(inWords);
     if (worst) return { ...worst, others };
     const up = devices.filter((device) => device.state === "up").length;
@@ -197,16 +197,16 @@ export class Fleet {
     const title = "All is well";
     if (waiting) {
       const { name, version, devices: all } = waiting;
-      return { level: "good", title, text: `${name} version ${version} reaches the devices: ${all.filter(({ step }) => step === "runs").length} of ${all.length}` };
+      return { level: "good", title, text: `${name} version ${version} is rolling out: ${all.filter(({ step }) => step === "runs").length} of ${all.length}` };
     }
     if (devices.length < 2) return { level: "good", title, text: other ? "Its only device is up." : "This device knows no other devices." };
-    return { level: "good", title, text: up < expected ? `${up} of ${count(expected, "device")} have been heard so far.` : `All ${count(up, "device")} are up.` };
+    return { level: "good", title, text: up < expected ? `${up} of ${count(expected, "device")} have been seen so far.` : `All ${count(up, "device")} are up.` };
   }
 
   /** Return the text for a remote site that is silent. */
   silence(known) {
-    const since = this.silent ? `Not heard since ${moment(this.silent + this.offset)}.` : "This device has never heard from it.";
-    const old = known ? "This page shows its last known state." : "";
+    const since = this.silent ? `Last seen ${moment(this.silent + this.offset)}.` : "This device has never heard from it.";
+    const old = known ? "The dashboard shows its last known state." : "";
     return [since, old, "One of the two sites may have lost its connection to the backbone."].filter(Boolean).join(" ");
   }
 }

@@ -84,7 +84,7 @@ function showOther({ other, site, device }) {
   at("other").hidden = !other;
   document.body.classList.toggle("elsewhere", Boolean(other));
   write(heading, `Site ${other}`);
-  write(text, `This is what ${device} of ${site} receives from that site. Pictures, charts, publishing and rollbacks are on the pages of ${other}'s own devices.`);
+  write(text, `This is what ${device} of ${site} receives from that site. Images, charts, publishing and rollbacks are on the dashboards of ${other}'s own devices.`);
   write(back, `Back to ${site}`);
 }
 
@@ -123,7 +123,7 @@ function onState(state, words) {
   if (!isPaused) reveal(asked);
   if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict
   if (state === "lost") {
-    verdict.say("bad", `No connection to ${fleet.reader.device || "the device"}`, `${words} What you see is from ${moment(Date.now())}; trying again.`);
+    verdict.say("bad", `No connection to ${fleet.reader.device || "the device"}`, `${words} The data shown is from ${moment(Date.now())}; trying again.`);
   }
 }
 

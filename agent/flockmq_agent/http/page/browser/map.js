@@ -121,7 +121,7 @@ export class FloorMap {
   noteOn(device) {
     const state = this.fleet.states.get(device) ?? "unheard";
     if (state !== "up") return { text: STATES[state], isBad: state === "lost" };
-    if (this.floor.places.get(device)?.isOld) return { text: "place unknown", isBad: true };
+    if (this.floor.places.get(device)?.isOld) return { text: "position unknown", isBad: true };
     const commands = this.fleet.commandsOf(device);
     if (!commands.length) return null;
     const why = commands.find((command) => command.why)?.why;
@@ -133,8 +133,8 @@ export class FloorMap {
   describe() {
     const { floor, fleet } = this;
     const objects = [...floor.objects.values()];
-    const left = fleet.more.objects ? `; ${whole(fleet.more.objects)} more are left out` : "";
-    const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "nothing is known";
+    const left = fleet.more.objects ? `; ${whole(fleet.more.objects)} more are not shown` : "";
+    const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "no data";
     const solids = floor.hall.shelves.length ? `; ${count(floor.hall.shelves.length, "solid")}` : "";
     const summary = `${seen}${left}${floor.isScanned ? `; ${count(floor.observers.size, "observer")}` : ""}${solids}`;
     write(this.part("about"), summary);
@@ -228,7 +228,7 @@ function idsOf(objects) {
 
 /** Return the versions that a device runs, and its newest result. */
 function modelWords({ models, result }) {
-  const versions = models.map(({ name, running }) => `${name} ${running ? `version ${running}` : "does not run"}`);
+  const versions = models.map(({ name, running }) => `${name} ${running ? `version ${running}` : "is not running"}`);
   return [names(versions, 2), result].filter(Boolean).join("\n");
 }
 

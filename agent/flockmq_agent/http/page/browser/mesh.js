@@ -43,7 +43,7 @@ export class Mesh {
     }
     const up = this.links.filter(([, , state]) => state === "up");
     const trips = up.map(([, , , rtt]) => rtt).filter((rtt) => rtt != null).sort((a, b) => a - b);
-    const usual = trips.length ? `, usual round trip ${duration(trips[trips.length >> 1])}` : "";
+    const usual = trips.length ? `, typical round trip ${duration(trips[trips.length >> 1])}` : "";
     this.about.textContent = `${count(up.length, "link")}${usual}`;
     const troubled = devices.filter(({ state }) => state !== "up").map(({ name, state }) => `${name} ${STATES[state]}`);
     const broken = this.links.filter(([, , state]) => state === "down").map(([a, b]) => `${a} to ${b}`);

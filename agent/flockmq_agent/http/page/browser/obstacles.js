@@ -52,7 +52,7 @@ export class Obstacles {
     this.metres = nice(Math.max(5, ...distances), [1, 1.5, 2, 3, 5, 7.5, 10]); // from each device to its outer circle
     const total = fleet.obstacles.size;
     const reach = distances.length && !this.placed.length ? ` within ${this.metres} m` : "";
-    const left = fleet.more.obstacles ? `; ${whole(fleet.more.obstacles)} more are left out` : "";
+    const left = fleet.more.obstacles ? `; ${whole(fleet.more.obstacles)} more are not shown` : "";
     this.about.textContent = total ? `${tally(kinds)}${reach}${left}` : "none in sight";
     const seen = this.around.map(([device, all]) => [device, all.length]).filter(([, number]) => number);
     this.canvas.setAttribute("aria-label", total

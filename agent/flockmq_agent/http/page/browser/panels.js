@@ -5,7 +5,7 @@ import { STATES } from "./fleet.js";
 
 const ROWS_MAX = 250;
 const RECENT_S = 60; // for how long an inference's duration is shown, as in the table of devices
-const STEPS = { runs: ["up", "runs it"], waits: ["unheard", "waits for it"], failed: ["lost", "does not run it"] };
+const STEPS = { runs: ["up", "running"], waits: ["unheard", "waiting"], failed: ["lost", "not running"] };
 
 /** Return the processor and the library that the name of a runtime stands for. */
 function processorOf(runtime) {
@@ -50,7 +50,7 @@ export class Devices {
     const up = devices.filter(({ state }) => state === "up").length;
     const left = devices.length - ROWS_MAX;
     const agreement = fleet.agreed();
-    write(this.about, `${up} of ${devices.length} up${agreement ? `; ${agreement.text}` : ""}${left > 0 ? `; ${whole(left)} are left out here` : ""}`);
+    write(this.about, `${up} of ${devices.length} up${agreement ? `; ${agreement.text}` : ""}${left > 0 ? `; ${whole(left)} are not shown` : ""}`);
     show(this.body, devices.slice(0, ROWS_MAX), ({ name }) => name, (device) => this.make(device), (row, device) => {
       if (row.dataset.state !== device.state) {
         row.dataset.state = device.state;
@@ -105,7 +105,7 @@ export class Models {
       const alike = byDevices(others, ({ state, running, reason }) => `${state} ${running} ${reason}`);
       show(rest, alike.slice(0, 5), ({ device }) => device, () => h("li"), (item, { devices: those, state, running, reason, step }) => {
         const still = running ? `still runs ${running}` : "";
-        const what = step === "failed" ? [version, state, still].filter(Boolean).join(", ") : [still, `waits for ${version}`].filter(Boolean).join(", ");
+        const what = step === "failed" ? [version, state, still].filter(Boolean).join(", ") : [still, `waiting for ${version}`].filter(Boolean).join(", ");
         const words = `${names(those)}: ${what}${reason ? `. ${reason}` : ""}`;
         if (item.textContent !== words) item.replaceChildren(sign(STEPS[step][0]), words);
       });
@@ -129,7 +129,7 @@ export class Events {
 
   update(fleet) {
     const { events, earlier, offset } = fleet;
-    write(this.about, earlier ? `${whole(earlier)} earlier events are not kept` : events.length ? "" : `none since this ${fleet.reader.other ? "page was opened" : "device started"}`);
+    write(this.about, earlier ? `${whole(earlier)} earlier events are not kept` : events.length ? "" : `none since this ${fleet.reader.other ? "dashboard was opened" : "device started"}`);
     // Event numbers restart when the device restarts, so the key includes the time.
     show(this.list, events, ([number, at]) => `${number} ${at}`, ([, at, , level, text]) => {
       const time = new Date(at + offset);

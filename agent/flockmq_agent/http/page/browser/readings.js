@@ -134,7 +134,7 @@ export class Readings {
   make(path) {
     const [name, device] = nameOf(path);
     const choose = h("button", { class: "plain", text: name, onclick: () => this.onOpen(path) });
-    const star = h("button", { class: "star", text: "★", "aria-label": `Show ${name} of ${device} first`, title: "Show it at the top of this page", onclick: () => {
+    const star = h("button", { class: "star", text: "★", "aria-label": `Show ${name} of ${device} first`, title: "Pin it to the top of the dashboard", onclick: () => {
       this.chosen.toggle(path);
       star.setAttribute("aria-pressed", this.chosen.has(path));
     } });

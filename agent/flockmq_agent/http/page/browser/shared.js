@@ -20,7 +20,7 @@ export class SharedState {
     });
     const left = more.shared;
     this.section.hidden = !items.length;
-    write(this.about, `merged from all devices${left ? `; ${whole(left)} more are left out` : ""}`);
+    write(this.about, `merged from all devices${left ? `; ${whole(left)} more are not shown` : ""}`);
     show(this.list, items, ([key]) => key, () => h("li", {}, h("span"), h("b"), h("small")), (item, [, ...texts]) => writeAll(item.children, texts));
   }
 }

@@ -8,9 +8,9 @@ import { nameOf, textOf } from "./readings.js";
 import { zoneForm } from "./saving.js";
 
 const AGREEMENT = {
-  agrees: "the same as on the device of this page",
+  agrees: "the same as on the device that serves this dashboard",
   comparing: "being compared",
-  differs: "for over ten seconds, its devices, models, alerts, zones, remembered objects or observers have differed from those on the device of this page",
+  differs: "for over ten seconds, its devices, models, alerts, zones, remembered objects or observers have differed from those on the device that serves this dashboard",
 };
 const ROLLBACK_MS = 600_000; // the device first uploads missing files, which takes long over a weak radio link
 
@@ -54,8 +54,8 @@ export class Sheet {
       ["Inference", ms != null && duration(ms)],
     ]);
     const facts = [
-      ["State", `${stateOf(device)}${isSelf ? "; this page comes from it" : ""}${device.state === "up" ? "" : "; what follows is its last known state"}`],
-      ["Does", role(device)],
+      ["State", `${stateOf(device)}${isSelf ? "; it serves this dashboard" : ""}${device.state === "up" ? "" : "; what follows is its last known state"}`],
+      ["Role", role(device)],
       ...this.fleet.commandsOf(device.name).flatMap(({ topic, text, why, age }) => [
         ["Command", `${topic}: ${text}${why && `, the fallback, because ${why}`}`],
         ["Oldest evidence", age && `${age} at the last report`],
@@ -64,8 +64,8 @@ export class Sheet {
       ["flockmq", device.release],
       ...models,
       ["Forecast error", device.models.flatMap(forecastErrors).join("; ")],
-      ["Helps with", device.serves?.join(", ")],
-      ["Processor", device.cpu != null && `${device.cpu} % of a core${device.celsius != null ? `, ${device.celsius} °C` : ""}`],
+      ["Runs for others", device.serves?.join(", ")],
+      ["CPU", device.cpu != null && `${device.cpu} % of a core${device.celsius != null ? `, ${device.celsius} °C` : ""}`],
       ["Memory", device.mb && `${whole(device.mb)} MB`],
       ["Event loop", device.lag != null && `${device.lag} ms late at most`],
       ["Battery", device.battery != null && `${device.battery} %`],
@@ -78,7 +78,7 @@ export class Sheet {
   }
 
   links(device) {
-    const words = { up: "", down: "down", unknown: "not known", stopped: "stopped" };
+    const words = { up: "", down: "down", unknown: "unknown", stopped: "stopped" };
     const own = device.name === this.fleet.reader.device ? this.fleet.figures.links : {};
     const links = this.fleet.pairs().filter((link) => link.includes(device.name));
     const rows = links.map(([a, b, state, rtt]) => {
@@ -97,8 +97,8 @@ export class Sheet {
       this.dialog.close();
       find();
     } });
-    const readings = goTo("Its readings", () => this.page.findReadings(name));
-    const topics = goTo("Its topics", () => this.page.findTopics(`/${name}`));
+    const readings = goTo("Show readings", () => this.page.findReadings(name));
+    const topics = goTo("Show topics", () => this.page.findTopics(`/${name}`));
     const zones = acts && h("button", { text: "Set a zone", onclick: () => this.open(() => [h("h2", { text: `A zone on the floor of ${name}` }), zoneForm(name)]) });
     const canBeHeld = this.fleet.commandsOf(name).length > 0 || this.fleet.figures.problems.some(({ device, kind }) => kind === "lost_object" && (device || this.fleet.reader.device) === name);
     const release = operates && canBeHeld && state === "up" && h("button", { text: "Release…", onclick: () => this.offerRelease(name) });
@@ -120,8 +120,8 @@ export class Sheet {
     };
     this.open(() => [
       h("h2", { text: `Release ${name}` }),
-      h("p", { text: `Check the ground around it first. ${name} forgets the lost objects and failed cameras nearby, and may start at once. It still stops for whatever is detected.` }),
-      h("div", { class: "buttons" }, h("button", { class: "danger", text: `The way of ${name} is free`, onclick: run })),
+      h("p", { text: `Check the area around it first. ${name} will forget the lost objects and failed cameras nearby, and may start moving immediately. It still stops for whatever is detected.` }),
+      h("div", { class: "buttons" }, h("button", { class: "danger", text: `The path of ${name} is clear`, onclick: run })),
       result,
     ]);
   }
@@ -131,13 +131,13 @@ export class Sheet {
     const running = [...this.fleet.states].filter(([, state]) => state === "up").map(([name]) => name).sort();
     this.open(() => [
       h("h2", { text: "Kill a device" }),
-      h("p", { text: "Its process ends without warning, as in a power cut. The demo starts it again some seconds later." }),
+      h("p", { text: "Its process is killed without warning, as in a power cut. The demo restarts it a few seconds later." }),
       h("div", { class: "buttons" }, ...running.map((name) => this.killButton(name, name))),
     ]);
   }
 
   killButton(name, called) {
-    const text = name === this.fleet.reader.device ? `Kill ${called}, and this page's connection` : `Kill ${called}`;
+    const text = name === this.fleet.reader.device ? `Kill ${called}, which serves this dashboard` : `Kill ${called}`;
     return h("button", { class: "danger", text, onclick: () => this.drill("kill", name) });
   }
 
@@ -151,7 +151,7 @@ export class Sheet {
       const [now, at, unit] = this.page.reading(path) ?? [];
       const facts = [
         ["Value", now === undefined ? "not in the list" : textOf(now, unit)],
-        ["Heard", now === null ? "not since this device started" : at == null ? "" : ago(Date.now() - at)],
+        ["Received", now === null ? "not since this device started" : at == null ? "" : ago(Date.now() - at)],
         ["Device", device],
         ["Path", path],
       ];
@@ -174,7 +174,7 @@ export class Sheet {
       }
       const command = secured ? `flockmq model rollback ${model} --identity FOLDER` : `flockmq model publish PACKAGE`;
       const why = secured
-        ? "Devices accept only versions that an operator has signed, and this page has no operator's key for you. Run this where your identity folder is, on a machine that reaches a device:"
+        ? "Devices accept only versions that an operator has signed, and this dashboard has no operator key for you. Run this on a machine that has your identity folder and can reach a device:"
         : "No device keeps old packages to publish. Run this where the previous version's folder is:";
       return [title, h("p", { text: why }), h("pre", { text: command, tabindex: "0" })];
     });

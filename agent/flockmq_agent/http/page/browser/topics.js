@@ -68,7 +68,7 @@ export class Topics {
 
   draw(levels, below) {
     const [{ all, full }] = levels;
-    const left = full ? "; the list is full, so the topics that were quiet for longest are left out" : "";
+    const left = full ? "; the list is full, so the topics that have been idle longest are not shown" : "";
     write(this.about, `${count(all, "topic")}${left}`);
     this.branches = new Map(below?.map((prefix, at) => [prefix, levels[at]]));
     this.fill(this.root, "", levels[0]);
@@ -172,7 +172,7 @@ export class Topics {
       return;
     }
     const when = h("span");
-    writeAge(when, value.age == null ? null : askedAt - value.age, "before this page was opened");
+    writeAge(when, value.age == null ? null : askedAt - value.age, "before the dashboard was opened");
     about.replaceChildren([bytes(value.bytes), sender(value)].filter(Boolean).join(" · "), " · ", when, value.retained ? " · retained" : "");
     if (this.shown.content !== content) {
       this.shown.content = content;
@@ -219,7 +219,7 @@ function readable(text) {
 }
 
 function hexadecimal(content) {
-  const lines = ["Binary data, in hexadecimal digits:", ""];
+  const lines = ["Binary data, in hexadecimal:", ""];
   for (let at = 0; at < content.length; at += 32) lines.push(content.slice(at, at + 32).replace(/../g, "$& "));
   return lines.join("\n");
 }

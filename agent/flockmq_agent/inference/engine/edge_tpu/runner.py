@@ -152,7 +152,7 @@ class EdgeTpuRunner:
         is_named = self._owners is not None and self._owners.is_named_by_a_model()
         if self._yields and is_named and self._preference.priority is TpuPriority.CAMERA:
             remedy = (
-                "remove edge_tpu from [model], so that the camera's detector gets the Coral; if that model is to keep "
+                "remove edge_tpu from [model], so that the camera's detector gets the Coral; if that model should keep "
                 "the Coral, remove edge_tpu_model from [sensor], or publish the detector without its compiled file"
             )
         elif not self._yields and (self._preference.device or self._has_had_one):

@@ -113,8 +113,8 @@ async def wait_or_kill(
         await asyncio.wait({ending}, timeout=limits.kill_timeout_s)
     if not ending.done():
         ending.cancel()
-        logger.error("inference process %d does not end after SIGKILL", process.pid)
-        return ProcessEnd("does not end after SIGKILL", stderr_tail.text)
+        logger.error("inference process %d does not exit after SIGKILL", process.pid)
+        return ProcessEnd("does not exit after SIGKILL", stderr_tail.text)
     return ProcessEnd(_describe(ending.result()), stderr_tail.text)
 
 
@@ -128,10 +128,10 @@ async def _end(process: ChildProcess, stderr_tail: StderrTail) -> int | None:
 def _describe(status: int | None) -> str:
     """Describe how a process ended, from its exit status as in subprocess."""
     if status is None:
-        return "ended with an unknown status"
+        return "exited with an unknown status"
     if status < 0:
         try:
             return f"was killed by {signal.Signals(-status).name}"
         except ValueError:  # only the first and last real-time signals have names
             return f"was killed by signal {-status}"
-    return f"ended with status {status}"
+    return f"exited with status {status}"

@@ -70,7 +70,7 @@ def in_label_map(text: str) -> dict[int, str]:
         fields = {field["key"]: field["value"].strip("\"'") for field in _FIELD.finditer(item[0])}
         name = fields.get("display_name") or fields.get("name")
         if not name or "id" not in fields:
-            raise ValueError(f"{' '.join(item[0].split())!r:.80} lacks id or name")
+            raise ValueError(f"{' '.join(item[0].split())!r:.80} has no id or name")
         names[int(fields["id"])] = name
     return names
 

@@ -126,18 +126,18 @@ def read_package(directory: Path) -> Package:
         raise ModelMissing(f"{path} is not a valid model package: {error}") from None
     variants = {variant.kind: variant.content.sha256 for variant in draft.variants}
     if set(listed.files) != set(variants):
-        raise ModelMissing(f"{path} does not name one file for each variant; pack it again")
+        raise ModelMissing(f"{path} does not list one file for each variant; pack it again")
     if set(listed.deltas) != {delta.content.sha256 for delta in draft.deltas}:
-        raise ModelMissing(f"{path} does not name one file for each delta; pack it again")
+        raise ModelMissing(f"{path} does not list one file for each delta; pack it again")
     stages = {variant.content.sha256 for stage in draft.stages for variant in stage.variants}
     if set(listed.stages) != stages:
-        raise ModelMissing(f"{path} does not name the files of its stages; pack it again")
+        raise ModelMissing(f"{path} does not list the files of its stages; pack it again")
     paths = {kind: directory / name for kind, name in listed.files.items()}
     files = {variants[kind]: path for kind, path in paths.items()}
     more = listed.deltas | listed.stages
     if draft.labels is not None:
         if isinstance(listed.labels, msgspec.UnsetType):
-            raise ModelMissing(f"{path} does not name the file of its labels; pack it again")
+            raise ModelMissing(f"{path} does not list the file of its labels; pack it again")
         more[draft.labels.sha256] = listed.labels
     files |= {sha256: directory / name for sha256, name in more.items()}
     for there in files.values():

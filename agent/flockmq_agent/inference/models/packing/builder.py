@@ -290,7 +290,7 @@ def check_sample(
             f"version again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
     run_cases(draft.cases, backend, what)
-    cases_note = f"; cases passed: {len(draft.cases)}" if draft.cases else ""
+    cases_note = f"; test cases passed: {len(draft.cases)}" if draft.cases else ""
     return f"the sample's output is off by {deviation:.3g}{verdict}{cases_note}"
 
 

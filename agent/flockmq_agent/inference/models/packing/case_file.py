@@ -34,7 +34,7 @@ FILE_BYTES_MAX: Final = 32 * CASES_BYTES_MAX
 """Maximum size of the file, which has comments and spaces beside its cases."""
 LIMIT_MAX: Final = 1e30
 """Largest magnitude of a number in a test case. It equals the limit for a manifest's sample, and fits float32."""
-EXAMPLE: Final = 'a case is a [[case]] table with name = "...", inputs.NAME = [...] and expect.NAME = { max = 0.3 }'
+EXAMPLE: Final = 'a test case is a [[case]] table with name = "...", inputs.NAME = [...] and expect.NAME = { max = 0.3 }'
 
 
 def read_cases(path: Path) -> tuple[Case, ...]:
@@ -74,11 +74,11 @@ def _cases_in(document: dict[str, Any]) -> tuple[Case, ...]:
         except ValueError as error:
             raise ValueError(f"case {number}: {error}") from None
         if cases.setdefault(case.name, case) is not case:
-            raise ValueError(f"two cases are named {case}; rename one")
+            raise ValueError(f"two test cases are named {case}; rename one")
     size = len(msgspec.json.encode(list(cases.values())))
     if len(cases) > CASES_MAX or size > CASES_BYTES_MAX:
         raise ValueError(
-            f"its {len(cases)} cases take {size:,} bytes; the limits are {CASES_MAX} and {CASES_BYTES_MAX:,}"
+            f"its {len(cases)} test cases take {size:,} bytes; the limits are {CASES_MAX} and {CASES_BYTES_MAX:,}"
         )
     return tuple(cases.values())
 
@@ -89,7 +89,7 @@ def _case_of(table: dict[str, Any]) -> Case:
     if not isinstance(name, str) or not 0 < len(name) <= CASE_NAME_MAX:
         raise ValueError(f"it needs a name of 1 to {CASE_NAME_MAX} characters; {EXAMPLE}")
     if not isinstance(inputs, dict) or not isinstance(expect, dict) or not expect:
-        raise ValueError(f"it must name its inputs and at least one output; {EXAMPLE}")
+        raise ValueError(f"it must specify its inputs and at least one output; {EXAMPLE}")
     for key, values in inputs.items():
         _check_values(f"inputs.{key}", values)
     return Case(
@@ -159,7 +159,7 @@ def check_case_names(cases: Sequence[Case], backend: Backend) -> None:
             for name in names:
                 if all(name != tensor.name for tensor in tensors):
                     raise ModelUnusable(
-                        f"the case {case} does not fit: it has {key}.{name:.60}, but the model takes "
+                        f"the test case {case} does not fit: it has {key}.{name:.60}, but the model takes "
                         f"{describe_tensors(backend.inputs)} and gives {describe_tensors(backend.outputs)}"
                     )
 
@@ -177,10 +177,12 @@ def run_cases(cases: Sequence[Case], backend: Backend, what: str) -> None:
             outputs = backend.run(arrays_of(inputs_of(case, backend.inputs), backend.inputs))
             violation = describe_violation(case, dict(zip(names, outputs, strict=True)))
         except InferenceError as error:
-            raise ModelUnusable(f"the case {case} does not fit {what}: {error.reason}") from None
+            raise ModelUnusable(
+                f"the test case {case} does not fit {what}: {error.reason}"
+            ) from None
         if violation:
             failed.append(f"{case} {violation}")
     if failed:
         raise ModelUnusable(
-            f"{what} fails {len(failed)} of {len(cases)} cases: {'; '.join(failed)}"
+            f"{what} fails {len(failed)} of {len(cases)} test cases: {'; '.join(failed)}"
         )

@@ -83,7 +83,7 @@ def describe_random_outputs(sample: Sample, outputs: Sequence[TensorInfo]) -> It
         if span in (sample.random_spans or ()):
             yield (
                 f"output {name} is random, so the sample does not check it; "
-                "a case that names it must allow every value that it can draw"
+                "a test case that checks it must allow every value that it can produce"
             )
 
 

@@ -95,7 +95,7 @@ class PreparedRollback(NamedTuple):
         except NoDevice as error:
             name, version = signed.manifest.name, signed.manifest.version
             raise NoDevice(
-                f"{error}; version {version} may be published all the same, so repeat this with `flockmq model "
+                f"{error}; version {version} may have been published anyway, so repeat this with `flockmq model "
                 f"rollback {name} --to {version}`: without --to, it could return to the version that you replace"
             ) from None
         lines, uploaded = [published.describe(self.days)], self.uploaded
@@ -191,7 +191,7 @@ def _sign_earlier(
         counter not in counters for counter in range(old.counter + 1, current.counter)
     ):
         raise ModelUnusable(
-            f"{identity} lacks versions of {name} that were published after {old.version}, so the previous one is "
+            f"{identity} is missing versions of {name} that were published after {old.version}, so the previous one is "
             f"unknown here; use `flockmq model rollback {name}` where they were published"
         )
     package = _package_of(old, folder)

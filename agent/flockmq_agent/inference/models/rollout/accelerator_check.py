@@ -68,7 +68,7 @@ async def _output_mismatch(
     if await agree_on_pictures(cpu, compiled, info, _pixels(info.input, sample), tolerance):
         return ""
     return (
-        f"on test pictures, it differs from the CPU's file by more than rounding explains; {REMEDY}"
+        f"on test images, it differs from the CPU's file by more than rounding explains; {REMEDY}"
     )
 
 

@@ -134,7 +134,7 @@ def apply_delta(delta: bytes, base: bytes) -> bytes:
     target = np.frombuffer(base, np.uint8).copy()
     if length:
         if begin + length > size_bytes or not is_sortable(length, stride):
-            raise DeltaRefusedError("the delta names a layer with an invalid position or size")
+            raise DeltaRefusedError("the delta refers to a layer with an invalid position or size")
         sorting = LayerOrder(begin, length, stride, levels.read(level_count(length, stride)))
         listed = _change_sorted(target, sorting, gaps, differences)
     else:

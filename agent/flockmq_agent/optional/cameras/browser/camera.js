@@ -133,7 +133,7 @@ export class CameraDialog {
     const { editor, camera } = this;
     const running = editor.view.seen && shapesOf(editor.view.seen.geometry);
     const isRunning = !running || JSON.stringify(geometryOf(running)) === JSON.stringify(geometryOf(editor.shapes));
-    const todo = `This drawing is not in force. Without a setting, ${toml ? "put these lines in place of" : "remove"} zones, lines, masks and floor of ${camera.sensor} in ${this.files.textContent}, and restart ${camera.device}.`;
+    const todo = `This drawing is not active. Without a setting, ${toml ? "put these lines in place of" : "remove"} zones, lines, masks and floor of ${camera.sensor} in ${this.files.textContent}, and restart ${camera.device}.`;
     const drawn = geometryOf(editor.shapes);
     if (JSON.stringify(drawn.floor) === JSON.stringify(this.proposal?.floor) && !isRunning) drawn.delay_ms = this.proposal.delay_ms;
     if (running && !problem) this.saving.offer(drawn, geometryOf(running));

@@ -25,7 +25,7 @@ export class CameraSaving {
   show(seen) {
     const keys = seen?.overridden;
     const masks = keys?.includes("masks") ? ", whose masks always stay" : "";
-    write(this.source, !seen ? "" : keys?.length ? `In force: the saved ${keys.join(", ")}; otherwise ${seen.config_files}${masks}.` : `In force: ${seen.config_files}.`);
+    write(this.source, !seen ? "" : keys?.length ? `Active: the saved ${keys.join(", ")}; otherwise ${seen.config_files}${masks}.` : `Active: ${seen.config_files}.`);
     if (seen) write(this.revert, `Use ${seen.config_files}`);
     write(this.fault, seen?.fault ? `The camera is ${seen.fault}.` : "");
     this.buttons.hidden = !(keys && this.fleet.reader.acts);

@@ -66,7 +66,7 @@ export class CameraView {
       this.draw();
     }
     const isSilent = performance.now() - this.heard > SILENT_MS;
-    if (this.seen || isSilent) this.note.textContent = isSilent ? "The camera delivers no new frames." : "";
+    if (this.seen || isSilent) this.note.textContent = isSilent ? "The camera is not sending new frames." : "";
   }
 
   /** Return a point in pixels of the view. */

@@ -6,7 +6,7 @@ import { optionalPanels } from "../../../http/page/browser/optional.js";
 
 const MINUTE_MS = 60_000;
 const COUNT = 100;
-const WORDS = { stop: "stopped", fallback: "fell back", go: "went on" };
+const WORDS = { stop: "stopped", fallback: "used its fallback", go: "resumed" };
 
 export class Stops {
   constructor(section, map) {
@@ -61,7 +61,7 @@ function details({ why, model, inputs = {}, inputs_age_ms: age, scene, is_brief:
     model && `model ${model}`,
     ...Object.entries(inputs).map(([name, numbers]) => `input ${name}${age ? `, ${age} ms earlier` : ""}: ${numbers.map(String).join(" ")}`),
     scene?.observers.map(({ name, age_ms: ms, flaw }) => `${name}${flaw && ` (${flaw})`} scanned ${ms} ms earlier`).join("; "),
-    isBrief && "The details were left out, to spare the disk.",
+    isBrief && "The details were omitted to reduce disk writes.",
     skipped && `Not recorded: ${count(skipped, "change")} before this one.`,
   ].filter(Boolean);
 }

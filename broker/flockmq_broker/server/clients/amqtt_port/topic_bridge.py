@@ -245,12 +245,12 @@ class TopicBridge(MessageTap):
         elif is_remote:
             rejection = InvalidOperation(
                 "a client from another machine may not send operations at amqtt's port",
-                "connect it to a listener on loopback, or name the topic in `in` of [amqtt]",
+                "connect it to a listener on loopback, or list the topic in `in` of [amqtt]",
             )
         else:
             rejection = InvalidOperation(
                 "the topic is not forwarded from amqtt's port to the device",
-                "name it in `in` of [amqtt], and let the plugins allow the username in [amqtt] to subscribe to it",
+                "list it in `in` of [amqtt], and let the plugins allow the username in [amqtt] to subscribe to it",
             )
         self._ingress.report_rejection(topic, payload, rejection)
         return rejection
