@@ -194,11 +194,11 @@ class Fleet:
         return self._thread.run(self._member.records(table))
 
     def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
-        """Say that an agent is alive; see `Device.heartbeat`."""
+        """Report that an agent is alive; see `Device.heartbeat`."""
         self._thread.run(self._member.heartbeat(agent, timeout_s))
 
     def goodbye(self, agent: str) -> None:
-        """Say that an agent ends on purpose."""
+        """Report that an agent is exiting on purpose."""
         self._operate("agent", agent, "goodbye")
 
     def _operate(self, kind: str, name: str, verb: str, value: object = None) -> None:

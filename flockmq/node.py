@@ -284,7 +284,7 @@ class Node(_Base, Startable):
         With a `state` folder, the message then survives a power cut. The method waits while a neighbour is still
         reading but far behind (back pressure), so a program that awaits each publish is never refused for that reason.
         Calls between devices are not stored: they are only in transit when the method returns, and are lost if this
-        process ends. In a fleet with sensors or commands, a message at QoS 0 waits for no disk unless it is retained.
+        process exits. In a fleet with sensors or commands, a message at QoS 0 waits for no disk unless it is retained.
 
         Args:
             topic: A topic name.

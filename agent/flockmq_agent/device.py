@@ -85,7 +85,7 @@ class Device(Startable):
     Args:
         config: The path of a device.toml, the same tables as a dictionary, or the result of `load_config`.
         observer: Receives the device's events, for fault injection and measurements.
-        sensor: A sensor provided by this program, in addition to the sensors that `config` names.
+        sensor: A sensor provided by this program, in addition to the sensors that `config` lists.
 
     Attributes:
         node: The device's broker and links. Meant for flockmq itself and for programs written for earlier releases.
@@ -276,13 +276,13 @@ class Device(Startable):
 
         Args:
             obstacle: Its id. Ids, names and keys have up to 64 characters, without `/`, `+` and `#`.
-            kind: What it is, such as `rock`.
+            kind: Its class, such as `rock`.
             x_m: Its position on the map. Without x and y, pass `lat` and `lon`.
             y_m: Its position on the map.
             ttl_s: The time after which it is forgotten unless it is reported again; an hour at most.
             frame: The map's frame. The default is that of `[floor]`.
             shared: Whether the id means the same obstacle on all devices, so that their reports are one object.
-            fields: Further fields, such as `radius_m`, for subscribers and models.
+            fields: Additional fields, such as `radius_m`, for subscribers and models.
 
         Raises:
             ValueError: An argument is invalid, or a limit is reached. Nothing has changed.
@@ -340,11 +340,11 @@ class Device(Startable):
         return self._parts.require(SharedTables).feed.of_table(table)
 
     async def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
-        """Say that an agent is alive. All devices show it as lost after `timeout_s` without a heartbeat or goodbye."""
+        """Report that an agent is alive. It counts as lost after `timeout_s` without a heartbeat or goodbye."""
         await self._operate("agent", agent, "heartbeat", timeout_s)
 
     async def goodbye(self, agent: str) -> None:
-        """Say that an agent ends on purpose."""
+        """Report that an agent is exiting on purpose."""
         await self._operate("agent", agent, "goodbye")
 
     async def _operate(self, kind: str, name: str, verb: str, value: object = None) -> None:

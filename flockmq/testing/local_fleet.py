@@ -150,10 +150,11 @@ class LocalFleet(Startable):
         """Start a whole device, and return it once the fleet has converged.
 
         Args:
-            config: As for `Device`. The fleet chooses the state folder and port, and drops all settings that reach
+            config: As for `Device`. The fleet chooses the state folder and port, and drops all keys that reach
                 other machines' brokers: identity, neighbours, discovery, hubs and bridges. A device that thus loses its
-                identity accepts unsigned models, and moves a public page to a free port of 127.0.0.1. Of `[topology]`,
-                `wireless` applies. The fleet's `links` replace its other keys, with a warning if it was given none.
+                identity accepts unsigned models, and moves a public dashboard to a free port of 127.0.0.1. Of
+                `[topology]`, `wireless` applies. The fleet's `links` replace its other keys, with a warning if it was
+                given none.
             sensor: As for `Device`.
         """
         from flockmq_agent.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
@@ -192,7 +193,7 @@ class LocalFleet(Startable):
         member.tasks.append(start_task(self._watch(program, running), f"a program on {name}"))
 
     async def kill(self, name: str) -> None:
-        """End a node or device and its programs as `kill -9` does. After `cut`, others see this as a power cut."""
+        """Kill a node or device and its programs as `kill -9` does. After `cut`, others see this as a power cut."""
         running, member = self._running(name), self._members[name]
         state = self._state(name)
         left = state.with_suffix(".left")

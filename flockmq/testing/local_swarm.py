@@ -34,12 +34,12 @@ __all__ = ["LocalSwarm"]
 
 
 class LocalSwarm(LocalFleet):
-    """A `LocalFleet` of the rovers in a swarm's folder, for tests on real time.
+    """A `LocalFleet` of the rovers in a swarm folder, for tests in real time.
 
-    Each device has the settings of `rover.toml`, without its page and logins. Its `agent.py` runs in a process of its
+    Each device is configured by `rover.toml`, without its dashboard and logins. Its `agent.py` runs in a process of its
     own, whose output is printed, and is stopped and restarted together with the device. An agent that crashes fails the
     test. The rovers have no model until `publish_model` is called. While the swarm runs, `FLOCKMQ_PRETEND` is 1 in the
-    environment, so that motors are pretended and cameras play their films.
+    environment, so that motors are simulated and cameras play their videos.
 
     Args:
         folder: The folder, as `flockmq swarm new` creates it.
@@ -92,16 +92,16 @@ class LocalSwarm(LocalFleet):
             await super().stop()
 
     async def publish_model(self, version: str | int) -> None:
-        """Pack a version with the folder's cases, publish it at the first running rover, and wait until it runs.
+        """Pack a version with the folder's test cases, publish it at the first running rover, and wait until it runs.
 
-        A version of `[model]` brings along the lowest version of each other model that the rovers run and still lack,
-        such as a camera's detector. Rovers that are killed or cut off are not waited for.
+        A version of `[model]` brings along the lowest version of each other model that the rovers need and do not have
+        yet, such as a camera's detector. Rovers that are killed or cut off are not waited for.
 
         Args:
             version: A file's name without its suffix, such as "detect-2". For `[model]`, 2 will do.
 
         Raises:
-            FlockmqError: The file is missing, the version fails a case, or a device rejects it.
+            FlockmqError: The file is missing, the version fails a test case, or a device rejects it.
         """
         self._check_runs()
         models = self._models
@@ -134,7 +134,7 @@ class LocalSwarm(LocalFleet):
             timeout: Seconds to wait.
 
         Raises:
-            AssertionError: No such message has come in time. The error quotes the last one.
+            AssertionError: No such message arrived in time. The error quotes the last one.
             FlockmqError: An agent has crashed.
         """
         last_message = "none has come"

@@ -136,11 +136,11 @@ def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | Non
     Args:
         main: The coroutine.
         timeout: Virtual seconds after which the coroutine is cancelled, since a test that waits in vain would never
-            end.
+            finish.
         seed: Decides all random choices. The default is the environment variable `FLOCKMQ_SEED`, or else 1.
 
     Raises:
-        TimeoutError: The coroutine has not ended by then.
+        TimeoutError: The coroutine has not finished by then.
     """
     if not asyncio.iscoroutine(main):
         raise TypeError(f"{main!r} is not a coroutine; call the function: `run(main())`")
@@ -162,7 +162,7 @@ async def _within(main: Coroutine[Any, Any, T], timeout_s: float) -> T:
             return await main
     except TimeoutError as error:
         if limit.expired():
-            text = f"the test still waits after {timeout_s} s of virtual time; see above for where"
+            text = f"the test is still waiting after {timeout_s} s of virtual time; see above for where"
             raise TimeoutError(text) from error
         raise
 

@@ -158,7 +158,7 @@ async def test_clocks_follow_virtual_time_and_are_real_again_afterwards():
 
 
 def test_waiting_in_vain_ends():
-    with pytest.raises(TimeoutError, match="still waits after 3600 s of virtual time"):
+    with pytest.raises(TimeoutError, match="still waiting after 3600 s of virtual time"):
         run(asyncio.Event().wait())
     with pytest.raises(AssertionError, match="timed out after 60 s waiting for: a miracle"):
         run(until(lambda: False, "a miracle"))

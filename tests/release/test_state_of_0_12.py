@@ -70,7 +70,7 @@ async def test_setting_and_the_report_of_a_lost_one_are_restored(folders):
         await asyncio.sleep(10)
         assert rover.setting("speed") == 3
         problems = [problem["what"] for problem in rover.report()["problems"]]
-        assert "speed = 9 from fitter has lost against 3 from desk" in problems
+        assert "speed = 9 from fitter lost a conflict with 3 from desk" in problems
 
 
 def test_operator_remembers_the_last_setting(folders):

@@ -38,7 +38,7 @@ ROOTS: Final[dict[type, str]] = {
     inputs.ObjectsInput: "inputs: objects",
     inputs.NearestInput: "inputs: nearest",
     inputs.GridInput: "inputs: grid",
-    HallPlan: "hall file",
+    HallPlan: "floor plan file",
     ConnectionDefaults: "flockmq.toml",
 }
 """The headings of the tables that are no field of another table. All others are found from these."""

@@ -14,7 +14,7 @@ __all__ = ["paragraphs"]
 
 HEAD: Final = """# Limits
 
-What exceeds a limit is refused or dropped, and the rest of the device goes on. `flockmq status` reports it.
+What exceeds a limit is refused or dropped, and the rest of the device keeps running. `flockmq status` reports it.
 [keys.md](keys.md) has the ranges of keys. A *bundle* is the messages that a device sends at the same moment.
 """
 BYTES: Final = {"MiB": 2**20, "MB": 10**6, "KiB": 2**10, "kB": 10**3, "bytes": 1}

@@ -26,11 +26,11 @@ class AgentError(FlockmqError):
 
 
 class ConfigError(AgentError):
-    """The configuration cannot be used. The message names the file, the key and what to write instead."""
+    """The configuration cannot be used. The message gives the file, the key and what to write instead."""
 
 
 class SensorError(AgentError):
-    """A sensor cannot be created, or its source has ended."""
+    """A sensor cannot be created, or its source has stopped."""
 
 
 class ModelMissing(AgentError):

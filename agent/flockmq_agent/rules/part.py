@@ -275,9 +275,7 @@ class RulesPart(Part):
                 or f"{rule.path} is unknown until this new board has caught up with a neighbour"
             )
         elif on and rests_on_failed_record(rule, self._world.snapshot()):
-            problem = (
-                f"a record at {rule.path} has NaN or infinity, so the alert rests on its last value"
-            )
+            problem = f"a record at {rule.path} has NaN or infinity, so the alert is based on its last value"
         elif unused := rule.path.explain_unused(self._world.snapshot()):
             problem = problem or unused
         elif not values or (rule.is_looked_up and not self._has_value(rule)):

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 OBSTACLES_MAX: Final = 512
-"""Maximum obstacles that one device reports at a time; further ones are skipped. Enough for sixteen cameras full of
+"""Maximum obstacles that one device reports at a time; additional ones are skipped. Enough for sixteen cameras full of
 cars."""
 MOVE_NS: Final = 1_000_000_000
 """Minimum time between two events for an obstacle's movement, since each is written to disk."""

@@ -51,7 +51,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     published_ns: Mapping[str, int] = {}
     """By other device: when it published the newest heartbeat, reading, scan or result that has arrived here."""
     patience_factor: int
-    """Multiplier of all liveness time-outs: normally 1, more if this device is too busy to process heartbeats in time.
+    """Multiplier of all liveness timeouts: normally 1, more if this device is too busy to process heartbeats in time.
     """
     peers: Mapping[str, PeerLiveness]
     """Other devices with a heartbeat that have not published `down`."""
@@ -90,15 +90,15 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """By name: the fleet-wide settings, which operators set with `flockmq setting`."""
 
     retained: Mapping[str, Any] = {}
-    """By topic: the retained values that this device's `retained/` paths name, as decoded JSON or as text."""
+    """By topic: the retained values that this device's `retained/` paths refer to, as decoded JSON or as text."""
 
     tables: Mapping[str, TableSummary] = {}
     """By name: the `size` of each table that has records, and its `first` ones. `Device.records` returns them all."""
     table_values: Mapping[TableQuery, Any] = {}
-    """The values that this device's `table/` paths name."""
+    """The values that this device's `table/` paths refer to."""
 
     layouts: Mapping[tuple[str, str], FloorLayout] = {}
-    """By (device, frame): the zones and the fixed place that the device has configured."""
+    """By (device, frame): the zones and the fixed position that the device has configured."""
     floors: Mapping[str, Floor] = {}
     """By frame: the objects, observers and zones on a map."""
 
@@ -128,7 +128,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             frame: The frame's name; may be left out while there is only one.
 
         Raises:
-            ValueError: There are several frames, and none is named.
+            ValueError: There are several frames, and none is specified.
         """
         if not frame and len(self.floors) > 1:
             raise ValueError(

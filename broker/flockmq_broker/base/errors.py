@@ -43,7 +43,7 @@ class FlockmqError(Exception):
 
 
 class Refused(FlockmqError):
-    """The node cannot accept this publish now because of the limit that the text names; try again later."""
+    """The node cannot accept this publish now because of the limit that the message reports; try again later."""
 
 
 class TooLong(Refused):

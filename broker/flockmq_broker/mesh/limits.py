@@ -358,7 +358,7 @@ UNICAST_HOPS_MAX: Final = 32
 """Hop limit, which ends routing loops. Three times the diameter of a ring of 20; graphs of degree 6 reach thousands of
 devices in 6 hops."""
 UNICAST_LIFETIME_MAX_MS: Final = 600_000
-"""Longest unicast lifetime. Messages that may take longer than ten minutes should be published on a reliable lane."""
+"""Longest unicast TTL. Messages that may take longer than ten minutes should be published on a reliable lane."""
 UNICAST_FLIGHTS_MAX: Final = 256
 """Unacknowledged unicast bundles to one device: more calls than it can serve at once. An estimate, not measured."""
 UNICAST_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -520,7 +520,7 @@ GAP_TIMEOUT_MS: Final = 5_000
 """A stream moves past a gap if its origin is a neighbour and has not been able to fill it for this long. An estimate,
 not measured."""
 GAP_TIMEOUT_AWAY_MS: Final = 15_000
-"""Gap time-out if the origin is not a neighbour, since it may return after a network split. Later bundles of the stream
+"""Gap timeout if the origin is not a neighbour, since it may return after a network split. Later bundles of the stream
 wait meanwhile. An estimate, not measured."""
 HOLE_MS: Final = TOMBSTONE_MS
 """How long missing bundles are still awaited: as long as a device may be away without other consequences."""

@@ -47,7 +47,7 @@ NAMES_SHOWN: Final = 4
 """The number of a certificate's names that the error lists if none matches the address."""
 _UNKNOWN_AUTHORITY: Final = frozenset({2, 19, 20, 21})
 _BY_NAME: Final = {
-    "CERTIFICATE_REQUIRED": "it requires a certificate of this device; name certificate_file and private_key_file",
+    "CERTIFICATE_REQUIRED": "it requires a certificate of this device; set certificate_file and private_key_file",
     "HANDSHAKE_FAILURE": "it refuses the handshake; it may require a certificate (certificate_file, private_key_file)",
     "UNKNOWN_CA": "it does not know the authority of this device's certificate (certificate_file)",
     "BAD_CERTIFICATE": "it does not accept this device's certificate (certificate_file)",
@@ -173,7 +173,7 @@ def explain(error: Exception, *, handshake: bool = False) -> str:
     """Explain why a connection failed, and what to do. `handshake`: it failed during the TLS handshake, or before."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _UNKNOWN_AUTHORITY:
-            return "its certificate is signed by an unknown authority; name that authority's certificate in ca_file"
+            return "its certificate is signed by an unknown authority; specify that authority's certificate in ca_file"
         return _BY_CODE.get(error.verify_code, f"its certificate: {error.verify_message}")
     if isinstance(error, ssl.SSLError):
         name = (error.reason or str(error)).upper().replace(" ", "_")

@@ -55,7 +55,7 @@ class Limits:
     connections_per_address_per_s: float = 50.0
     # A connection beyond that rate waits for its token, so a script that connects for each message is slowed down and
     # loses nothing. This wait admits 100 such scripts at once, which is within `unauthenticated_max`, and is below the
-    # time-outs of clients.
+    # timeouts of clients.
     connection_wait_s_max: float = 2.0
     # Addresses and networks that have a token bucket; LRU eviction.
     addresses_max: int = 1024

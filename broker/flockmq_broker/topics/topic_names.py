@@ -61,7 +61,7 @@ def check_topic_filter(topic_filter: str) -> None:
         if len(level) > 1 and ("+" in level or "#" in level):
             raise TopicError("topic filter has a wildcard inside a level; use it as a whole level")
     if "#" in levels[:-1]:
-        raise TopicError("topic filter has # before its end; let # be the last level")
+        raise TopicError("topic filter has # before its end; # must be the last level")
 
 
 def asks_for_past(topic_filter: str) -> bool:

@@ -209,7 +209,7 @@ async def test_webhook_with_a_certificate_of_an_own_authority(tmp_path):
         waiting = [alert(1, "on")]
         async with called(address, waiting) as webhook:
             await until(lambda: webhook.problem, "a problem")
-            assert "unknown authority; name that authority's certificate in ca_file" in (
+            assert "unknown authority; specify that authority's certificate in ca_file" in (
                 webhook.problem
             )
         async with called(address, waiting, foreign_context(authority.path, None, None)):

@@ -30,15 +30,16 @@ class HallPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     frame: Frame = "map"
     """The frame's name, as in `[floor]`."""
     walls: Outline | None = None
-    """The outline of the hall. If absent, each device keeps the `walls` of its `[floor]`. A corner of a shelf or a zone
+    """The outer walls. If absent, each device keeps the `walls` of its `[floor]`. A corner of a shelf or a zone
     may lie 1 m outside of it."""
     solid: tuple[Outline | SolidPlan, ...] | None = None
     """Shelves, pillars and partitions. If absent, each device keeps the `solid` of its `[floor]`."""
     zones: dict[str, Outline] = msgspec.field(default_factory=dict)
     """Polygons by name. They replace the zones of that name that devices define."""
     size_max_m: Annotated[float, Meta(ge=1, le=1e5)] = 500.0
-    """How wide the hall may be. A larger one is refused, since it is probably not in metres. So is one whose narrowest
-    solid is wider than 4 % of this. Feet cannot be told from metres, so check the size that the command prints."""
+    """The maximum width of the floor plan. A larger one is refused, since it is probably not in metres. So is one whose
+    narrowest solid is wider than 4 % of this. flockmq cannot distinguish feet from metres, so check the size that the
+    command prints."""
 
 
 def hall_setting(frame: str) -> str:

@@ -12,7 +12,7 @@ class Observer:
     """Callbacks for a device's events; override the ones you need. All times are monotonic nanoseconds."""
 
     drills: Sequence[str] = ()
-    """Names of the fault injections ("drills") that operators may trigger on the device's page."""
+    """Names of the fault injections ("drills") that operators may trigger on the device's dashboard."""
 
     def request_drill(self, drill: str, subject: str) -> None:
         """Called when an operator triggers one of the `drills`. `subject` is the targeted device or model."""

@@ -53,7 +53,7 @@ class Sighting(NamedTuple):
     """The sensor's id for the obstacle, such as `Person_7`; the same from one observation to the next. In topics it
     becomes `person-7`. It may be empty for a detection with a position, which the device's tracker then follows."""
     kind: str
-    """The type of obstacle, 1 to 32 characters."""
+    """The obstacle's class, 1 to 32 characters."""
     approach: str
     """The direction in which the obstacle lies, at most 8 characters; may be empty."""
     distance_m: float
@@ -137,7 +137,7 @@ class FloorScan(NamedTuple):
     blind: tuple[tuple[tuple[float, float], ...], ...] = ()
     """Polygons within `covers` that the scan could not see."""
     kinds: tuple[str, ...] = ()
-    """The kinds that the sensor detects; empty: all."""
+    """The classes that the sensor detects; empty: all."""
     frame: str = ""
     """The map's frame, on a device without `[floor]`."""
     detections: tuple[FloorDetection, ...] | None = None
@@ -152,7 +152,7 @@ class FloorScan(NamedTuple):
     height_m: float = 0.0
     """How high above the ground the sensor is at least. It sees over lower shelves."""
     unplaced: tuple[str, ...] = ()
-    """The kind of each detection without a usable position; an empty text if that is unknown too. The sensor's view is
+    """The class of each detection without a usable position; an empty text if that is unknown too. The sensor's view is
     then unwatched, whoever else covers it."""
     gone: tuple[str, ...] | None = None
     """For a sensor that says when an id has left: those that have since the last scan. Any other id that is no longer
@@ -174,7 +174,7 @@ class Observation(NamedTuple):
 
     Report them at least twice per `ttl_ms`, or they expire on the other devices."""
     name: str = SENSOR_NAME
-    """Names the reading in its topic, `flock/v1/{site}/sensor/{device}/{name}`: up to 64 characters without
+    """The reading's name in its topic, `flock/v1/{site}/sensor/{device}/{name}`: up to 64 characters without
     `/`, `+` and `#`."""
     counts: tuple[tuple[str, int], ...] = ()
     """Increments for the fleet's counters, `flock/v1/{site}/count/{device}/{name}`, as (name, number). A negative
@@ -190,7 +190,7 @@ class Sensor(Protocol):
     """How long other devices keep an obstacle that is not reported again."""
 
     def observations(self) -> AsyncIterator[Observation]:
-        """Yield observations until the sensor ends. After any exception but SensorError, the method is called again.
+        """Yield observations until the sensor stops. After any exception but SensorError, the method is called again.
 
         Raises:
             SensorError: The sensor cannot continue.

@@ -50,12 +50,12 @@ class WatchedConfig(ConfigTable, frozen=True):
     """`watched` in `[[command]]`: a sector that moves with the device."""
 
     range_m: Annotated[float, Meta(ge=0.5, le=WATCHED_M_MAX)]
-    """The longest way on foot from which the ground must be watched. Allow for the braking distance, and for the way of
-    the robot and a person within `age_max_ms`."""
+    """The walking distance up to which the ground must be watched. Allow for the braking distance, and for how far
+    the robot and a person move within `age_max_ms`."""
     view_deg: Annotated[float, Meta(ge=10, le=360)] = 360.0
     """The sector's angle, centred on the device's heading. A robot that reverses needs 360."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
-    """The kinds that observers must detect there; default: those of the inputs. Leave out robots if their poses make
+    """The classes that observers must detect there; default: those of the inputs. Leave out robots if their poses make
     them known."""
     reach: bool | _Curve = False
     """With true, unwatched ground slows the robot down like an object at its nearest point, but not below `fallback`.
@@ -64,10 +64,10 @@ class WatchedConfig(ConfigTable, frozen=True):
 
 
 class NearestConfig(ConfigTable, frozen=True):
-    """`input` in `[[command]]` as a table: the way in metres to the nearest object, up to the curve's last point."""
+    """`input` in `[[command]]` as a table: the path to the nearest object in metres, up to the curve's last point."""
 
     nearest: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)]
-    """The kinds that count; empty for all."""
+    """The classes that count; empty for all."""
     view_deg: Annotated[float, Meta(ge=10, le=360)] = 360.0
     """The sector's angle, centred on the device's heading."""
 
@@ -89,7 +89,7 @@ class PauseStateConfig(ConfigTable, frozen=True):
 
 
 class PauseConfig(ConfigTable, frozen=True):
-    """`[command.pause]`: orders for a machine that takes no number, but can pause and resume.
+    """`[command.pause]`: commands for a machine that does not accept a numeric value, but can pause and resume.
 
     The command needs `safe`. The pause follows the fallback, so set `fallback` to `at` if the machine must not run
     without evidence. The device also pauses the machine when it starts and stops. If the device dies, a neighbour
@@ -97,7 +97,7 @@ class PauseConfig(ConfigTable, frozen=True):
     """
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
-    """The topic on which the machine takes orders."""
+    """The topic on which the machine accepts commands."""
     at: float
     """The pause begins at this value of the command, or at a safer one."""
     until: float
@@ -108,7 +108,8 @@ class PauseConfig(ConfigTable, frozen=True):
     off: Annotated[str, Meta(min_length=1, max_length=ORDER_CHARACTERS_MAX)]
     """The payload that resumes."""
     state: PauseStateConfig | None = None
-    """Where the machine confirms the orders. Without it, `off` is sent once, and ends anybody's pause."""
+    """Where the machine confirms the commands. Without it, `off` is sent once, and ends the pause no matter who started
+    it."""
 
     def for_device(self, device: str) -> PauseConfig:
         """Return a copy with a device's id in place of `{device}`."""
@@ -140,13 +141,13 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     max: float | None = None
     """A higher result is lowered to this value. Default: a curve's highest result."""
     age_max_ms: Annotated[int, Meta(ge=10, le=3_600_000)] = 1_000
-    """How long a result holds after the oldest scan, pose or triggering reading behind it was made. It must exceed the
-    time between two poses."""
+    """How long a result stays valid after the oldest scan, pose or triggering reading behind it was made. It must
+    exceed the time between two poses."""
     requires: RequiredNames = ()
     """Observers without which no result is used, wherever the robot is. `"camera-1"` needs scans of any observer of
     that device, in this frame. `"{device}/lidar"` needs that observer, or else a reading of that name. Heartbeats do
-    not count, nor does a reading with a failed measurement, such as NaN, in any field. For the cameras of a hall, use
-    `watched`."""
+    not count, nor does a reading with a failed measurement, such as NaN, in any field. For fixed cameras in a
+    warehouse, use `watched`."""
     watched: WatchedConfig | None = None
     """The ground that recent scans must cover, by whichever observers, for a result to be used. Without it, a
     result is as old as the covered ground within the range of its inputs, and ground that nobody has ever covered
@@ -162,7 +163,7 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     curve: _Curve = ()
     """Pairs of an input and its result, joined by straight lines. A command with a curve uses no model."""
     pause: PauseConfig | None = None
-    """Orders for a machine that takes no number."""
+    """Commands for a machine that does not accept a numeric value."""
     rise_per_s: Annotated[float, Meta(gt=0)] | None = None
     """By how much the value may become less safe in a second. It always becomes safer at once. It needs `safe`."""
 

@@ -20,8 +20,8 @@ HOURLY_MAX: Final = 100
 class HourlyConfig(ConfigTable, frozen=True):
     """`[[hourly]]`: a count that is published once an hour, with noise that hides individual people and vehicles.
 
-    An hour has no value if the device was off or its sensor silent throughout. A kill loses the last minute. Delete
-    `hourly.json` from a state folder that you restore from a backup, or an hour may get a second value.
+    An hour has no value if the device was off or its sensor silent throughout. If the device is killed, the last minute
+    is lost. Delete `hourly.json` from a state folder that you restore from a backup, or an hour may get a second value.
     """
 
     name: Id

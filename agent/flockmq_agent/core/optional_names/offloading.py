@@ -31,7 +31,7 @@ class ShareConfig(ConfigTable, frozen=True):
     models: Annotated[tuple[Shared, ...], Meta(max_length=SERVED_MAX)] = ()
     """Models to run for others, or stages of them (`forecaster/encode`); default: the one in [model]."""
     waiting_max: Annotated[int, Meta(ge=0, le=64)] = 4
-    """Maximum queued requests per model. Further requests are refused, so that they go to another device."""
+    """Maximum queued requests per model. Additional requests are refused, so that they go to another device."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the inference runtime."""
     edge_tpu: Literal["auto", "off"] = "auto"
@@ -39,7 +39,7 @@ class ShareConfig(ConfigTable, frozen=True):
     unsigned: bool = False
     """Like `unsigned` in [model], for devices without that table."""
     inputs: dict[str, Any] = msgspec.field(default_factory=dict)
-    """The further inputs of a model's last stage, as paths, constants or windows like those of [model]."""
+    """The additional inputs of a model's last stage, as paths, constants or windows like those of [model]."""
     state_age_max_ms: Annotated[int, Meta(ge=1, le=2_678_400_000)] = STATE_AGE_MAX_MS
     """Maximum age of the values in `inputs`; if one is older, the stage gives no result."""
 
@@ -69,7 +69,7 @@ class AskConfig(ConfigTable, frozen=True):
     """`[ask]`: offloads inference to other devices, for all or part of [model] and for sensors and programs.
 
     If a helper is busy, the next one is asked, up to three. One that fails is avoided for 10 s, and twice as long after
-    each further failure, up to ten minutes. An answer never mixes two versions of a model.
+    each additional failure, up to ten minutes. An answer never mixes two versions of a model.
     """
 
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 100
@@ -145,7 +145,7 @@ def _share_problem(share: ShareConfig, model: str | None) -> str:
         return 'inputs in [share] are for the last stage of a model; list it, as in models = ["forecaster/forecast"]'
     twice = _twice(share.models)
     if twice:
-        return f"models in [share] names {twice} twice; remove one"
+        return f"models in [share] lists {twice} twice; remove one"
     return _length_problem("models in [share]", share.models)
 
 
@@ -182,7 +182,7 @@ def _ask_problem(ask: AskConfig, model: str | None) -> str:
         return "[ask] needs both gate and experts, or neither"
     twice = _twice(ask.experts)
     if twice:
-        return f"experts in [ask] names {twice} twice; remove one"
+        return f"experts in [ask] lists {twice} twice; remove one"
     return _length_problem("stages in [ask]", [f"{model}/{stage}" for stage in ask.stages])
 
 

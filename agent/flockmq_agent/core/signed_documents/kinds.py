@@ -48,7 +48,7 @@ MODEL: Final = DocumentKind(
     "version {version} of {about} was published at the same time by {by}, and site {site} runs that version; to "
     "replace it, publish yours again",
     "{by} published version {version} of {about} at the same time as another version, which wins",
-    "version {version} of {about} from {by} has lost against version {winner} from {winner_by}",
+    "version {version} of {about} from {by} lost a conflict with version {winner} from {winner_by}",
     "version {version} of {about} is from {by}, who is revoked; devices that have it keep running it",
     "flockmq model publish",
 )
@@ -61,7 +61,7 @@ SETTING: Final = DocumentKind(
     "the setting is {version}, with counter {counter}",
     "{by} has set {about} to {version} at the same time, and that value wins; set it again to replace that",
     "{by} set {about} to {version} at the same time as another value, which wins",
-    "{about} = {version} from {by} has lost against {winner} from {winner_by}",
+    "{about} = {version} from {by} lost a conflict with {winner} from {winner_by}",
     "{about} is no longer {version}, since {by} is revoked",
     "flockmq setting set",
 )

@@ -59,7 +59,7 @@ class LostDocuments:
     """The open conflicts of one device's documents of one kind. They are stored at `path`."""
 
     def __init__(self, path: Path, history: ManifestHistory) -> None:
-        consequence = "the status no longer names the publications that have lost a conflict"
+        consequence = "the status no longer lists the publications that have lost a conflict"
         self._file = StoredValue(path, dict[str, list[Conflict]], {}, consequence)
         self._history = history
         self._lock = threading.Lock()

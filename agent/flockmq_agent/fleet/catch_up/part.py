@@ -108,7 +108,7 @@ class CatchUpPart(Part, CatchesUp):
             yield ProblemFinding(
                 CATCH_UP, "catching up, so its view of the fleet may be out of date",
                 f"it is fetching the state of {awaited}" if awaited else "it is waiting for its first link",
-                "wait a few seconds; if this lasts, check the speed of its links", NOTE,
+                "wait a few seconds; if this persists, check the speed of its links", NOTE,
             )  # fmt: skip
 
     def _on_link(self, link: LinkChangedEvent) -> None:

@@ -126,7 +126,7 @@ class ReadingsFile:
                 f"stored readings are held back: {some_of(names)}",
                 "their age is unknown, since neither a real-time clock nor a time server has given this machine the "
                 "time since its boot",
-                "provide a time server or a clock battery, or let these sensors publish again",
+                "provide a time server or an RTC battery, or make these sensors publish again",
                 NOTE,
                 after_s=HELD_BACK_NOTE_S,
             )

@@ -32,8 +32,8 @@ VALUE_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a value. Every device holds all settings in memory, and each change crosses all links. The value is
 an estimate, not measured."""
 HALL_BYTES_MAX: Final = 224 * 1024
-"""Maximum size of the setting that describes a hall. It must fit into one message together with its signature, and has
-room for over 2,000 shelves with their heights."""
+"""Maximum size of the setting that holds a floor plan. It must fit into one message together with its signature, and
+has room for over 2,000 shelves with their heights."""
 SHOWN_CHARACTERS: Final = 100
 """Maximum length of a value as shown in lists and in the history."""
 _COMMA: Final = re.compile(r"[+-]?\d+(?:[, '_]\d+)+")

@@ -25,7 +25,7 @@ TICKET_S: Final = 10.0
 OBSTACLES_MAX: Final = 1_000
 """Maximum number of obstacles without a place that are sent to the page; more cannot be told apart."""
 OBJECTS_MAX: Final = 20_000
-"""Maximum number of objects on maps: twice a hall with 10,000 landmarks. Their full frame has 2.5 MB."""
+"""Maximum number of objects on maps: twice a warehouse with 10,000 landmarks. Their full frame has 2.5 MB."""
 SHARED_MAX: Final = 100
 """Maximum number of counters, of sets and of tables that are sent to the page: about one screen of each."""
 ELEMENTS_SHOWN: Final = 20

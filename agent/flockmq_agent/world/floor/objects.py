@@ -35,7 +35,7 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
     id: str
     """The object's id, which is the same on all devices for as long as any observer follows the object."""
     kind: str
-    """The object's kind in lower case, such as `person`."""
+    """The object's class in lower case, such as `person`."""
     frame: str
     x_m: float
     y_m: float
@@ -46,7 +46,7 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
     observers: tuple[str, ...]
     """The observers that see the object, as `device` or `device/sensor`, sorted; empty if it is only remembered."""
     at_ns: int
-    """The monotonic time for which the position holds: that of the newest scan, or of a landmark's arrival."""
+    """The monotonic time at which the position is valid: that of the newest scan, or of a landmark's arrival."""
 
     @property
     def age_ms(self) -> float:

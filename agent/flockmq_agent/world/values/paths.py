@@ -354,7 +354,7 @@ def parse_path(text: str, device: str = "") -> ValuePath:
         )
     if path.kind == "table" and not (path.field or path.has_wildcard):
         raise ValuePathError(
-            f"{shown} names neither a field nor all records; write {FLEET_PATHS['table'].forms}"
+            f"{shown} specifies neither a field nor all records; write {FLEET_PATHS['table'].forms}"
         )
     return path._replace(function=call[1], default=None if call[3] is None else float(call[3]))
 

@@ -151,7 +151,7 @@ class Mdns:
                 await self._session()
             except (OSError, RuntimeError, ValueError, ZeroconfError) as error:
                 self._report(
-                    f"mDNS cannot be used: {str(error) or type(error).__name__}; name seeds instead"
+                    f"mDNS cannot be used: {str(error) or type(error).__name__}; list seeds instead"
                 )
                 self._has_searched = True
                 await asyncio.sleep(AGAIN_S)

@@ -306,7 +306,7 @@ class RpcEndpoint:
                 f"the handler of {service} is {handler!r:.80}; pass the function itself"
             )
         if not is_id(service):  # only a warning, since earlier releases accepted such names
-            text = f"nobody can call {service!r}; name a service with 1 to 32 characters of a-z, 0-9 and -"
+            text = f"nobody can call {service!r}; a service name has 1 to 32 characters of a-z, 0-9 and -"
             warnings.warn(text, RuntimeWarning, stacklevel=2)
         self._services[service] = _Service(handler, binary, answers)
         self._served.add((self._site, service))

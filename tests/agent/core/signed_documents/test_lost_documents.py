@@ -99,7 +99,7 @@ def test_loss_is_named_across_restarts_until_the_next_publication():
         await fleet.office.change_setting("fitter", away, "speed", 9)
         for speed in 2, 3, 4:
             await fleet.office.change_setting("desk", near, "speed", speed)
-        expected = 4, ["speed = 9 from fitter has lost against 4 from desk"]
+        expected = 4, ["speed = 9 from fitter lost a conflict with 4 from desk"]
         assert await outcome(fleet) == expected
         for board in fleet.boards:
             await board.end("kill")
@@ -129,6 +129,6 @@ def test_folder_that_cannot_be_written_still_publishes_and_the_loss_is_named():
         folder.touch()
         for speed, board in (2, near), (3, near), (4, away):
             await fleet.office.change_setting("desk", board, "speed", speed)
-        assert await outcome(fleet) == (3, ["speed = 4 from desk has lost against 3 from desk"])
+        assert await outcome(fleet) == (3, ["speed = 4 from desk lost a conflict with 3 from desk"])
 
     run_apart(story)

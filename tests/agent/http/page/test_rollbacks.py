@@ -229,7 +229,9 @@ async def test_older_version_than_the_previous_one_is_not_published(tmp_path):
     async def story(here):
         await here.publish("2")
         await here.publish("1", "3", desk=here.fleet.join("other", Role.OPERATOR))
-        await check_refusal(here, "desk lacks versions of occupancy that were pub", version="3")
+        await check_refusal(
+            here, "desk is missing versions of occupancy that were pub", version="3"
+        )
         assert here.current()[:2] == ("3", 3)
 
     await run(story, tmp_path)

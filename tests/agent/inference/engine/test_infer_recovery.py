@@ -161,7 +161,7 @@ worker.run = run
 """
     on_every_fork(monkeypatch, tmp_path, sight)
 
-    match = r"ended with status 1 \(RuntimeError: no such board\)"
+    match = r"exited with status 1 \(RuntimeError: no such board\)"
     with pytest.raises(WorkerLost, match=match):
         await InferenceClient().start()
 

@@ -156,7 +156,7 @@ def test_pack_stores_cases_that_pass(tmp_path, pack):
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ("0.3", "-100", 'fails 1 of 1 cases: "a person" gives y = '),
+        ("0.3", "-100", 'fails 1 of 1 test cases: "a person" gives y = '),
         ("inputs.x", "inputs.near", "inputs.near, but the model takes x (1, 4) and gives y (1, "),
         ("expect.y", "expect.speed", "expect.speed, but the model takes x (1, 4) and gives y (1, "),
         (

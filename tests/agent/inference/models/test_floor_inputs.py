@@ -126,7 +126,7 @@ def test_paths_count_zones_and_find_the_nearest():
 
 def test_model_waits_for_an_unwatched_zone_unless_it_is_told():
     world = world_of(layout(), scan(thing(1, 4, 2), covers=None))
-    reason = "inputs.x: the zone press is not watched for the kind person"
+    reason = "inputs.x: the zone press is not watched for the class person"
     with pytest.raises(InputRefused, match=reason):
         values(f"{ZONE}.person", world)
     assert fields_at(f"{ZONE}.person", world).missing(world.snapshot()).startswith(reason)
@@ -137,7 +137,7 @@ def test_model_waits_for_an_unwatched_zone_unless_it_is_told():
 
 def test_zone_that_is_watched_for_other_kinds_has_no_count_of_people():
     world = world_of(layout(), scan(covers=Coverage(HALL.outline, kinds=("pallet",))))
-    with pytest.raises(InputRefused, match="not watched for the kind person"):
+    with pytest.raises(InputRefused, match="not watched for the class person"):
         values([f"{ZONE}.person", f"{ZONE}.watched"], world)
     assert values([f"{ZONE}.person", f"{ZONE}.person.watched"], world) == [0, 0]
 

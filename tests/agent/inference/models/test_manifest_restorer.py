@@ -164,5 +164,5 @@ async def test_devices_with_different_versions_agree_once_they_are_linked(tmp_pa
         topic = f"flock/v1/{a.world.site}/model/occupancy"
         for each in (a, b):
             await until(lambda e=each: e.node.retained_value(topic) == counts, "it stands")
-        loss = "version 2 of occupancy from a program has lost against version 1"
+        loss = "version 2 of occupancy from a program lost a conflict with version 1"
         await until(lambda: loss in str(b.report()["problems"]), "the loss in the status")

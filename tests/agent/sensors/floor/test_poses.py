@@ -94,7 +94,7 @@ def test_non_finite_number_refuses_a_pose_only_if_it_is_needed(more, problem):
         ({"observers": {"eye": {"rename": {"Man": "person", "man": "cart"}}}}, '"man" twice'),
         ({"observers": {"eye": {"rename": {"man": " "}}}}, "an empty class"),
         ({"pose": [math.nan, 2, 0]}, "floor.pose is nan"),
-        ({"pose": "sensor/other/pose"}, "name one of this device's readings"),
+        ({"pose": "sensor/other/pose"}, "specify one of this device's readings"),
         ({"zones": {"Press 1": box(0, 0, 1, 1)}}, "the name .Press 1. must be"),
         ({"zones": {"press": box(0, 0, 3_000, 1)}}, "zones.press .* 3 km from the origin"),
         ({"zones": {"press": [[0, 0], [1, 1], [1, 0], [0, 1]]}}, "crosses itself"),

@@ -129,7 +129,7 @@ def test_record_that_resembles_json_stays_text_with_a_warning(text):
     [
         ("table/t/k/put", b'{"lifetime": 4}', "does not expire"),
         ("table/t/k/put", b'{"ttl": 64}', "does not expire"),
-        ("agent/a/heartbeat", b"'{\"timeout_s\": 30}'", "time-out is 5 s"),
+        ("agent/a/heartbeat", b"'{\"timeout_s\": 30}'", "timeout is 5 s"),
         *[
             ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, %s}' % more, reason)
             for more, reason in [
@@ -206,8 +206,8 @@ def test_field_without_the_effect_that_it_suggests_gets_a_warning(topic, payload
         ("set/a/add", "dig".encode("utf-16"), "not UTF-8", "one element as text"),
         ("set/a/delete", b"dig", "not a valid operation", "set/NAME/remove"),
         ("agent/a/heartbeat", b'{"timeout": 30}', "looks like timeout_s", "an empty message"),
-        ("agent/a/heartbeat", b"30s", "time-out", "seconds such as 30"),
-        ("agent/a/heartbeat", b"1798301002", "time-out", "seconds such as 30"),
+        ("agent/a/heartbeat", b"30s", "timeout", "seconds such as 30"),
+        ("agent/a/heartbeat", b"1798301002", "timeout", "seconds such as 30"),
     ],
 )  # fmt: skip
 def test_wrong_operation_is_refused_with_the_right_form(topic, payload, reason, form):

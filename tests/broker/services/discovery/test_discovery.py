@@ -163,7 +163,7 @@ async def test_missing_multicast_is_reported_and_retried(monkeypatch):
         await asyncio.gather(task, return_exceptions=True)
         return mdns.problem
 
-    assert "No such device; name seeds instead" in await scenario()
+    assert "No such device; list seeds instead" in await scenario()
     assert tried[0] == ["127.0.0.1"]
 
 

@@ -144,9 +144,9 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     Topics below `$`, `local/` and `mesh/` never cross. An incoming message has the rights of a program on the device.
     Properties and expiry cross if the broker has MQTT 5. A request needs a filter for its response topic, too.
 
-    A message that the broker refuses is tried again, while other topics go on. It is dropped if no retry can succeed,
+    A message that the broker refuses is retried while other topics keep flowing. It is dropped if no retry can succeed,
     as with "packet too large", or once the broker has refused it for ten minutes while accepting others. One minute
-    suffices if it holds up other topics. `flockmq status` names the topic.
+    suffices if it holds up other topics. `flockmq status` reports the topic.
     """
 
     name: Id

@@ -43,7 +43,7 @@ SOLIDS_MAX: Final = 10_000
 class ObserverConfig(ConfigTable, frozen=True):
     """`[floor.observers.NAME]`: one sensor, or one program that publishes scans.
 
-    Walls and shelves end the view of an observer that has a pose or a `mount`. Give neither to one that sees through
+    Walls and shelves block the view of an observer that has a pose or a `mount`. Give neither to one that sees through
     them, as UWB does. An observer covers nothing if it is over 0.3 m inside a solid or outside of the walls, or with a
     height over 1 m.
     """
@@ -59,9 +59,9 @@ class ObserverConfig(ConfigTable, frozen=True):
     covers: Points | None = None
     """The polygon on the map that a fixed observer covers, in place of `range_m`."""
     blind: Annotated[tuple[Points, ...], Meta(max_length=BLIND_SPOTS_MAX)] = ()
-    """Polygons on the map that the observer cannot see, besides the ground behind the hall's shelves."""
+    """Polygons on the map that the observer cannot see, in addition to the areas behind the floor plan's shelves."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
-    """The kinds that the observer detects; default: all. A zone is watched only for these."""
+    """The classes that the observer detects; default: all. A zone is watched only for these."""
     error_m: Annotated[float, Meta(ge=0.01, le=10)] = 0.08
     """The standard deviation of a position. With a known pose, 4 % of the distance is added along the line of sight."""
     needs_witness: bool | None = None
@@ -70,7 +70,7 @@ class ObserverConfig(ConfigTable, frozen=True):
     rename: Annotated[dict[Kind, Kind], Meta(max_length=KINDS_MAX)] = msgspec.field(
         default_factory=dict
     )
-    """The fleet's words for the observer's kinds or class numbers, as in `{ pedestrian = "person", 0 = "person" }`."""
+    """The fleet's names for the observer's class names or numbers, as in `{ pedestrian = "person", 0 = "person" }`."""
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point."""
@@ -87,18 +87,18 @@ class BodyConfig(ConfigTable, frozen=True):
     """`body` in `[floor]`: makes this device an object at its pose, for all devices but itself."""
 
     kind: Kind
-    """The object's kind, spelt as the observers that see it do."""
+    """The object's class, spelt as the observers that see it report it."""
     radius_m: Annotated[float, Meta(ge=0.05, le=10)] = 0.4
-    """The radius of the ground that the device stands on."""
+    """The radius of the device's footprint."""
 
 
 class PlanConfig(ConfigTable, frozen=True):
-    """`[floor.plan]`: a floor plan that the page draws below the map."""
+    """`[floor.plan]`: a background image that the dashboard draws below the map."""
 
     file: str
-    """A PNG or JPEG file, with north upwards; or the YAML file of a map of Nav2."""
+    """A PNG or JPEG file, with north upwards; or the YAML file of a Nav2 map."""
     area: tuple[float, float, float, float] | None = None
-    """The least x, least y, greatest x and greatest y of the image's edges, in metres. A YAML file has its own."""
+    """The minimum x, minimum y, maximum x and maximum y of the image's edges, in metres. A YAML file has its own."""
 
 
 class FloorConfig(ConfigTable, frozen=True):
@@ -113,39 +113,40 @@ class FloorConfig(ConfigTable, frozen=True):
     )
     """Polygons by name, in metres. All devices learn them."""
     remember: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
-    """Kinds that stand still, and stay on the map after they have left all views. Such a landmark is removed when
-    it is carried away, or its place is seen empty for two seconds. Only an observer with a known coverage does
-    that, and only if its own device remembers the kind."""
+    """Classes of objects that do not move, and that stay on the map after they have left all views. Such a landmark is
+    removed when it is carried away, or its place is seen empty for two seconds. Only an observer with a known coverage
+    does that, and only if its own device remembers the class."""
     accelerations_mps2: dict[Kind, Annotated[float, Meta(ge=0.01, le=100)]] = msgspec.field(
         default_factory=dict
     )
-    """By kind: how much its velocity usually changes in a second. Default: 0.5, as for people who walk."""
+    """By class: how much an object's velocity usually changes in a second. Default: 0.5, as for people who walk."""
     extent_m: Annotated[float, Meta(ge=1, le=1e8)] = 1_000.0
-    """How far from the origin a position may be. One that is further away is probably not in metres, and is refused.
-    An obstacle that is reported with x and y is kept, and the status warns of it."""
+    """How far from the origin a position may be. One that is farther away is probably not in metres, and is refused.
+    An obstacle that is reported with x and y is kept, and the status shows a warning."""
     observers: Annotated[dict[str, ObserverConfig], Meta(max_length=SENSORS_MAX)] = msgspec.field(
         default_factory=dict
     )
     """By the name of a sensor or of a scan topic. A sensor without a name is `sensor`."""
     plan: PlanConfig | None = None
-    """A picture to draw below the map."""
+    """A background image for the map."""
     body: BodyConfig | None = None
     """Makes a robot an object for the other devices. Without it, detections of the robot count like any other."""
     walls: Points | None = None
-    """The outline of the hall, for this device alone. The `walls` of the site's hall replace it."""
+    """The outer walls, for this device only. The `walls` of the site's floor plan replace them."""
     solid: Annotated[tuple[Points, ...], Meta(max_length=SOLIDS_MAX)] = ()
-    """Polygons in which nobody can stand and that end every view, such as shelves, for this device alone. The `solid`
-    of the site's hall replaces them."""
+    """Polygons in which nobody can stand and that block the view, such as shelves, for this device only. The `solid`
+    of the site's floor plan replaces them."""
     ambiguous_keys: dict[str, Literal["ignore", "read"]] = msgspec.field(default_factory=dict)
-    """Settles the keys of scans and poses that had a meaning in one earlier release, as in `{ age_s = "ignore" }`.
-    `ignore` takes a key for the program's own, and `read` gives it that meaning. Default: commands take the safer."""
+    """How to interpret the keys of scans and poses that had a meaning in one earlier release, as in `{ age_s = "ignore"
+    }`. `ignore` treats a key as the program's own, and `read` gives it that meaning. Default: commands use the safer
+    interpretation."""
     origin: GeoPoint | None = None
     """Latitude and longitude of the point (0, 0), in degrees and the same on all devices. x is then east and y north,
     and poses and agents' reports may have `lat` and `lon` in place of x and y. Raise `extent_m` for more than a
     kilometre."""
     needs_scans: bool | None = None
-    """Whether only a living observer can show that no object is near. Otherwise a living agent can, too. By default
-    this is true with `observers`, and once the device has heard a scan. With commands it is always true."""
+    """Whether only a running observer can show that no object is near. Otherwise a running agent can, too. By default
+    this is true with `observers`, and once the device has received a scan. With commands it is always true."""
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point, and expect the scans of listed observers."""

@@ -43,12 +43,12 @@ class WindowInput(ConfigTable, frozen=True):
     This one fits the shapes (1, 64, 2), (1, 2, 64), (1, 128) and (any, 2). The model first runs when the window is
     full. Run it on the device that has the sensor, since others may miss readings.
 
-    An outage empties the window. That is a pause of more than `state_age_max_ms`, and of more than three of the
+    An outage empties the window. An outage is a pause of more than `state_age_max_ms`, and of more than three of the
     sensor's usual intervals.
     """
 
     last: Annotated[int, Meta(ge=1)]
-    """The number of rows. A reading that lacks one of the values is skipped."""
+    """The number of rows. A reading is skipped if one of the values is missing."""
     of: str | tuple[str, ...]
     """The path of each column."""
     step: Annotated[int, Meta(ge=1)] | None = None
@@ -82,16 +82,16 @@ class PictureInput(ConfigTable, frozen=True, kw_only=True):
     """The keys that `pictures` and `objects` share."""
 
     crop: Crop | None = None
-    """The part of the picture that the model gets: `[left, top, right, bottom]`, as fractions of its size from its top
+    """The part of the image that the model gets: `[left, top, right, bottom]`, as fractions of its size from its top
     left corner. One number cuts a square from the centre, whose side is that fraction of the shorter side. Most
-    classifiers of photos were trained with 0.875. Default: the whole picture."""
+    classifiers of photos were trained with 0.875. Default: the whole image."""
 
 
 class CameraInput(CameraKeys, frozen=True):
     """The frames of a camera, as in `inputs.image = { camera = 0 }`, or `{ camera = "picamera", rotate = 180 }`.
 
-    A frame is turned, cropped and masked. It is then stretched to the model's size, and scaled as
-    `flockmq model pack --mean` has stated. Its `delay_ms` counts towards `deadline_ms` in `[model]`.
+    A frame is rotated, cropped and masked. It is then stretched to the model's size, and scaled as
+    specified with `flockmq model pack --mean`. Its `delay_ms` counts towards `deadline_ms` in `[model]`.
 
     A Pi's camera module delivers its whole field of view. Other programs often get a cropped mode of the sensor, so a
     model that was trained with them sees a wider view here. DonkeyCar uses the 640 x 480 mode of a Camera Module 2,
@@ -102,9 +102,9 @@ class CameraInput(CameraKeys, frozen=True):
     """A `source` as in `[sensor]`: a USB camera's number, `picamera` for a Pi's ribbon camera, an address or a file. A
     camera of this machine cannot also be used there."""
     crop: Crop | None = None
-    """The part of the turned image that the model gets, as for [`pictures`](#inputs-pictures)."""
+    """The part of the rotated image that the model gets, as for [`pictures`](#inputs-pictures)."""
     rest_ms: RestMs = 0
-    """Maximum time for which the model rests while the image does not change, as for `pictures`."""
+    """Maximum time for which inference is skipped while the image does not change, as for `pictures`."""
     frozen_ms: FrozenMs | None = None
     """How long a frame may be repeated, as for `pictures`; default: 1,400, or 20,000 for a video stream."""
 
@@ -113,24 +113,24 @@ class PicturesInput(PictureInput, frozen=True):
     """JPEG or PNG files on a topic, as in `inputs.image = { pictures = "local/door/snapshot" }`, used as frames."""
 
     pictures: Annotated[str, Meta(min_length=1)]
-    """The topic filter. A topic below `local/` keeps the pictures on this device."""
+    """The topic filter. A topic below `local/` keeps the images on this device."""
     rest_ms: RestMs = 0
-    """Maximum time for which the model rests while the picture does not change; its last result is then repeated. A
-    change is measured against the last picture that it got, so slow changes add up. With 0, or if another device
-    decides (`decide_at`), it gets every picture."""
+    """Maximum time for which inference is skipped while the image does not change; the last result is then repeated. A
+    change is measured against the last image that the model got, so slow changes add up. With 0, or if another device
+    decides (`decide_at`), the model gets every image."""
     frozen_ms: FrozenMs | None = None
-    """How long a picture may be repeated before it counts as frozen; default: 1,400. Raise it for a simulator, whose
-    pictures have no noise. A higher value also lets the source slow down, until its timeout is that long."""
+    """How long an image may be repeated before it counts as frozen; default: 1,400. Raise it for a simulator, whose
+    images have no noise. A higher value also lets the source slow down, until its timeout is that long."""
 
 
 class ObjectsInput(PictureInput, frozen=True):
     """The objects that a camera of this device detects, as in `inputs.image = { objects = "door", kinds = ["bird"] }`.
 
-    The model gets the picture of each new object, again whenever there is a better one, and a new one at least every
-    10 s. That is its box with a margin, cut from the whole frame. No other value runs the model, and it has a queue.
-    Each result names its object, and lists up to 16 others that are in sight. A rule's condition holds if it holds for
-    any of them. While none is in sight, results have no object, and the score 0 for all classes. There is a result at
-    least every 10 s.
+    The model gets an image of each new object, again whenever there is a better one, and a new one at least every
+    10 s. The image is the object's box with a margin, cropped from the whole frame. No other value triggers the model,
+    and the model has a queue. Each result identifies its object, and lists up to 16 others that are in sight. A rule's
+    condition is true if it is true for any of them. While none is in sight, results have no object, and the score 0 for
+    all classes. There is a result at least every 10 s.
     """
 
     objects: Annotated[str, Meta(min_length=1)]
@@ -152,12 +152,12 @@ class NearestInput(ConfigTable, frozen=True):
     """The columns. `x`, `y`: metres ahead and to the left. `vx`, `vy`: the velocity over the ground along these axes,
     in m/s. `distance`: metres, to the edge of another device's `body`, or else to the object's position. `bearing`:
     radians to the left. `error`: the position's standard deviation. `age`: seconds since the newest scan. `present`: 1,
-    which tells an object from a row of zeros. `fields.radius_m`: a further field of an agent's report, or 0 for an
-    object without it."""
+    which distinguishes an object from a row of zeros. `fields.radius_m`: an additional field of an agent's report, or 0
+    for an object without it."""
     kinds: tuple[str, ...] = ()
-    """The kinds that count; default: all, including the robot itself unless it has a `body`."""
+    """The classes that count; default: all, including the robot itself unless it has a `body`."""
     range_m: Annotated[float, Meta(ge=0.5, le=100)] | None = None
-    """Objects that are further away are left out."""
+    """Objects that are farther away are left out."""
     view_deg: Annotated[float, Meta(ge=10, le=360)] | None = None
     """Limits the objects to this angle around the heading. Without it, people behind a robot can fill the rows and hide
     the one ahead. Allow for turns and reversing."""
@@ -175,7 +175,7 @@ class GridInput(ConfigTable, frozen=True):
     cell_m: Annotated[float, Meta(ge=0.01, le=100)]
     """The side of a cell."""
     kinds: tuple[str, ...] = ()
-    """The kinds that count; default: all."""
+    """The classes that count; default: all."""
 
 
 PICTURE_TABLES: Final = {"camera": CameraInput, "pictures": PicturesInput, "objects": ObjectsInput}

@@ -31,16 +31,18 @@ class ModelConfig(ConfigTable, frozen=True):
     model that takes only counters, sets, settings, retained values and who is alive runs at each change, and once a
     second.
 
-    Unwatched ground is not empty, so the model gives no result on the count of an unwatched zone, unless it also takes
-    the zone's `watched`. Likewise, no obstacle gives `nearest` rows of zeros only while something lives that could
-    report one: an observer, or an agent unless `[floor]` has `needs_scans`. A model that also takes a `watched` or a
-    grid runs without either. Any device's observer counts, however far away, so name a rover's own in `requires`.
+    An unwatched area may not be empty. The model therefore gives no result for the count of an unwatched zone, unless
+    the zone's `watched` is also an input. Likewise, `nearest` gives rows of zeros for "no obstacle" only while
+    something that could report an obstacle is running. That is an observer, or an agent unless `[floor]` has
+    `needs_scans`. A model that also takes a `watched` or a grid runs without either. Any device's observer counts,
+    however far away, so list the rover's own observer in `requires`.
 
-    A model that moves a robot, in a swarm's folder or through a `[[command]]`, gives no result while its own pictures
-    are blind, such as frozen or dark.
+    A model that moves a robot, in a swarm folder or through a `[[command]]`, gives no result while its own camera
+    gives no usable frames, for example frozen or dark ones.
 
-    A model with inputs from the map runs five to ten times a second, and at once for a change on its ground. An encoder
-    of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.
+    A model with inputs from the map runs five to ten times a second, and immediately when something changes in the area
+    that its inputs cover. A scikit-learn encoder gives no result on an unknown category, unless it was made with
+    `handle_unknown`.
     """
 
     name: Id = default_application.MODEL_NAME
@@ -60,25 +62,25 @@ class ModelConfig(ConfigTable, frozen=True):
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the inference runtime. More than the number of cores minus one slow everything down."""
     edge_tpu: Annotated[str, Meta(pattern=EDGE_TPU_PATTERN)] = "auto"
-    """`auto` uses a free Coral Edge TPU, and `off` none; `usb` or `pci:1` names one, counting from 0. Each runs one
-    model. A model that names one comes first, then cameras in the file's order, then `auto`, then `[share]`; the rest
-    use the CPU. Write `off` beside another program that uses it, such as Frigate."""
+    """`auto` uses a free Coral Edge TPU, and `off` none; `usb` or `pci:1` selects one, counting from 0. Each Edge TPU
+    runs one model. A model that selects one has priority, then cameras in the file's order, then `auto`, then
+    `[share]`; the rest use the CPU. Write `off` if another program, such as Frigate, uses the Coral."""
     edge_tpu_library: str = ""
     """Path of libedgetpu; if empty, the linker's search path is used."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
-    """Keys of your own, which the callable in `features` gets as its second argument."""
+    """Your own keys, which the callable in `features` gets as its second argument."""
     queue: Annotated[int, Meta(ge=1, le=100_000)] | None = None
-    """Gives the model every reading in order, and lets this many wait, up to 64 MiB. Beyond that the oldest is lost.
-    `deadline_ms` then skips none, but `flockmq status` reports a lasting delay. By default only the newest reading is
-    used, except that a streaming model, a window with a step, and `objects` have a queue of 4,096."""
+    """Gives the model every reading in order, and queues up to this many, within 64 MiB. Beyond that the oldest is
+    lost. `deadline_ms` then skips none, but `flockmq status` reports a lasting delay. By default only the newest
+    reading is used, except that a streaming model, a window with a step, and `objects` have a queue of 4,096."""
     program_readings: bool | None = None
     """Whether Python `features` also get the readings that programs publish in this device's name. By default they do
     only on a device without sensors and scans; any other device reports such a reading until this key is set."""
     requires: RequiredNames = ()
     """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
-    `["{device}/front"]`, a rover stands while its camera `front` is blind, whatever other rovers see. The camera needs
-    no place on the map. Otherwise a reading counts for `state_age_max_ms`, and a scan ends sooner if its report
-    expires: after 2.5 s, or three periods of a slow observer."""
+    `["{device}/front"]`, a rover stops while its camera `front` gives no usable frames, whatever other rovers see. The
+    camera needs no position on the map. Otherwise a reading counts for `state_age_max_ms`, and a scan stops counting
+    sooner if its report expires: after 2.5 s, or three periods of a slow observer."""
 
     def problem(self, device: str) -> str:
         """Check the rules that types cannot express. Return the first error, or an empty string."""

@@ -63,17 +63,17 @@ class RuleConfig(ConfigTable, frozen=True):
     as they are written."""
     silent_s: Annotated[float, Meta(ge=1, le=1e6)] | None = None
     """True if a value that arrived earlier has not been updated for this long. The texts `unavailable` and `unknown`
-    are no updates."""
+    do not count as updates."""
     until: Number | None = None
     """Hysteresis for `above` or `below`: the condition stays true until the value passes this threshold. Default: the
     same threshold."""
     for_s: Seconds = 0.0
-    """How long the condition must hold before the alert is raised."""
+    """How long the condition must be true before the alert is raised."""
     publish: Annotated[tuple[CommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
     """Messages to publish for other programs and devices."""
     webhook: str = ""
     """URL to which each alert is sent as JSON by POST, in order and at least once; its `id` reveals a repeat. The
-    newest alert about a value is never given up. Redirects are not followed. The server must answer within 10 s with a
+    newest alert about a value is never dropped. Redirects are not followed. The server must answer within 10 s with a
     status from 200 to 299."""
     ca_file: str | None = None
     """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""

@@ -26,14 +26,14 @@ class SensorConfig(ConfigTable, frozen=True):
     In place of `factory` and `options`, a sensor may have the keys of a camera with its `source`, a list of `readings`,
     or a mapping in `scan` or `pose`.
 
-    A reading that has come at regular intervals is reported as silent after five of them, and no sooner than after 60
-    s. An irregular one needs a rule with `silent_s`.
+    A reading that has been arriving at regular intervals is reported as silent after five of them, and no sooner than
+    after 60 s. An irregular one needs a rule with `silent_s`.
     """
 
     factory: Factory = default_application.SENSOR_FACTORY
     """Python code that makes the sensor, as `module:callable`. The default plays a recorded trace of the city demo."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
-    """Keys of your own, which the callable in `factory` gets as its second argument."""
+    """Your own keys, which the callable in `factory` gets as its second argument."""
     name: Annotated[str, Meta(pattern=SENSOR_NAME_PATTERN)] = ""
     """Prefix of the names of the sensor's readings and obstacles: 1 to 15 of a-z, 0-9 and -. Optional for a single
     `[sensor]`."""

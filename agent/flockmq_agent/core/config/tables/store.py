@@ -22,7 +22,7 @@ class StoreConfig(ConfigTable, frozen=True):
     """
 
     durability: Literal["power", "process"] = "power"
-    """The failure that an acknowledged publish survives: a power cut, or only the end of the process. With `process`, a
+    """The failure that an acknowledged publish survives: a power cut, or only a crash of the process. With `process`, a
     power cut loses the last five seconds."""
     relay_log: Literal["memory", "disk"] = "memory"
     """Where other devices' messages wait for devices that missed them. On disk they survive a restart."""

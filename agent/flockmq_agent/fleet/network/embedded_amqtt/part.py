@@ -246,7 +246,7 @@ class AmqttPart(Part):
         if self._rules.shuts_out_remote("local/"):
             logger.info(
                 "%s: the clients of amqtt's listener %s share no topic below local/ with the programs of this device; "
-                "name those that they need in `in` and `out` of [amqtt]", self._device, self._settings.public[0],
+                "list those that they need in `in` and `out` of [amqtt]", self._device, self._settings.public[0],
             )  # fmt: skip
 
     def _refuses_strangers(self) -> bool:

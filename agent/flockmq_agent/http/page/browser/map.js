@@ -85,7 +85,7 @@ export class FloorMap {
   offerRobots() {
     const robots = [...this.floor.places.values()].filter(({ fixed }) => !fixed).map(({ name }) => name);
     const all = [...new Set(["", this.viewport.followed, ...robots])].sort(byName);
-    show(this.part("follow"), all, (name) => name, (name) => h("option", { value: name, text: `Follow ${name || "no robot"}` }));
+    show(this.part("follow"), all, (name) => name, (name) => h("option", { value: name, text: name ? `Follow ${name}` : "Follow: off" }));
     this.part("follow").hidden = all.length < 2;
   }
 
@@ -147,7 +147,7 @@ export class FloorMap {
     this.list("placed", [...devices].sort(byName).sort((a, b) => fleet.commands.has(b) - fleet.commands.has(a)), (name) => {
       const sees = floor.seen.filter(({ observers }) => observers.some((each) => deviceOf(each) === name)).length;
       const observes = [...floor.observers.keys()].some((each) => deviceOf(each) === name);
-      return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `${floor.isScanned ? "sees" : "reports"} ${sees}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
+      return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `${floor.isScanned ? "sees" : "reports"} ${count(sees, "object")}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
     }, this.onDevice);
     this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
     this.countKinds();

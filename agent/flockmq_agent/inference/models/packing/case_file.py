@@ -34,7 +34,10 @@ FILE_BYTES_MAX: Final = 32 * CASES_BYTES_MAX
 """Maximum size of the file, which has comments and spaces beside its cases."""
 LIMIT_MAX: Final = 1e30
 """Largest magnitude of a number in a test case. It equals the limit for a manifest's sample, and fits float32."""
-EXAMPLE: Final = 'a test case is a [[case]] table with name = "...", inputs.NAME = [...] and expect.NAME = { max = 0.3 }'
+EXAMPLE: Final = (
+    'a test case is a [[case]] table with name = "...", inputs.NAME = [...] '
+    "and expect.NAME = { max = 0.3 }"
+)
 
 
 def read_cases(path: Path) -> tuple[Case, ...]:
