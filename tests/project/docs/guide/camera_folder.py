@@ -20,7 +20,7 @@ wget() {{
 
 def add_camera(folder):
     """Give a new swarm, whose folder is called my-swarm, the page's files and settings."""
-    (download,) = blocks(PAGE, "Get a detector and two films")
+    (download,) = blocks(PAGE, "Get a detector and two videos")
     subprocess.run(["bash", "-ec", STAND_INS + download.text], cwd=folder.parent, check=True)
     film(folder / "r1.mp4", [yard()] * 5, codec="mp4v")
     film(folder / "r2.mp4", [yard((2, 1, RED))] * 5, codec="mp4v")

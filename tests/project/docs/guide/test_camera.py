@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import time
+import tomllib
 
 import pytest
 
@@ -15,7 +16,7 @@ from flockmq_agent.optional.cameras.capture.reader import SourceLost
 from tests.agent.apps.swarm.live import own_swarm
 from tests.agent.optional.cameras.scripted import Scripted, endless, yard
 from tests.project.docs.guide.camera_folder import PAGE, add_camera
-from tests.project.docs.pages import commands, edit
+from tests.project.docs.pages import blocks, commands, edit
 from tests.support.paths import DATA
 from tests.support.program import flockmq, output_of, poll_until, report
 from tests.support.waiting import until
@@ -43,6 +44,12 @@ def drives(pose):
 
 def stands(pose):
     return pose["speed_mps"] == 0
+
+
+def test_page_shows_the_config_file_that_its_edits_produce(my_swarm):
+    (block,) = blocks(PAGE, "Check the config file")
+    config = tomllib.loads((my_swarm / "rover.toml").read_text())
+    assert tomllib.loads(block.text) == {table: config[table] for table in ("model", "sensor")}
 
 
 @pytest.mark.long
