@@ -255,9 +255,13 @@ async def test_jpeg_without_opencv_says_so(car, tmp_path, monkeypatch):
         await drive.says("the device needs OpenCV for --jpeg")
 
 
-async def test_failed_recording_leaves_no_file_and_the_next_ones_have_their_own_size(car, tmp_path):
+async def test_recording_without_frames_is_renamed_and_the_next_have_their_own_size(car, tmp_path):
     words = "messages", "record", tmp_path / "drive", "-p", car.port, "--pictures", "--seconds", 1
-    assert_one_line(await asyncio.to_thread(run_cli, *words), "add --size WIDTH HEIGHT")
+    for kept in "drive.no-frames", "drive.no-frames-2":
+        result = await asyncio.to_thread(run_cli, *words)
+        assert_one_line(result, "add --size WIDTH HEIGHT")
+        assert f"messages in {tmp_path / kept}\n" in result.out
+        assert Recorder(None, tmp_path / kept).lines("local/flockmq/device")
     assert not (tmp_path / "drive").exists()
     async with recording_at(car.port, tmp_path / "drive", *PICTURES) as first:
         await first.more_frames()

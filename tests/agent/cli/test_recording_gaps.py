@@ -16,6 +16,7 @@ from flockmq_agent.contract.recording import CAMERA_TOPIC, PICTURE_TOPIC, Pictur
 
 START_MS = 1_800_000_000_000
 NONE = "the device sent none"
+SLOW = "the camera's rate fell far below its earlier 20 frames a second"
 
 
 def line(at_ms, topic="stick", payload=""):
@@ -55,6 +56,14 @@ CASES = {
     "rare objects": (camera(0, is_regular=False) + frames(9_000, 9_200), []),
     "a pause": (frames(0, 5_000) + frames(6_000, 20_000), [("frames", 5, 6, NONE)]),
     "a late start": (frames(7_000, 20_000), [("frames", 0, 7, NONE)]),
+    "slows down for a while": (
+        camera(0, interval_ms=50) + frames(0, 5_000) + frames(5_250, 10_000, 250) + frames(10_050, 20_000),
+        [("rate", 5, 10.25, SLOW)],
+    ),
+    "slows down until the end": (
+        camera(0, interval_ms=50) + frames(0, 5_000) + frames(5_250, 20_000, 250), [("rate", 5, 20, SLOW)],
+    ),
+    "half the rate": (camera(0, interval_ms=50) + frames(0, 5_000) + frames(5_100, 20_000, 100), []),
     "fails until the end": (
         frames(0, 3_000) + camera(4_000, "silent"), [("frames", 3, 20, "silent")],
     ),
@@ -87,6 +96,15 @@ def test_readers_report_the_gaps_of_the_recorders_summary(tmp_path, capsys, case
     assert found == expected
     assert len(warnings) == len(expected)
     assert capsys.readouterr().out.partition("these include")[2].splitlines()[1:] == warnings
+
+
+def test_recorder_warns_once_while_the_camera_is_slow(tmp_path, capsys):
+    writer = RecordingWriter(tmp_path / "drive", START_MS, PictureRequest(), None)
+    for each in camera(0, interval_ms=50) + frames(0, 5_000) + frames(5_250, 9_000, 250):
+        writer.write(each)
+        writer.check_frames(each.at_ms)
+    assert capsys.readouterr().out == f"warning: too few frames since 5.0 s: {SLOW}\n"
+    writer.close()
 
 
 def test_many_gaps_are_summed_up(tmp_path):
@@ -171,6 +189,17 @@ def test_dropped_messages_are_marked_up_to_the_end_of_the_recording():
     link.tick(4_000, 3_500)
     before, mark = link.timeline.due(START_MS + 1_500)
     assert (before.topic, mark.at_ms) == ("before", START_MS + 1_500)
+    assert json.loads(mark.payload)["from_ms"] == START_MS + 100
+
+
+def test_loss_in_the_delivery_log_is_marked():
+    link = Link()
+    link.arrive(100, "before", 100, qos=1)
+    link.arrive(3_000, "local/flockmq/clock", 2_000, qos=1, payload=b"lost")
+    link.arrive(3_000, "after", 2_000, qos=1)
+    link.tick(4_000, 3_500)
+    before, mark, after = link.timeline.due(AT_MS_MAX)
+    assert (before.topic, mark.at_ms, after.topic) == ("before", START_MS + 2_000, "after")
     assert json.loads(mark.payload)["from_ms"] == START_MS + 100
 
 

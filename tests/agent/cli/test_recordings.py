@@ -11,7 +11,7 @@ from paho.mqtt.properties import Properties
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.cli.commands.messages import live_robots
-from flockmq_agent.cli.commands.messages.message_line import MessageProperties, encoded
+from flockmq_agent.cli.commands.messages.message_line import MessageLine, MessageProperties, encoded
 from flockmq_agent.cli.commands.messages.record import record
 from flockmq_agent.cli.commands.messages.recording import HEADER, open_recording
 from flockmq_agent.cli.commands.messages.replay import due_times
@@ -189,7 +189,15 @@ def test_gap_is_reported_and_not_published(target, tmp_path):
 def test_messages_keep_their_distance_in_time(tmp_path):
     late = LINE.replace(b'"at_ms":1', b'"at_ms":200001')
     with open_recording(written(tmp_path / "day", LINE, late, LINE)) as recording:
-        assert [due_s for due_s, _ in due_times(recording, speed=2)] == [0, 100, 0]
+        assert [due_s for due_s, _ in due_times(recording.parts(), speed=2)] == [0, 100, 0]
+
+
+def test_joined_recordings_are_replayed_one_right_after_the_other():
+    parts = [
+        [MessageLine(start_ms + at_ms, "a", "", 0, retained=False) for at_ms in (0, 1_000)]
+        for start_ms in (5_000, 86_400_000, 0)
+    ]
+    assert [due_s for due_s, _ in due_times(parts, speed=1)] == [0, 1, 1, 2, 2, 3]
 
 
 def test_stored_recording_opens():

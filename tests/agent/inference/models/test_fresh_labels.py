@@ -96,6 +96,29 @@ def test_jitter_and_a_lost_message_cost_no_run(garage):
     assert exported(garage, held([*range(0, 8_001, 1_000), 10_000]), runs_ms)[0] == runs_ms
 
 
+def turns(count):
+    """Return the times of a joystick that reports for 2 s, and then pauses for 3 s."""
+    return [5_000 * turn + at_ms for turn in range(count) for at_ms in range(0, 2_001, 50)]
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    ("labels", "run_ms", "is_kept"),
+    [
+        (moved(turns(5)), 24_000, True),
+        (held(turns(5)), 24_000, False),
+        (moved([*turns(5), *range(25_000, 36_001, 50)]), 38_000, False),
+        ([*moved(turns(5)), *(gap(n + 2_000, n + 4_999) for n in range(0, 20_000, 5_000))], 24_000, False),
+    ],
+    ids=["sent on change", "repeated", "steady for long", "the pauses were gaps"],
+)  # fmt: skip
+def test_label_that_often_pauses_and_never_repeats_is_sent_on_change(
+    garage, labels, run_ms, is_kept
+):
+    times, _ = exported(garage, labels, [100, run_ms])
+    assert (run_ms in times) == is_kept
+
+
 def test_each_label_has_its_own_rate(garage):
     garage.configure(f"state_age_max_ms = 60000\n{SPEED}")
     lap = message(0, "flock/v1/home/sensor/pi/lap", {"number": 1})

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 from statistics import median_low
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -36,10 +36,14 @@ FIRST_PAUSE_MS: Final = 5_000
 """The longest pause until the usual interval is known. A camera opens within this time. An estimate."""
 INTERVALS: Final = 9
 """The number of recent intervals whose median is the usual one."""
+SLOWER: Final = 2.5
+"""A camera has slowed down once its usual interval has grown by this factor. Dim light often doubles it."""
 GAPS_MAX: Final = 1_000
 """The number of gaps that are kept. Further ones are only counted."""
 SHOWN_MAX: Final = 10
 """The number of gaps that a summary lists. They fill half a screen."""
+
+_What: TypeAlias = Literal["frames", "rate", "messages"]
 
 
 class GapMark(msgspec.Struct):
@@ -52,15 +56,20 @@ class GapMark(msgspec.Struct):
 class Gap(msgspec.Struct, frozen=True):
     """A period in which a recording is incomplete, in seconds since its start."""
 
-    what: Literal["frames", "messages"]
-    """Whether only the camera's frames are affected, or messages on any topic."""
+    what: _What
+    """What is affected: all of the camera's frames, only their rate, or messages on any topic."""
     from_s: float
     to_s: float
     why: str
 
+    @property
+    def frames(self) -> str:
+        """What the period has of the camera's frames."""
+        return "too few frames" if self.what == "rate" else "no usable frames"
+
     def warning(self, path: Path) -> str:
         """Return the gap as a line for the user."""
-        lacks = "has no usable frames" if self.what == "frames" else "is missing messages"
+        lacks = "is missing messages" if self.what == "messages" else f"has {self.frames}"
         return f"warning: {path} {lacks} from {self.from_s:.1f} to {self.to_s:.1f} s: {printable(self.why)}"
 
 
@@ -82,6 +91,10 @@ class GapFinder:
         """The time up to which missing frames are accounted for."""
         self._frame_ms: int | None = None
         self._intervals_ms: deque[int] = deque(maxlen=INTERVALS)
+        self._best_ms: int = AT_MS_MAX
+        """The shortest usual interval so far."""
+        self._slow_ms: int | None = None
+        """Since when the camera has been slow; None unless it is."""
         self._camera = CameraState()
         self._why = ""
         """The camera's first problem since `_whole_ms`."""
@@ -110,6 +123,7 @@ class GapFinder:
 
     def end(self, end_ms: int | None) -> None:
         """Note the end of the recording; None for the time of its last line."""
+        self._end_slowness(self._frame_ms or 0)
         self._close(self._last_ms if end_ms is None else end_ms)
 
     def missing_frames(self, now_ms: int) -> Gap | None:
@@ -119,6 +133,13 @@ class GapFinder:
         if not self._why and not (self._camera.is_regular and self._is_overdue(now_ms)):
             return None
         return self._gap("frames", self._whole_ms, now_ms, self._why or "the device sent none")
+
+    def slow_frames(self, now_ms: int) -> Gap | None:
+        """Return the period of a low frame rate that lasts until now; None if there is none."""
+        if self._slow_ms is None:
+            return None
+        why = f"the camera's rate fell far below its earlier {1000 / self._best_ms:.3g} frames a second"
+        return self._gap("rate", self._slow_ms, now_ms, why)
 
     def warnings(self, path: Path) -> Iterator[str]:
         """Yield the lines that tell the user about the gaps."""
@@ -135,6 +156,22 @@ class GapFinder:
         if self._frame_ms is not None:
             self._intervals_ms.append(at_ms - self._frame_ms)
         self._frame_ms = at_ms
+        # Without the camera's interval, times may be those of arrival, and frames may come in bunches.
+        if self._camera.interval_ms and len(self._intervals_ms) == INTERVALS:
+            self._follow_rate(at_ms)
+
+    def _follow_rate(self, at_ms: int) -> None:
+        usual_ms = max(self._camera.interval_ms, median_low(self._intervals_ms))
+        if usual_ms <= SLOWER * self._best_ms:
+            self._end_slowness(at_ms)
+            self._best_ms = min(self._best_ms, usual_ms)
+        elif self._slow_ms is None:
+            self._slow_ms = at_ms - sum(ms for ms in self._intervals_ms if ms >= usual_ms)
+
+    def _end_slowness(self, at_ms: int) -> None:
+        if gap := self.slow_frames(at_ms):
+            self._add(gap)
+        self._slow_ms = None
 
     def _see_camera(self, camera: CameraState, at_ms: int) -> None:
         if not camera.is_regular and not (camera.problem and self._why):
@@ -156,7 +193,7 @@ class GapFinder:
             self._add(gap)
         self._whole_ms, self._why = at_ms, self._camera.problem
 
-    def _gap(self, what: Literal["frames", "messages"], from_ms: int, to_ms: int, why: str) -> Gap:
+    def _gap(self, what: _What, from_ms: int, to_ms: int, why: str) -> Gap:
         return Gap(what, (from_ms - self._start_ms) / 1000, (to_ms - self._start_ms) / 1000, why)
 
     def _add(self, gap: Gap) -> None:

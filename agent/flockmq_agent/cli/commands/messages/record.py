@@ -67,7 +67,7 @@ async def record(
     """Save messages in a new file until Ctrl-C, or until the message count or the time limit is reached.
 
     Without filters, all topics are saved, after the messages that the device has heard before. With a `request`, so
-    are the frames of its model. A recording without any of the requested frames has failed, and is deleted.
+    are the frames of its model. A recording without any of the requested frames has failed, and is renamed.
 
     Raises:
         NoDevice: No broker answers, or the connection is broken at the end.
@@ -287,11 +287,9 @@ class _Recorder:
             if self._pictures is None or writer.pictures:
                 writer.close()
             else:
-                writer.discard()
+                writer.set_aside()
         if self._pictures is not None and not writer.pictures and self._broken is None:
-            raise RecordingError(
-                f"no picture has come; {self._pictures.why_none()}; {self._path} was not saved"
-            )
+            raise RecordingError(f"no picture has come; {self._pictures.why_none()}")
 
 
 @contextmanager

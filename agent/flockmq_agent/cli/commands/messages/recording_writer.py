@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import ExitStack, suppress
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -54,7 +55,7 @@ class RecordingWriter:
         try:
             self._write_header()
         except OSError:
-            self.discard()
+            self._discard()
             raise
         self._show_progress()
 
@@ -79,13 +80,13 @@ class RecordingWriter:
             self._tell_of(gap)
 
     def check_frames(self, until_ms: int) -> None:
-        """Warn if the frames have stopped, given that all lines up to this time are written."""
-        gap = self._finder.missing_frames(until_ms)
+        """Warn if the frames have stopped or slowed down, given that all lines up to this time are written."""
+        gap = self._finder.missing_frames(until_ms) or self._finder.slow_frames(until_ms)
         if gap is None or (self._lasting and self._lasting.why == gap.why):
             return
         if self._finder.has_reason or gap.to_s - gap.from_s >= UNEXPLAINED_S:
             self._lasting = gap
-            self.say(f"warning: no usable frames since {gap.from_s:.1f} s: {printable(gap.why)}")
+            self.say(f"warning: {gap.frames} since {gap.from_s:.1f} s: {printable(gap.why)}")
 
     def say(self, text: str) -> None:
         """Print a line without disturbing the progress line."""
@@ -109,8 +110,18 @@ class RecordingWriter:
         for warning in self._finder.warnings(self.path):
             print_line(warning)
 
-    def discard(self) -> None:
-        """Close and delete the file, which would be in the way of the next attempt."""
+    def set_aside(self) -> None:
+        """Close a recording without frames, and free its name for the next attempt. Its other messages are kept."""
+        if not self.messages:
+            self._discard()
+            return
+        suffixes = (".no-frames" if number == 1 else f".no-frames-{number}" for number in count(1))
+        paths = (self.path.with_name(self.path.name + suffix) for suffix in suffixes)
+        with suppress(OSError):  # the file then keeps its name
+            self.path = self.path.rename(next(path for path in paths if not path.exists()))
+        self.close()
+
+    def _discard(self) -> None:
         self._close()
         self.path.unlink(missing_ok=True)
 

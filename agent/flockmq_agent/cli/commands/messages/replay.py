@@ -140,7 +140,7 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
                     lambda: (count_of(replayed.published, "message"), recording.fraction_read)
                 ):
                     start_s = loop.time()
-                    for due_s, message in due_times(recording, speed):
+                    for due_s, message in due_times(recording.parts(), speed):
                         await asyncio.sleep(max(0, start_s + due_s - loop.time()))
                         topic = message.topic if prefix is None else f"{prefix}/{message.topic}"
                         await replayed.publish(topic, message)
@@ -166,12 +166,17 @@ def _read_ahead(path: Path, live_data: LiveData) -> bool:
     return any(kinds)
 
 
-def due_times(messages: Iterable[MessageLine], speed: float) -> Iterator[tuple[float, MessageLine]]:
-    """Yield each message with its due time, in seconds after the first message."""
-    first_ms = None
-    for message in messages:
-        if message.topic in MARK_TOPICS:
-            continue
-        if first_ms is None:
-            first_ms = message.at_ms
-        yield (message.at_ms - first_ms) / 1000 / speed, message
+def due_times(
+    parts: Iterable[Iterable[MessageLine]], speed: float
+) -> Iterator[tuple[float, MessageLine]]:
+    """Yield each message with its due time, in seconds after the first. Joined recordings follow without a pause."""
+    due_ms = 0
+    for messages in parts:
+        first_ms = None
+        for message in messages:
+            if message.topic in MARK_TOPICS:
+                continue
+            if first_ms is None:
+                first_ms = message.at_ms - due_ms
+            due_ms = message.at_ms - first_ms
+            yield due_ms / 1000 / speed, message

@@ -84,11 +84,14 @@ class Timeline:
         line = message_line(message, 0)
         is_tick = line.topic == CLOCK_TOPIC
         routed_us = _take_timestamp(line) if self.has_clock or is_tick else None
+        is_loss = is_tick and message.payload == LOSS_PAYLOAD
         if routed_us is not None:
+            if is_loss:  # in the delivery log; the notice has the time of the next message there
+                self._mark_gap(max(self._newest_us[1:]), routed_us)
             self._follow_clock(routed_us, line.qos, now_us)
         self.heard_us = now_us
         if is_tick:
-            self._has_lost |= message.payload == LOSS_PAYLOAD
+            self._has_lost |= is_loss and not line.qos
             self._ticks_us[bool(line.qos)] = self._newest_us[line.qos]
         elif not self.has_clock:
             line.at_ms = now_us // 1000
@@ -119,12 +122,16 @@ class Timeline:
             self._ticks_us, self._newest_us = [routed_us] * 2, [routed_us] * 3
         self._offset_us = min(offset_us, self._offset_us + DRIFT * (now_us - self.heard_us))
         if self._has_lost and not qos:
-            self._has_lost, self._gap_end_us = False, routed_us
-            self._hold(routed_us, gap_line(0, 0, ""), self._newest_us[0])
+            self._has_lost = False
+            self._mark_gap(self._newest_us[0], routed_us)
         # Times from the device's delivery log are only exact to a millisecond, and must not change the order.
         self._newest_us[qos] = max(self._newest_us[qos], routed_us)
         if qos:  # no ticks come through this queue while it has a backlog on the device's disk
             self._ticks_us[1] = max(self._ticks_us[1], routed_us - HANDSHAKE_US)
+
+    def _mark_gap(self, from_us: int, to_us: int) -> None:
+        self._gap_end_us = max(self._gap_end_us, to_us)
+        self._hold(to_us, gap_line(0, 0, ""), min(from_us, to_us))
 
     def _hold(self, at_us: int, line: MessageLine, gap_from_us: int | None = None) -> None:
         heapq.heappush(self._held, (at_us, next(self._numbers), line, gap_from_us))

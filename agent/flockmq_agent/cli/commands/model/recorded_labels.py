@@ -2,6 +2,9 @@
 
 A label is *periodic* once its messages have come at a steady rate. It has stopped when several of them are overdue.
 Any other label may be published only when it changes, so its value holds for `state_age_max_ms`, like an input's.
+
+A joystick that reports only changes also has a steady rate while it moves. It differs from a periodic label in that it
+never repeats a message, and pauses again and again. Until it has shown that, its pauses count as stops.
 """
 
 from __future__ import annotations
@@ -30,6 +33,10 @@ JITTER_SHARE: Final = 0.25
 """Intervals are alike if they differ by JITTER_NS at most, or by this share of their median. Estimates for Wi-Fi."""
 BURST_NS: Final = 1_000_000_000
 """Changes that last less than this may be one event, such as a turn of a knob. They do not make a label periodic."""
+USUAL_PAUSES: Final = 3
+"""After this many pauses, a label that has never been repeated counts as published on change. Faults are rarer."""
+LONG_BURST_NS: Final = 10_000_000_000
+"""Replaces BURST_NS for such a label. A hand rarely moves for this long without a pause. An estimate."""
 OVERDUE_PERIODS: Final = 3
 """A periodic label has stopped after this many periods, so one lost message does not matter."""
 PAUSE_MIN_NS: Final = 500_000_000
@@ -44,14 +51,20 @@ class _Rate:
         self._intervals_ns: deque[int] = deque(maxlen=INTERVALS)
         self._arrived_ns: int | None = None
         self._payload = b""
+        self._was_repeated = False
+        """Whether a message has come twice in a row. Its program then does not publish only changes."""
+        self._pauses = 0
         self._steady_ns = 0
         """How long the rate has been steady."""
         self._pause_max_ns: int | None = None
         """The pause after which the messages have stopped; None unless they are periodic."""
 
-    def note(self, payload: bytes, now_ns: int) -> None:
-        """Note a message."""
+    def note(self, payload: bytes, now_ns: int, gap_ns: int) -> None:
+        """Note a message. `gap_ns` is the end of the last gap in the recording, which is not a pause of the label."""
         if self._arrived_ns is not None:
+            self._was_repeated |= payload == self._payload
+            if self.has_stopped(now_ns) and gap_ns <= self._arrived_ns:
+                self._count_pause()
             self._intervals_ns.append(now_ns - self._arrived_ns)
         if len(self._intervals_ns) == INTERVALS:
             self._update(is_repeated=payload == self._payload)
@@ -63,6 +76,16 @@ class _Rate:
             return False
         return now_ns - self._arrived_ns > self._pause_max_ns
 
+    @property
+    def _is_sent_on_change(self) -> bool:
+        return self._pauses >= USUAL_PAUSES and not self._was_repeated
+
+    def _count_pause(self) -> None:
+        """Count a pause, unless it follows another one. That would be a lower rate."""
+        self._pauses += self._intervals_ns[-1] <= (self._pause_max_ns or 0)
+        if self._is_sent_on_change:
+            self._pause_max_ns = None
+
     def _update(self, *, is_repeated: bool) -> None:
         intervals_ns = self._intervals_ns
         usual_ns = median_low(intervals_ns)
@@ -72,8 +95,8 @@ class _Rate:
                 self._pause_max_ns = None  # long pauses have become usual
             return
         self._steady_ns = max(self._steady_ns + intervals_ns[-1], sum(intervals_ns))
-        # A program that repeats a message does not publish only changes.
-        if is_repeated or self._steady_ns >= BURST_NS:
+        burst_ns = LONG_BURST_NS if self._is_sent_on_change else BURST_NS
+        if is_repeated or self._steady_ns >= burst_ns:
             self._pause_max_ns = max(PAUSE_MIN_NS, OVERDUE_PERIODS * usual_ns)
 
 
@@ -106,7 +129,7 @@ class RecordedLabels:
         """Note the messages that the world has applied."""
         for message in applied:
             if any(matches(message.topic) for matches in self._matchers):
-                self._rates[message.topic].note(message.payload, now_ns)
+                self._rates[message.topic].note(message.payload, now_ns, self._gap_ns)
 
     def current(self, world: World, now_ns: int) -> tuple[dict[str, Any], dict[str, str]]:
         """Return the labels that have a current value, and for each of the others the reason."""

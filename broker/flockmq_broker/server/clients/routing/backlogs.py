@@ -29,6 +29,7 @@ from flockmq_broker.server.clients.sessions.past_subscriptions import (
     past_seconds,
 )
 from flockmq_broker.server.clients.sessions.routed_message import RoutedMessage, with_properties
+from flockmq_broker.server.clients.sessions.timestamps import send_log_loss
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 from flockmq_broker.storage.delivery_log.losses import (
     CursorBacklog,
@@ -250,6 +251,8 @@ class Backlogs:
         is_drained = session.cursor is None or not session.cursor.waiting
         if is_drained and session.output is not None and not session.pauses:
             self.forget(session)
+            if session.has_log_loss:
+                send_log_loss(session, 0)
 
     def _deliver(self, session: Session, entries: list[LogEntry]) -> None:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
@@ -260,6 +263,7 @@ class Backlogs:
                 continue
             if entry.has_expired:
                 self._log.early_expiry.on_entry_dropped(CursorKind.CLIENT, session.client_id, entry)
+                session.has_log_loss = session.has_timestamps
                 continue
             if is_checked and not self.is_subscribed(session, entry.topic):
                 continue
@@ -277,6 +281,8 @@ class Backlogs:
                 forwarded_properties=entry.properties,
             )
             age_ns = max(0, now_ms - entry.at_ms) * 1_000_000
+            if session.has_log_loss:
+                send_log_loss(session, age_ns)
             message.deliver(
                 session, granted, options, is_own=False, global_id=entry.global_id, age_ns=age_ns
             )

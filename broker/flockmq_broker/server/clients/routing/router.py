@@ -424,6 +424,8 @@ class Router:
         if kind is CursorKind.CLIENT and is_problem:
             self.counters.dropped_offline += messages
             self.counters.last_dropped_offline = name
+            if session is not None:
+                session.has_log_loss = session.has_timestamps
             tracker = session.tracker if session is not None and messages else None
             if tracker is not None and cause is not LossCause.STAYED:
                 tracker.on_lost()

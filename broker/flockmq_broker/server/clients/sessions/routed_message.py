@@ -122,9 +122,7 @@ class RoutedMessage:
             if self._retained and any(option & RETAIN_AS_PUBLISHED for option in options):
                 flags = FLAG_RETAIN
             added = _identifiers(options)
-        if (
-            session.has_timestamps
-        ):  # a recorder also wants the messages that have expired on their way
+        if session.has_timestamps:  # a recorder also wants messages that expire on their way
             added, expires = added + timestamp(age_ns), 0
         content = self._content(added) if session.mqtt5 else self._payload
         qos = min(self._qos, granted)

@@ -94,6 +94,7 @@ class Session:
         self.is_bridge = False  # whether the client is a bridging broker: see `Router.route`
         self.is_special = False  # whether deliveries need the slow path, `RoutedMessage`
         self.has_timestamps = False  # whether its client is a recorder: see `timestamps.py`
+        self.has_log_loss = False  # whether a recorder has yet to be told of a loss in the log
         self.skips_own = False  # whether its own publishes may be withheld (No Local, bridges)
         self.client = AdmittedClient()
         self.sent_id = client_id  # the id that the client sent; `client_id` may add its identity

@@ -39,6 +39,13 @@ def start_timestamps(session: Session, flush: Callable[[Session], None]) -> None
         _tick(session, flush)
 
 
+def send_log_loss(session: Session, age_ns: int) -> None:
+    """Tell a recorder that its messages from the delivery log are incomplete up to a moment this long ago."""
+    session.has_log_loss = False
+    content = with_length(timestamp(age_ns)) + LOSS_PAYLOAD
+    session.deliver_qos12(1 << 1 | HAS_PROPERTIES, _TOPIC_FIELD, content)
+
+
 def _tick(session: Session, flush: Callable[[Session], None]) -> None:
     if session.output is None:
         return
