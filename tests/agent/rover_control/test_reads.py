@@ -133,7 +133,9 @@ async def test_time_in_the_queue_does_not_count_as_hanging(control, motors, rove
     await waiting
 
 
-async def test_reads_that_were_given_up_leave_no_threads_behind_a_hanging_one(control, rover):
+async def test_reads_that_were_given_up_leave_no_threads_behind_a_hanging_one(
+    control, rover, caplog
+):
     earlier = set(threading.enumerate())
     reads = asyncio.gather(*[await start(control, rover.slow) for _ in range(3)])
     reads.cancel()
@@ -143,3 +145,4 @@ async def test_reads_that_were_given_up_leave_no_threads_behind_a_hanging_one(co
     rover.answer_all()
     await until(lambda: {*threading.enumerate()} <= earlier, "the last exit")
     assert (rover.reads, control._reads, control._ends) == ([0], (), [])
+    assert not caplog.records
