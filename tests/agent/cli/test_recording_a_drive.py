@@ -211,7 +211,7 @@ async def test_recording_goes_on_after_a_broken_connection(wifi, tmp_path):
     async with recording_at(wifi.port, tmp_path / "drive", *PICTURES) as drive:
         await drive.more_frames()
         wifi.cut()
-        await drive.says("connecting again")
+        await drive.says("trying to reconnect")
         await drive.says("is missing messages from")
         await drive.more_frames()
         assert ("messages", "the connection to the device was broken") in await drive.exit()

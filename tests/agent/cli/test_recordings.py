@@ -237,7 +237,7 @@ def test_recording_opens_however_it_was_saved(tmp_path, change, cut_off):
     ("data", "reason"),
     [
         (b"", "it is empty"),
-        (LINE, "its first line is not that of a file made by `flockmq messages record`"),
+        (LINE, "its first line is not the header of a file created by `flockmq messages record`"),
         (b"\x00\xff", "its first line is not"),
         (HEADER.decode().encode("utf-16"), "UTF-16 text; save it as UTF-8"),
         (HEADER.replace(b":1", b":3"), "has version 3 of the format; update flockmq"),
@@ -274,7 +274,7 @@ def test_unusable_arguments_are_a_one_line_error(tmp_path, arguments, reason):
     assert not (tmp_path / "new").exists()
 
 
-@pytest.mark.parametrize(("name", "reason"), [("day", "exists already"), ("a/b", "cannot be wr")])
+@pytest.mark.parametrize(("name", "reason"), [("day", "already exists"), ("a/b", "cannot be wr")])
 def test_recording_needs_a_new_file(target, tmp_path, name, reason):
     path = written(tmp_path / "day", LINE)
     assert_one_line(run_cli("record", name, "-p", target.port, cwd=tmp_path), reason)

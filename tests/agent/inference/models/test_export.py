@@ -102,7 +102,7 @@ def test_all_recordings_get_the_form_of_the_first(garage, filmed):
     garage.record("larger", *filmed(FRAMES[:1]))
     arrays, printed = garage.arrays("by-hand", "piloted", "larger")
     assert np.array_equal(arrays["inputs/input"][:6], FRAMES[:, :4, :6])
-    assert "recorded at 160 x 120, and are resized again" in printed
+    assert "recorded at 160 x 120 and are resized again" in printed
 
 
 @pytest.mark.slow
@@ -153,7 +153,7 @@ def test_integer_that_float32_rounds_is_reported(garage):
 def test_label_that_changes_its_form_needs_json_lines(garage, other):
     garage.record("drive", stick(0, [1, 2]), wheel(1), stick(2_000, other), wheel(2_001))
     result = garage.run("drive", *COMMAND, "-o", "out.NPZ")
-    assert_one_line(result, "labels/command changes from numbers of the shape .2,. to")
+    assert_one_line(result, "labels/command changes from numbers of shape .2,. to")
     assert "out.NPZ" not in garage.files()
     assert len(garage.lines("drive", *COMMAND)) == 2
 
@@ -336,7 +336,7 @@ def test_new_file_appears_when_it_is_complete_and_replaces_none(
     with pytest.raises(ZeroDivisionError):
         write("failed", lambda _: 1 / 0)
     for name in "done", "raced":
-        with pytest.raises(RecordingError, match="exists already"):
+        with pytest.raises(RecordingError, match="already exists"):
             write(name, lambda path: path.write_text("other"))
     with pytest.raises(RecordingError, match="cannot be written: No such file"):
         write("missing/file", lambda _: None)

@@ -150,7 +150,7 @@ async def test_cameras_pictures_are_published_only_while_they_are_requested(driv
             8,
             8,
         )
-        assert "the running version takes 6 x 4" in result.out
+        assert "the running version asks for 6 x 4" in result.out
 
         monkeypatch.setattr(recording, "REQUEST_S", 0)
         await pi.device.node.publish("local/flockmq/record", b"{}")
@@ -180,7 +180,7 @@ async def test_pictures_of_a_recording_reach_no_other_subscriber(drive):
 async def test_recorder_says_why_it_has_got_no_picture(drive):
     async with drive.device(MODEL + CAMERA) as pi:
         result = await drive.record(pi, lambda: asyncio.sleep(0), "--pictures")
-    assert_one_line(result, "no picture has come; add --size WIDTH HEIGHT if no version runs")
+    assert_one_line(result, "no frame has arrived; add --size WIDTH HEIGHT if no version runs")
 
 
 @pytest.mark.slow

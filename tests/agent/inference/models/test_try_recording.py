@@ -175,7 +175,7 @@ def test_only_the_largest_differences_are_kept(monkeypatch):
         (ROW.replace(".x", ".near"), SITE, READING, r"does not fit occupancy-1: .*x \(1, 4\)"),
         (NEAREST.replace("2", "3"), SITE, READING, r"has the shape \(3, 2\)"),
         (ROW, "home", READING, "it was recorded at the site town, but robot belongs to home"),
-        (ROW, SITE, f"lab/{READING}", "no messages of devices"),
+        (ROW, SITE, f"lab/{READING}", "no messages from devices"),
         (ROW, SITE, f"{READING}-by", "no value at sensor/robot/near/row"),
         (NEAREST, SITE, READING, "no current pose"),
     ],

@@ -18,7 +18,7 @@ from flockmq_agent.optional_table import load_hook
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
-    help="Record messages, publish them again, and try mappings on them.",
+    help="Record messages, replay them, and test sensor mappings on them.",
 )
 
 RecordingFile = Annotated[
@@ -40,38 +40,40 @@ def record(
         bool,
         typer.Option(
             "--pictures",
-            help="Also save the pictures that the device's model gets from its camera, at three bytes a pixel. "
-            "Only operators and programs of the device get them.",
+            help="Also save the camera frames that the device's model receives, at three bytes per pixel. "
+            "Only operators and programs on the device may record them.",
         ),
     ] = False,
     size: Annotated[
         tuple[int, int] | None,
         typer.Option(
-            min=1, max=4096, help="Width and height of those pictures while no version takes any."
+            min=1,
+            max=4096,
+            help="Width and height of the frames while no model version is running.",
         ),
     ] = None,
     jpeg: Annotated[
         bool,
         typer.Option(
             "--jpeg",
-            help="Send and save those pictures as JPEG, for a slow link such as Wi-Fi. This loses some detail.",
+            help="Send and save the frames as JPEG, for a slow link such as Wi-Fi. This loses some detail.",
         ),
     ] = False,
 ) -> None:
     """Save messages with their timing, for `replay` and `model try`.
 
-    The recorder warns of each gap, and connects again after a loss. Before it exits, it fetches what still waits at the
-    device; a second Ctrl-C skips that.
+    The recorder warns about each gap, and reconnects if the connection breaks. Before it exits, it fetches its backlog
+    from the device. Press Ctrl-C a second time to skip that.
     """
     from flockmq_agent.cli.commands.messages.record import record as do_record
     from flockmq_agent.contract.recording import PIXELS_MAX, PictureRequest
 
     if size and not pictures:
-        raise typer.BadParameter("--size is that of the pictures; add --pictures")
+        raise typer.BadParameter("--size sets the size of recorded frames; add --pictures")
     if jpeg and not pictures:
-        raise typer.BadParameter("--jpeg is the format of the pictures; add --pictures")
+        raise typer.BadParameter("--jpeg sets the format of recorded frames; add --pictures")
     if size and size[0] * size[1] > PIXELS_MAX:
-        raise typer.BadParameter(f"--size may have {PIXELS_MAX:,} pixels, such as 640 480")
+        raise typer.BadParameter(f"--size is limited to {PIXELS_MAX:,} pixels; try 640 480")
     request = PictureRequest(size, jpeg) if pictures else None
     topic_filters = checked_filters(topic_filter)
     run_async(do_record(connection.target(), file, topic_filters, count, seconds, request))
@@ -90,10 +92,10 @@ def replay(
         typer.Option(help="Prefix for all topics: lab turns home/lamp into lab/home/lamp."),
     ] = None,
 ) -> None:
-    """Publish the messages of a recording again, with the same timing.
+    """Publish the messages of a recording again, with their original timing.
 
-    Without --prefix, commands, poses and track reports are skipped if the fleet has robots, which would act on them.
-    The exit status is 1 if the device refused any message, for example on a topic that only devices may write.
+    Without --prefix, commands, poses and floor reports are skipped if the fleet has robots, which would act on them.
+    The exit status is 1 if the device refused any message, for example on a topic that only devices may publish to.
     """
     from flockmq_agent.cli.commands.messages.replay import replay as do_replay
 
@@ -114,7 +116,7 @@ def map_messages(
         "device.toml"
     ),
 ) -> None:
-    """Show what a sensor's jq makes of sample messages.
+    """Show how a sensor's jq expression maps sample messages.
 
     Nothing is published. The exit status is 1 if anything was refused.
     """

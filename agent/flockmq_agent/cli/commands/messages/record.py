@@ -51,8 +51,8 @@ LAST_MS: Final = 100
 """How long a recording goes on after Ctrl-C. Earlier messages may seem later, by the link's delay."""
 BROKEN: Final = "the connection to the device was broken"
 _NO_CLOCK: Final = (
-    "warning: the device sends no timestamps, which need release 0.15.0 and the right to read local/; so times are "
-    "those of arrival, and a slow link may lose messages unnoticed"
+    "warning: the device sends no timestamps, which need release 0.15.0 and permission to read local/; messages are "
+    "saved with their arrival times, and a slow link may lose some without a warning"
 )
 
 
@@ -77,7 +77,7 @@ async def record(
     try:
         await _Recorder(target, path, topic_filters, messages_max, request).run(seconds)
     except FileExistsError:
-        raise RecordingError(f"{path} exists already; choose another name") from None
+        raise RecordingError(f"{path} already exists; choose another name") from None
     except OSError as error:
         raise RecordingError(f"{path} cannot be written: {error.strerror}") from None
 
@@ -143,7 +143,7 @@ class _Recorder:
         if self._writer and self._timeline and self._is_behind:
             behind_s = (end_ms - self._timeline.whole_ms(self._now_us())) / 1000
             self._writer.say(
-                f"fetching the last {behind_s:.0f} s from the device; Ctrl-C exits without them"
+                f"fetching the last {behind_s:.0f} s from the device; press Ctrl-C again to skip this"
             )
 
     def _is_done(self, seconds: float | None) -> bool:
@@ -187,7 +187,7 @@ class _Recorder:
                 self._stop(self._now_us() // 1000)
                 return
             if not self._is_behind:
-                writer.say(f"warning: no picture has come; {pictures.why_none()}")
+                writer.say(f"warning: no frame has arrived; {pictures.why_none()}")
         if not timeline.has_clock:
             writer.say(_NO_CLOCK)
 
@@ -264,7 +264,7 @@ class _Recorder:
         self._broken = max(writer.start_ms, timeline.whole_ms(timeline.heard_us)), error
         if not self._stopping.is_set():
             writer.say(
-                f"warning: {BROKEN}, so messages are missing; connecting again for up to {RECONNECT_S:g} s"
+                f"warning: {BROKEN}, so messages are missing; trying to reconnect for up to {RECONNECT_S:g} s"
             )
 
     def _finish(self, writer: RecordingWriter) -> None:
@@ -289,7 +289,7 @@ class _Recorder:
             else:
                 writer.set_aside()
         if self._pictures is not None and not writer.pictures and self._broken is None:
-            raise RecordingError(f"no picture has come; {self._pictures.why_none()}")
+            raise RecordingError(f"no frame has arrived; {self._pictures.why_none()}")
 
 
 @contextmanager

@@ -163,7 +163,7 @@ class Recording:
             header = RecordingHeader("", 0)
         if header.format != FORMAT:
             raise self._error(
-                "its first line is not that of a file made by `flockmq messages record`"
+                "its first line is not the header of a file created by `flockmq messages record`"
             )
         if header.version > JPEG_VERSION:
             raise self._error(f"it has version {header.version} of the format; update flockmq")

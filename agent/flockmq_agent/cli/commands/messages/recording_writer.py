@@ -105,7 +105,7 @@ class RecordingWriter:
         self._close()
         print_line(f"saved {count_of(self.messages, 'message')} in {self.path}")
         if self._header.pictures:
-            print_line(f"these include {count_of(self.pictures, 'picture')}")
+            print_line(f"these include {count_of(self.pictures, 'frame')}")
         self._finder.end(self._header.end_ms)
         for warning in self._finder.warnings(self.path):
             print_line(warning)

@@ -98,7 +98,7 @@ class Replay:
     async def _send(self, topic: str, message: MessageLine) -> str:
         """Publish a message. Return the reason if it is refused, otherwise an empty string."""
         if topic.startswith("local/flockmq/"):
-            return "this topic is only for programs of the device that was recorded"
+            return "this topic is only for programs on the recorded device"
         payload = message.content()
         try:
             check_topic(topic, deletes=message.retained and not payload)

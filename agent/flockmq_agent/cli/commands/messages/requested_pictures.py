@@ -74,7 +74,7 @@ class RequestedPictures:
             cause = "--size is not used" if self._size == self.request.size else "the size changes"
             taker = self._camera is None or self._camera.version_size
             say(
-                f"warning: {cause}, since {'the running version' if taker else '--size'} takes {size[0]} x {size[1]}"
+                f"warning: {cause}, since {'the running version' if taker else '--size'} asks for {size[0]} x {size[1]}"
             )
         line.topic, self._size = PICTURE_TOPIC, size
         return True
@@ -82,11 +82,11 @@ class RequestedPictures:
     def why_none(self) -> str:
         """Say why no frame has come."""
         if self._camera is not None:
-            return printable(self._camera.problem) or "the camera has given none yet"
+            return printable(self._camera.problem) or "the camera has not delivered one yet"
         size = "" if self.request.size else "add --size WIDTH HEIGHT if no version runs; "
         return (
             f"{size}the device needs release {'0.15.0' if self.request.jpeg else '0.14.0'}, and a working camera in "
-            f"the inputs of [model] with at most {PIXELS_MAX:,} pixels; a viewer may not ask for pictures"
+            f"the inputs of [model] with at most {PIXELS_MAX:,} pixels; viewers may not request frames"
         )
 
     @property

@@ -188,8 +188,8 @@ def try_recording(
         str,
         typer.Argument(
             metavar="[PACKAGE]",
-            help="Folder created by `flockmq model pack`, or a version in the swarm's folder, such as drive-2. "
-            "Leave it out to export inputs.",
+            help="Folder created by `flockmq model pack`, or a version in the swarm folder, such as drive-2. "
+            "Omit it to export inputs for training.",
         ),
     ],
     recording: Annotated[
@@ -202,20 +202,20 @@ def try_recording(
     ] = None,
     config: Annotated[
         Path,
-        device_file_option(
-            help="Configuration of the device whose model is tried, or its swarm's folder."
-        ),
+        device_file_option(help="Config file of the recorded device, or its swarm folder."),
     ] = Path("device.toml"),
     against: Annotated[
         str | None,
-        typer.Option(metavar="PACKAGE", help="Second version, to show where the two differ."),
+        typer.Option(
+            metavar="PACKAGE", help="A second version to compare with. Shows where the two differ."
+        ),
     ] = None,
     tolerance: Annotated[
         float | None,
         number_option(
             min=0,
             max=1e30,
-            help="Ignore smaller differences; by default the tolerance of the samples.",
+            help="Ignore differences up to this value; by default the tolerance of the packages' samples.",
         ),
     ] = None,
     out: Annotated[
@@ -223,9 +223,9 @@ def try_recording(
         path_option(
             "-o",
             "--out",
-            help="File to create. If its name ends in .npz, it gets the NumPy arrays inputs/NAME, labels/NAME and "
+            help="File to create. If its name ends in .npz, it contains the NumPy arrays inputs/NAME, labels/NAME and "
             "time_ms, with a row for each complete run. A package adds outputs/NAME, and --against adds against/NAME. "
-            "Any other file gets a line of JSON for each run.",
+            "Any other file contains one line of JSON for each run.",
         ),
     ] = None,
     label: Annotated[
@@ -239,7 +239,7 @@ def try_recording(
     ] = None,
     size: Annotated[
         tuple[int, int] | None,
-        typer.Option(min=1, max=4096, help="Width and height of exported pictures."),
+        typer.Option(min=1, max=4096, help="Width and height of exported images."),
     ] = None,
     mean: Mean = "",
     deviation: Deviation = "",
@@ -247,16 +247,17 @@ def try_recording(
 ) -> None:
     """Run a version on recordings, without a fleet.
 
-    Each recording passes through the world, inputs and model of one device, as fast as this machine can.
-    Without a package, --out gets the inputs alone, for training. Its images have the size, layout, channel order and
-    scaling of the first recording's version. Before the first version, or with --size, --mean or --deviation, they are
-    rows of RGB pixels. In a .npz file, unscaled images are uint8. That file needs twice its size on the disk while it
-    is written.
+    Each recording is replayed through the state, inputs and model of one device, as fast as this machine allows.
+    With --label, each matching output is scored by its mean absolute error. For comparison, the command also prints
+    the error of always predicting the labels' mean.
 
-    A score is the mean absolute error, beside that of always predicting the labels' mean.
+    Without a package, --out exports the inputs and labels for training. Images get the size, layout, channel order and
+    scaling of the version that ran during the first recording. If none ran, or with --size, --mean or --deviation, they
+    are rows of RGB pixels. In a .npz file, unscaled images are uint8. Writing that file temporarily needs twice its
+    size in disk space.
 
-    The robot drives as it was recorded, and the outputs are those before a command's min and max. Features in Python
-    cannot be tried. A sliding window must fill anew in each recording.
+    The robot follows its recorded path, whatever the model outputs. Outputs are shown before a command's min and max
+    are applied. Features written in Python are not supported. Sliding windows start empty in each recording.
     """
     from flockmq_agent.cli.commands.model.export_inputs import export_inputs
     from flockmq_agent.cli.commands.model.model_options import (
@@ -270,7 +271,7 @@ def try_recording(
 
     labels, paths = label or [], recording or []
     form = PictureForm(size, parse_model_options((), (), mean, deviation).pixels)
-    usage = "name a package and recordings; or only recordings and --out, to export inputs"
+    usage = "specify a package and recordings; to export inputs, specify only recordings and --out"
     is_export = out is not None and against is None and tolerance is None
     if not paths and not is_export:
         raise typer.BadParameter(usage)

@@ -32,7 +32,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
             yield file
             file.flush()
     except FileExistsError:
-        raise RecordingError(f"{path} exists already; choose another name") from None
+        raise RecordingError(f"{path} already exists; choose another name") from None
     except OSError as error:
         raise RecordingError(f"{path} cannot be written: {error.strerror}") from None
 

@@ -406,7 +406,7 @@ class RecordedDevice:
         if picture and self._needs_pictures and self._camera.problem:
             raise InputRefused(self._camera.problem)
         if picture and self._needs_pictures and self.pictures[fields].has_ceased(now_ns):
-            raise InputRefused("the pictures have ceased, or the recorder has missed some")
+            raise InputRefused("the frames have stopped, or the recorder has missed some")
         if backend is None:
             exported = {name: np.ravel(array) for name, array in inputs.items()}
             if picture:

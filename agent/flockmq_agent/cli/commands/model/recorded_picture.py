@@ -101,8 +101,8 @@ class RecordedPicture:
         if self._has_pictures:
             return ""
         if isinstance(config, PicturesInput):
-            return f"it has no picture on {config.pictures}; record at the device that gets them"
-        return "it has no pictures of the device's camera; record with --pictures"
+            return f"it has no images on {config.pictures}; record at the device that receives them"
+        return "it has no frames from the device's camera; record with --pictures"
 
     def describe_export(self) -> str:
         """Describe the exported pictures."""
@@ -114,7 +114,7 @@ class RecordedPicture:
             )
             values = f"(pixel - {mean}) / {deviation}"
         if self.exported_tensor.is_bgr:
-            values += ", in the order BGR"
+            values += ", in BGR order"
         return (
             f"{self._source.setting} has the shape {self.exported_tensor.shape[1:]}, and {values}"
         )
@@ -134,7 +134,7 @@ class RecordedPicture:
         sides = size[::-1] if size else recorded_size or (layout and layout[:2])
         if not sides:
             raise RecordingError(
-                f"{self._source.setting} is a picture, and the recording has no version that says its size; add "
+                f"{self._source.setting} is an image, but no version in the recording specifies its size; add "
                 "--size WIDTH HEIGHT"
             )
         return TensorInfo((1, *sides, 3), "float32", pixels=pixels or ())

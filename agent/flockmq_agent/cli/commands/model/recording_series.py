@@ -125,7 +125,7 @@ class RecordingSeries:
                 yield printable(f"warning: {replayed.name} adds nothing: {replayed.why_unusable}")
         for height, width in sorted(self._resized_from):
             yield (
-                f"warning: the camera's pictures were recorded at {width} x {height}, and are resized again here, so "
+                f"warning: the camera's frames were recorded at {width} x {height} and are resized again here, so "
                 "they differ from those on a device"
             )
 
@@ -149,7 +149,7 @@ class RecordingSeries:
         device = RecordedDevice(config, backends, read_labels(self._labels, config), self._form)
         if self._form.is_given and not device.pictures:
             raise ConfigError(
-                "--size, --mean and --deviation are for pictures, but [model] takes none; remove them"
+                "--size, --mean and --deviation are for images, but [model] has no image input; remove them"
             )
         if self.exported_picture and (tensor := self.exported_picture.exported_tensor):
             for picture in device.pictures.values():
@@ -180,7 +180,7 @@ def _size_bytes(path: Path) -> int:
 
 def _why_unusable(device: RecordedDevice, config: Config, problems: Mapping[str, int]) -> str:
     if not device.sites:
-        return "it has no messages of devices; record all topics, without a FILTER and without a prefix"
+        return "it has no messages from devices; record all topics, without a FILTER and without a prefix"
     if config.site not in device.sites:
         return f"it was recorded at the site {min(device.sites)}, but {config.device} belongs to {config.site}"
     for picture in device.pictures.values():

@@ -170,4 +170,4 @@ def _is_rounded(label: Any) -> bool:
 
 def _form(dtype: np.dtype[Any], shape: tuple[int, ...]) -> str:
     kind = "text" if dtype.kind == "U" else "number"
-    return f"{kind}s of the shape {shape}" if shape else f"a {kind}"
+    return f"{kind}s of shape {shape}" if shape else f"a {kind}"

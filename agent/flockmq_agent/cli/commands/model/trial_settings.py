@@ -51,7 +51,7 @@ class TrialSettings:
             return self._source
         if (recorded := start.value(DEVICE_TOPIC, _Device)) is None:
             raise RecordingError(
-                f"{name} does not name its device; record without a FILTER, or give --config a device.toml"
+                f"{name} does not identify its device; record without a FILTER, or pass a device.toml to --config"
             )
         # A board keeps the site of its invitation.
         return msgspec.structs.replace(self._source.config(recorded.device), site=recorded.site)

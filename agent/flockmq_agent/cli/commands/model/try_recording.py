@@ -205,9 +205,9 @@ def _print_comparison(comparison: Comparison, report: TrialReport) -> None:
 
 
 def _print_difference(difference: Difference, versions: Sequence[VersionSummary]) -> None:
-    by = f" by {difference.by:.3g}" if math.isfinite(difference.by) else ""
+    by = f" {difference.by:.3g}" if math.isfinite(difference.by) else ""
     print_line(
-        f"{difference.from_s:.1f} to {difference.to_s:.1f} s, most{by} at {difference.at_s:.1f} s"
+        f"{difference.from_s:.1f} to {difference.to_s:.1f} s, largest difference{by} at {difference.at_s:.1f} s"
     )
     for name, values in difference.inputs.items():
         print_line(f"  inputs.{printable(name)} = {_shown(values)}")
@@ -226,7 +226,7 @@ def _shown(values: Any) -> str:
     while array.ndim > 1 and len(array) and array.dtype.kind == "f" and not array[-1].any():
         array = array[:-1]
     if array.size > VALUES_SHOWN_MAX:
-        return f"({array.size} values; --json has them)"
+        return f"({array.size} values; --json shows them)"
     if array.dtype.kind == "f":
         array = np.char.mod("%.3g", array).astype(float)
     return json.dumps(array.tolist())
