@@ -52,7 +52,7 @@ async def test_killed_rover_returns_with_its_agent_and_gets_the_model(folder, mo
 @pytest.mark.slow
 async def test_agent_that_crashes_fails_the_test_at_once(folder):
     (folder / "hardware.py").write_text("1 / 0")
-    with pytest.raises(FlockmqError, match=r"agent of r1 has ended .*ZeroDivisionError"):
+    with pytest.raises(FlockmqError, match=r"agent of r1 exited .*ZeroDivisionError"):
         async with LocalSwarm(folder, devices=1) as swarm:
             await swarm.wait_for("r1", RESULT, timeout=3600)
 

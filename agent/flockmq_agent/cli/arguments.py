@@ -72,7 +72,7 @@ Port = Annotated[
         min=1,
         max=65_535,
         envvar="FLOCKMQ_PORT",
-        help="Port of that device; by default 1883, or 8883 with --identity.",
+        help="Port of that device. The default is 1883, or 8883 with --identity.",
     ),
 ]
 IdentityFolder = Annotated[
@@ -80,7 +80,7 @@ IdentityFolder = Annotated[
     path_option(
         "--identity",
         envvar="FLOCKMQ_IDENTITY",
-        help="Your identity folder; the connection then uses TLS.",
+        help="Your identity folder. With this option, the connection uses TLS.",
     ),
 ]
 UserName = Annotated[
@@ -89,14 +89,14 @@ UserName = Annotated[
         "--user",
         "-u",
         envvar="FLOCKMQ_USER",
-        help="User name on that device; the password is prompted for.",
+        help="User name on that device. You are prompted for the password.",
     ),
 ]
 PasswordFile = Annotated[
     Path | None,
     path_option(
         envvar="FLOCKMQ_PASSWORD_FILE",
-        help="File with the user's password, mode 0600, instead of the prompt.",
+        help="Read the password from this file, which must have mode 0600.",
     ),
 ]
 
@@ -107,7 +107,7 @@ ExpectOption = Annotated[
     typer.Option(
         "--expect",
         metavar="NAME",
-        help="The device that must answer; any other is rejected. Requires --identity.",
+        help="Name of the device that you expect to answer. Any other device is rejected. Requires --identity.",
     ),
 ]
 LegacyDeviceOption = Annotated[str | None, typer.Option("--device", hidden=True)]

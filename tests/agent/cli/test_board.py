@@ -55,7 +55,7 @@ def test_working_folder_is_used_as_before(service, tmp_path, monkeypatch, case):
         monkeypatch.setattr(os, "access", lambda path, _: path != service)
     told = add_user(*(["--file", "users"] if case == "named file" else []))
     assert "anna" in (tmp_path / "users").read_text()
-    assert ("run it with sudo" in told.err) == (case == "no access")
+    assert ("run the command with sudo" in told.err) == (case == "no access")
 
 
 def test_first_device_joins_the_fleets_site(tmp_path):

@@ -257,7 +257,7 @@ async def test_status_of_another_broker_is_a_one_line_error(tmp_path, monkeypatc
         async with foreign("mosquitto", tmp_path) as broker:
             return await asyncio.to_thread(run_cli, "status", "-p", broker.port)
 
-    assert_one_line(await told(), "is mosquitto version .*not flockmq's")
+    assert_one_line(await told(), "is mosquitto version .*not a flockmq broker")
 
 
 @pytest.mark.slow
@@ -402,7 +402,7 @@ def test_missing_device_is_a_one_line_error(command):
 
 def test_plain_connection_to_another_machine_is_told_about_tls():
     failed = _no_device(Target("192.0.2.7", 1883), ConnectionEndedError("Connection refused"))
-    assert "devices let other machines in by TLS only: add --identity" in str(failed)
+    assert "devices accept other machines only over TLS: add --identity" in str(failed)
 
 
 @pytest.mark.slow

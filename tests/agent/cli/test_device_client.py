@@ -46,7 +46,7 @@ async def test_answer_may_be_longer_than_messages_of_clients():
 async def test_broker_that_does_not_say_what_it_is_has_little_time(monkeypatch):
     """Such as nats-server. A device has its report at once, or says that it is flockmq's."""
     monkeypatch.setattr(client, "UNIDENTIFIED_WAIT_S", 0.01)
-    with pytest.raises(NoDevice, match="sends no report of a device"):
+    with pytest.raises(NoDevice, match="sends no device report"):
         await ask(b"", lambda target: first_payload(target, ["a"], DEADLINE_S))
 
 

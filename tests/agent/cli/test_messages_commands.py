@@ -65,8 +65,8 @@ def test_topics_and_message_may_be_options_as_in_mosquitto(target):
     ("arguments", "reason"),
     [
         (["a", "x", "-t", "b"], "TOPIC and --topic contradict each other"),
-        (["a", "x", "-m", "y"], "give one of MESSAGE"),
-        (["-m", "x"], "give a TOPIC"),
+        (["a", "x", "-m", "y"], "specify one of MESSAGE"),
+        (["-m", "x"], "specify a TOPIC"),
     ],
 )
 def test_topic_and_message_are_given_once(arguments, reason):
@@ -254,8 +254,8 @@ def test_refused_filter_ends_sub_but_not_watch(target, capsys):
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (("pub", "a"), "give one of MESSAGE, --file"),
-        (("pub", "a", "x", "--delete"), "give one of MESSAGE, --file"),
+        (("pub", "a"), "specify one of MESSAGE, --file"),
+        (("pub", "a", "x", "--delete"), "specify one of MESSAGE, --file"),
         (("pub", "a/+", "x"), "has a wildcard"),
         (("pub", TOO_DEEP, "x"), "more than 64 levels"),
         (("pub", "a", "--file", "missing"), "missing cannot be read: No such file"),

@@ -71,4 +71,4 @@ async def test_device_without_a_record_is_asked_for_its_own_agents():
 
 @pytest.mark.virtual_time
 async def test_device_that_has_ended_fails_the_trial(tmp_path):
-    assert await wait_for_signs(WORKING, 60, tmp_path / "none") == "the device does not run"
+    assert await wait_for_signs(WORKING, 60, tmp_path / "none") == "the device is not running"

@@ -121,7 +121,7 @@ def test_report_shows_links_peers_models_and_problems():
         "other devices up: b\n", "d is lost\n   [Errno 111] Connection refused\n",
         "shared state: caught up with a neighbour\n", "objects known: 4", "version 2, active",
         "a: invalid messages received\n   obstacle (5), most recently: flock/x\\x1b[2J from b",
-        "last event of links or disk: bad frame",
+        "last link or disk event: bad frame",
     ):  # fmt: skip
         assert part in text
 
@@ -135,12 +135,12 @@ def test_report_says_what_a_state_is_about_and_when_a_problem_was():
         )
     )  # fmt: skip
     assert "model m: version 1, and version 2 has failed, sample: it is off by 3\n" in text
-    assert "last event of links or disk: bad frame from b (5 min ago)\n" in text
+    assert "last link or disk event: bad frame from b (5 min ago)\n" in text
     assert "no links: nothing reaches other devices now\n" in text
 
 
 def test_report_says_why_a_device_is_alone():
-    assert "device.toml names no other device; add [[neighbour]] or [discovery]\n" in rendered(
+    assert "device.toml lists no other device; add [[neighbour]] or [discovery]\n" in rendered(
         DeviceReport("a", 1, 1.0, site="town")
     )
     linked = DeviceReport("a", 1, 1.0, site="town", links=(LinkStatus("b", established=True),))

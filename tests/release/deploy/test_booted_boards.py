@@ -106,7 +106,7 @@ def break_the_folder(laptop, board):
 
 def use_the_services_files(board):
     assert f"device {board.name} of site swarm" in board.shell("sudo flockmq doctor || true")
-    assert "run it with sudo" in board.shell("flockmq doctor")
+    assert "run the command with sudo" in board.shell("flockmq doctor")
     assert "systemctl" in board.shell("flockmq run", fails=True)
     board.shell("echo a-long-password | sudo flockmq user add anna --role viewer")
     assert "anna" in board.shell("sudo -u flockmq flockmq user list")

@@ -40,7 +40,9 @@ class Audience:
 
     async def wait_for_arrival(self, page: str) -> None:
         """Print the page's address at the terminal, and wait until it has a visitor or the user presses Enter."""
-        write_line(f"Open {page} to see the map. The story begins then, or when you press Enter.")
+        write_line(
+            f"Open {page} to see the map. The demo starts when you open it, or when you press Enter."
+        )
         # The line is not read, because the terminal would stop a demo that runs in the background.
         while not await self._has_browser() and not select.select([sys.stdin], [], [], 0)[0]:  # noqa: ASYNC110 - the devices are other processes
             await asyncio.sleep(POLL_S)

@@ -82,7 +82,7 @@ def _check(port: int, name: str, devices: int) -> None:
             probe.listen()
         except OSError as error:
             raise PortUnavailableError(
-                f"port {port} of {HOST}, which {name} needs, is not available "
-                f"({error.strerror}); `ss -ltnp 'sport = :{port}'` shows which program uses it: "
-                "end that program, or choose other ports with --port"
+                f"port {port} of {HOST}, which {name} needs, is not available ({error.strerror}); "
+                f"`ss -ltnp 'sport = :{port}'` shows which program uses it: stop that program, "
+                "or choose other ports with --port"
             ) from None

@@ -116,9 +116,7 @@ class AgentProcess:
         status = self._process.returncode
         how = f"status {status}" if status >= 0 else f"signal {-status}"
         last_words = f": {self._last_line}" if status > 0 and self._last_line else ""
-        sentence = (
-            self._why_broken or f"the agent of {self._rover} has ended with {how}{last_words}"
-        )
+        sentence = self._why_broken or f"the agent of {self._rover} exited with {how}{last_words}"
         return AgentExit(status, sentence, bool(self._why_broken))
 
     async def stop(self) -> None:

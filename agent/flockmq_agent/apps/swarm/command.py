@@ -102,7 +102,7 @@ class _Swarm:
         """Start all processes, play the story, and stop them."""
         first, *_, last = (ports.amqtt for ports in self._launcher.ports.values())
         write_line(
-            f"Starting the five rovers of {self._folder.path}, with amqtt at ports {first} to {last}."
+            f"Starting the five rovers of {self._folder.path}, with amqtt on ports {first} to {last}."
         )
         await self._launcher.run(self._play, self._watcher.run)
 
@@ -117,7 +117,7 @@ class _Swarm:
         self.has_passed = True
         write_line("All steps have succeeded.")
         if not options.headless and await audience.is_present():
-            write_line("Ctrl-C ends the demo.")
+            write_line("Press Ctrl-C to stop the demo.")
             await run_until_one_ends(story.go_on(), audience.wait_for_departure())
 
     async def _invite(self) -> None:

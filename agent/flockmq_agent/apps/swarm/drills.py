@@ -39,7 +39,7 @@ async def perform(request: FaultRequested, fleet: SwarmFleet, say: Callable[[str
                 await fleet.wait_until_ready()
             case FaultInjection.CUT if east:
                 verb = "lose" if len(east) > 1 else "loses"
-                say(f"{' and '.join(east)} {verb} the others for {CUT_S:g} seconds.")
+                say(f"{' and '.join(east)} {verb} contact with the others for {CUT_S:g} seconds.")
                 await fleet.processes.cut(east)
                 await asyncio.sleep(CUT_S)
                 await fleet.processes.heal()

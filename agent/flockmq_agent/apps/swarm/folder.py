@@ -66,7 +66,7 @@ class SwarmFolder:
     def _existing(self, name: str) -> Path:
         if not path_exists(self.path / name):
             raise ConfigError(
-                f"{self.path} has no {name}; name a swarm's folder, or create one with `flockmq swarm new FOLDER`"
+                f"{self.path} has no {name}; specify a swarm folder, or create one with `flockmq swarm new FOLDER`"
             )
         return self.path / name
 
@@ -91,15 +91,16 @@ def control_warning(folder: Path) -> str:
     """Return a warning if a folder's agent misses fixes of the supplied `rover_control`, or else an empty string."""
     if path_exists(folder / "rover_control.py"):
         return (
-            "the folder has its own rover_control.py, which gets no fixes; delete it, "
-            "and for Compose take the docker-compose.yml of a new folder"
+            "the folder has its own rover_control.py, which gets no fixes; "
+            "delete it, and if you use Compose, copy docker-compose.yml from a new swarm folder"
         )
     with suppress(OSError):  # whoever runs the agent names an unreadable file
         code = b"".join(file.read_bytes() for file in folder.glob("*.py"))
         if b"rover_control" in code and b".obey(" not in code:
             return (
-                "the agent does not listen for stops, so a blind or stopped rover drives on until RESULT_S is over; "
-                "call `await control.obey(mqtt)` in agent.py after each connect"
+                "the agent does not listen for stops, so after a stop or a camera failure the rover keeps moving "
+                "until its inference results time out; "
+                "call `await control.obey(mqtt)` in agent.py each time it connects"
             )
     return ""
 

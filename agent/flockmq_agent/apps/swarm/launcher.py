@@ -51,7 +51,8 @@ class Launcher:
         self.agents = Agents(folder.agent(), directory, self.ports, show, on_exit)
         if port is None and self.ports[rovers[0]].amqtt != AMQTT_PORT:
             write_line(
-                "Another program has one of the usual ports, so the manual's commands need those below."
+                "Another program is using one of the default ports. "
+                "In the manual's commands, use the ports shown below instead."
             )
 
     def page(self, rover: str) -> str:

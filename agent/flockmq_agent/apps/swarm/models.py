@@ -136,7 +136,7 @@ class FolderModels:
         if self.main and _NUMBER.fullmatch(stem):
             raise self._missing(self.main, f"{self.main}-{stem}")
         raise ConfigError(
-            f'"{text}" is no version of a model that {self._folder / SETTINGS} names; '
+            f'"{text}" is not a version of any model in {self._folder / SETTINGS}; '
             f"the folder has {', '.join(sorted(versions)) or 'none'}"
         )
 
@@ -151,7 +151,7 @@ class FolderModels:
                 sentences.append(f"{file.name} is left out, since {self._why_left_out(file)}")
             elif version not in self.numbered(version.model):
                 sentences.append(
-                    f"{file.name} is published only if you name it, since its version is not a number; "
+                    f"{file.name} is published only if you specify it, since its version is not a number; "
                     f"the form is NAME-VERSION{file.suffix}, such as {version.model}-2{file.suffix}"
                 )
         used = {*self._named_files, *(version.options_file for version in version_of.values())}
@@ -214,12 +214,12 @@ class FolderModels:
 
     def _why_left_out(self, file: Path) -> str:
         if not self._names:
-            return f"{SETTINGS} names no model"
+            return f"{SETTINGS} specifies no model"
         stem = _stem_of(file.name)
         for kind in COMPILED_KINDS:
             if self._model_of(stem) and file.name == stem + kind.traits.suffix:
                 source = stem + Kind(kind.traits.source).traits.suffix
-                return f"the folder lacks {source}, from which it was compiled"
+                return f"the folder does not contain {source}, from which it was compiled"
         suffix = next(filter(file.name.lower().endswith, _SUFFIXES))
         examples = " or ".join(f"{name}-2{suffix}" for name in self._names)
         return (

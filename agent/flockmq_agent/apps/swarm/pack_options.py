@@ -74,7 +74,7 @@ def pack_options_of(table: dict[str, Any], file: Path) -> PackOptions:
     paths = {key: beside(file.parent, keys[key]) for key in _PATHS if keys.get(key)}
     for key, path in paths.items():
         if not exists(path):
-            raise ConfigError(f'{file}: "{key}" names {path}, which does not exist')
+            raise ConfigError(f'{file}: "{key}" refers to {path}, which does not exist')
     packages = {base: beside(file.parent, base) for base in options.base}
     return msgspec.structs.replace(
         options,

@@ -76,11 +76,13 @@ class _LiveSwarm:
 
     async def run(self) -> None:
         """Run until cancelled. Each round of the loop is one life of the devices."""
-        write_line(f"Starting the swarm in {self._folder.path}. Ctrl-C stops it.")
+        write_line(f"Starting the swarm in {self._folder.path}. Press Ctrl-C to stop it.")
         if warning := control_warning(self._folder.path):
             write_line(f"Warning: {warning}")
         for rover, ports in self._launcher.ports.items():
-            self._show(rover, f"MQTT at port {ports.amqtt}, page at {self._launcher.page(rover)}")
+            self._show(
+                rover, f"MQTT at port {ports.amqtt}, dashboard at {self._launcher.page(rover)}"
+            )
         while True:
             if left_out := self._fleet.left_out:
                 write_line(f"On this machine, the devices run without {', '.join(left_out)}.")
@@ -107,7 +109,7 @@ class _LiveSwarm:
                 self._report(error)
             if not self._was_edited:
                 write_line(
-                    "To stop the rovers, run this; with `go` in place of `stop`, they go on:"
+                    "To stop the rovers, run this command. To let them resume, replace `stop` with `go`:"
                 )
                 write_line(f"  {self._fleet.stopping_line()}")
             edit = await self._next_edit()
@@ -118,7 +120,7 @@ class _LiveSwarm:
                 self._warn_of_edits(self._fleet.models)  # before the devices forget their versions
                 return
             if edit.concerns_agents:
-                write_line("The agents restart.")
+                write_line("Restarting the agents.")
                 self._launcher.agents.restart()
 
     async def _next_edit(self) -> Edit:
@@ -135,7 +137,7 @@ class _LiveSwarm:
         except FlockmqError as error:
             self._report(error)
             return False
-        write_line("The devices and agents restart.")
+        write_line("Restarting the devices and agents.")
         return True
 
     async def _provide_models(self, saved_files: list[Path]) -> None:
@@ -233,7 +235,7 @@ class _LiveSwarm:
         if ending.is_broken:
             self._report(AgentExitedError(ending.sentence))
         else:
-            write_line(f"flockmq: {ending.sentence}; it starts again in {AWAY_S:g} s")
+            write_line(f"flockmq: {ending.sentence}; restarting it in {AWAY_S:g} s")
 
     def _report(self, error: Exception) -> None:
         """Raise the error if nothing was edited yet. Otherwise print it once, although every rover has it."""

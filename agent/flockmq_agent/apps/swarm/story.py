@@ -67,11 +67,9 @@ KILLED: Final = "r2"
 FAR: Final = ("r3", "r4", "r5")
 """The rovers that may get the boulder. If the same rover lost its agent too, the next one would catch up with it."""
 BOULDER_OPERATIONS: Final = f"local/flockmq/obstacle/{BOULDER}"
-EDITED: Final = (
-    "If you have changed the swarm's files, `flockmq swarm run` runs them without the story."
-)
+EDITED: Final = "If you have changed the swarm's files, `flockmq swarm run` runs them without the demo's script."
 INVITATION: Final = (
-    'The demo runs on. Try "Kill a device" or "Cut the network" at the top of the page.'
+    'The demo keeps running. Try "Kill a device" or "Cut the network" at the top of the dashboard.'
 )
 
 
@@ -273,7 +271,7 @@ class Story:
             return bool(self._watcher.value(rover, pose_topic(rover)) != poses[rover])
 
         await self._tell(
-            "The model wants 10 samples, so the rovers stop. An operator publishes version 2.",
+            "The rovers have reached the model's goal of 10 samples, so they stop. An operator publishes version 2.",
             LAST,
             result_topic(LAST),
             fields=("version", "outputs"),
@@ -288,7 +286,7 @@ class Story:
             ),
         )
         await self._tell(
-            "All rovers have fetched and tested version 2. It wants 20 samples, so they drive on.",
+            "All rovers have fetched and tested version 2. Its goal is 20 samples, so they resume.",
             FIRST,
             model_status_topic("+"),
             example=model_status_topic(LAST),

@@ -41,8 +41,8 @@ class VersionEdits:
             new = self._keys.get((model, number), old)
             if edited := sorted({at[1] for at in old if old[at] != new[at]}):
                 sentences.append(
-                    f"the edit of {' and '.join(edited)} does not reach version {number} of {model}, which runs as it "
-                    f"was published; {APPLY}"
+                    f"the edit of {' and '.join(edited)} does not affect version {number} of {model}, which runs as "
+                    f"it was published; {APPLY}"
                 )
         return sentences
 

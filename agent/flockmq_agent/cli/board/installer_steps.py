@@ -70,7 +70,8 @@ def enrol(saved: bytes) -> None:
     key, stored = accepted.key.encode(), IDENTITY / KEY_FILE
     if stored.exists() and stored.read_bytes() != key:
         sys.stderr.write(
-            f"flockmq: the invitation for {accepted.answer.name} is discarded, since this board has an identity\n"
+            f"flockmq: the invitation for {accepted.answer.name} is discarded, since this board already has an "
+            "identity\n"
         )
         return
     store_answer(accepted.answer, key, IDENTITY, CONFIG, needs_device=True)
@@ -115,7 +116,9 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
         NEXT_CONFIG.unlink()
         lines = "\n".join(f"{problem.what}; {problem.advice}".rstrip("; ") for problem in problems)
         if is_only_mismatch:
-            lines += "\nIf these settings are for a version that you will publish next, add --force"
+            lines += (
+                "\nIf this configuration is for a version that you will publish next, add --force"
+            )
         raise ConfigError(lines.replace(NEXT_CONFIG.name, str(CONFIG.absolute())))
     config = load(NEXT_CONFIG)
     for key, (ours, theirs) in merge_swarm(own, Path(new)).overridden.items():
@@ -124,7 +127,7 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
         )
     if _pretends(Path(new)):
         sys.stderr.write(
-            f"flockmq: the folder has no {REAL_HARDWARE}.py, so this rover pretends its motors and sensors\n"
+            f"flockmq: the folder has no {REAL_HARDWARE}.py, so this rover simulates its motors and sensors\n"
         )
     if warning := control_warning(Path(new)):
         sys.stderr.write(f"flockmq: {warning}\n")

@@ -32,7 +32,7 @@ def default_path(name: Path) -> Path:
         return name
     if not os.access(FOLDER, os.X_OK):
         sys.stderr.write(
-            f"flockmq: this command does not use the service's {FOLDER / name}; for that, run it with sudo\n"
+            f"flockmq: this command does not use the service's {FOLDER / name}; to use it, run the command with sudo\n"
         )
         return name
     sys.dont_write_bytecode = True  # root must leave no files beside the user's modules

@@ -99,7 +99,7 @@ async def wait_for_signs(before: SignsOfWork, start_s: float, activity_file: Pat
     trial = UpdateTrial(before, start_s, time.monotonic())
     while True:
         activity = read_activity(activity_file)
-        missing = trial.what_is_missing(activity) if activity else "the device does not run"
+        missing = trial.what_is_missing(activity) if activity else "the device is not running"
         if not missing or time.monotonic() > trial.deadline_s:
             return missing
         await asyncio.sleep(CHECK_S)

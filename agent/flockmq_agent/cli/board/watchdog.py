@@ -66,7 +66,7 @@ def supervise(command: Sequence[str], detector: HangDetector, activity_file: Pat
             while not _ends_within(agent, CHECK_S):
                 activity = read_activity(activity_file)
                 if activity and (reason := detector.why_hanging(activity)):
-                    sys.stderr.write(f"flockmq: {reason}, so it is restarted\n")
+                    sys.stderr.write(f"flockmq: {reason}, so it is being restarted\n")
                     agent.send_signal(signal.SIGINT)
                     _finish(agent)
                     return 1

@@ -319,10 +319,10 @@ async def first_payload(target: Target, topics: Sequence[str], wait_s: float) ->
         return None
     address_hint = "set the address of the device with --host and --port"
     if name:
-        raise NoDevice(f"the broker on {target} is {name}, so it is not flockmq's; {address_hint}")
-    raise NoDevice(
-        f"the broker on {target} sends no report of a device; {address_hint}{LIMITED_HINT}"
-    )
+        raise NoDevice(
+            f"the broker on {target} is {name}, so it is not a flockmq broker; {address_hint}"
+        )
+    raise NoDevice(f"the broker on {target} sends no device report; {address_hint}{LIMITED_HINT}")
 
 
 def decoded(payload: bytes, kind: type[T], problem: str) -> T:
@@ -364,7 +364,7 @@ def _no_device(target: Target, error: ConnectionEndedError) -> NoDevice:
     elif tls is not None and target.port != TLS_PORT:
         hint = f" (the identity in {target.identity} needs a port for TLS, usually {TLS_PORT})"
     elif tls is None and not is_loopback(target.host):
-        hint = " (devices let other machines in by TLS only: add --identity)"
+        hint = " (devices accept other machines only over TLS: add --identity)"
     return NoDevice(
         f"no MQTT broker answers on {target} ({error_text(error)}); "
         f"start a device, or set its address with --host and --port{hint}"

@@ -54,7 +54,7 @@ ClientId = Annotated[
         "-i",
         parser=checked_client_id,
         metavar="ID",
-        help="Client id; by default a random one.",
+        help="Client ID; by default a random one.",
     ),
 ]
 

@@ -90,7 +90,7 @@ async def test_version_that_finds_nobody_needs_consent_but_going_back_does_not(f
     refused = await publish(3)
     assert refused.code and "uploaded" not in refused.out and "yolo" not in refused.err
     assert (
-        'detect-3 never finds "Person" in the films, although version 2 finds it in 12 of 16'
+        'detect-3 never finds "Person" in the videos, although version 2 finds it in 12 of 16'
         in refused.err
     )
     assert (await publish(1)).code == 0
@@ -111,7 +111,7 @@ async def test_advice_names_the_format_that_works_on_the_films(folder, publish):
         assert 'format = "yolo5"' in told and '" or "' not in told
 
     (folder / "detect-4.tflite").write_bytes(yolo_with_the_shapes_of_an_ssd())
-    assert 'format = "yolo-end2end" works on the films' in (await publish(4)).err
+    assert 'format = "yolo-end2end" works on the videos' in (await publish(4)).err
     (folder / "detect-4.toml").write_text('format = "yolo-end2end"')
     assert (await publish(4)).code == 0
 
@@ -130,17 +130,17 @@ async def test_version_is_published_if_it_cannot_be_tried(folder, publish, monke
     with monkeypatch.context() as without:
         without.setitem(sys.modules, "cv2", None)
         done = await publish(1)
-    assert done.code == 0 and "not tried on films: reading films needs OpenCV" in done.out
+    assert done.code == 0 and "not tested on the videos: reading films needs OpenCV" in done.out
     swap_labels(folder, 2)
     (folder / "r2.mp4").write_text("<html>")
     done = await publish(2)
     assert (
-        done.code == 0 and "warning: detect-2 is not tried on r2.mp4: it is incomplete" in done.out
+        done.code == 0 and "warning: detect-2 is not tested on r2.mp4: it is incomplete" in done.out
     )
     for name in ("r1.mp4", "r2.mp4"):
         (folder / name).unlink()
     done = await publish(1)
-    assert done.code == 0 and "not tried on films: the folder has no films" in done.out
+    assert done.code == 0 and "not tested on the videos: the folder has no films" in done.out
 
 
 @pytest.mark.slow
@@ -160,9 +160,9 @@ async def test_camera_without_kinds_allows_other_names_but_no_blind_version(fold
 async def test_first_version_that_finds_nobody_is_tried_in_other_formats(folder, publish):
     (folder / "detect-1.tflite").write_bytes(yolo_with_the_shapes_of_an_ssd())
     refused = await publish(1)
-    assert refused.code and 'format = "yolo-end2end" works on the films' in refused.err
+    assert refused.code and 'format = "yolo-end2end" works on the videos' in refused.err
     done = await publish(1, "--ignore-readers")
-    assert done.code == 0 and 'format = "yolo-end2end" works on the films' in done.out
+    assert done.code == 0 and 'format = "yolo-end2end" works on the videos' in done.out
 
 
 @pytest.mark.slow

@@ -87,7 +87,7 @@ def test_stray_file_is_named_and_is_not_the_first_version(folder, stem):
 def test_compiled_file_alone_is_no_version(folder):
     models = models_with(folder, "drive-0_edgetpu.tflite")
     assert [version.name for version in models.versions()] == ["1", "2"]
-    assert "lacks drive-0.tflite" in models.misnamed()[0]
+    assert "does not contain drive-0.tflite" in models.misnamed()[0]
 
 
 def test_versions_may_have_any_name_as_in_earlier_releases(folder):

@@ -93,7 +93,7 @@ async def test_rover_scales_its_pictures_as_the_file_says(folder, model, options
 
 def test_picture_of_floats_is_refused_until_the_file_says_how_to_scale_it(folder):
     save_pilot(folder, colour_means(LAST), "")
-    with pytest.raises(AgentError, match=r"write into drive-1\.toml .* deviation = 255"):
+    with pytest.raises(AgentError, match=r"specify in drive-1\.toml .* deviation = 255"):
         packed(folder)
     (folder / "drive-1.toml").write_text("mean = 0\ndeviaton = 255")
     with pytest.raises(AgentError, match='did you mean "deviation"'):

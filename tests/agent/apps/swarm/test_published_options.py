@@ -82,7 +82,7 @@ async def test_edited_labels_are_named_and_do_not_change_an_earlier_version(fold
     assert operator.current().detection.labels == ("man", "car")
 
     for repeats in range(3):  # a user repeats the command if a rover was slow to follow
-        assert "detect-1 goes back as it ran" in await operator.publish("detect-1")
+        assert "detect-1 is restored as it ran before" in await operator.publish("detect-1")
         assert operator.current().detection.labels == ("person", "car")
         assert repeats or operator.current().has_consent
 
@@ -106,7 +106,7 @@ async def test_camera_that_was_edited_for_another_format_does_not_block_the_way_
     append(folder / "rover.toml", 'format = "yolo"')
     await operator.publish("detect-3")
     assert not operator.current().own_keys
-    assert "goes back as it ran" in await operator.publish("detect-1")
+    assert "is restored as it ran before" in await operator.publish("detect-1")
     assert operator.current().detection.format == "ssd"
 
     (folder / "detect-2.toml").write_text('format = "ssd"')
@@ -122,7 +122,7 @@ async def test_cases_of_a_later_version_do_not_block_the_way_back(folder, operat
     (folder / "cases.toml").write_text(
         (folder / "cases.toml").read_text().replace("rock_m", "new_input")
     )
-    assert "drive-1 goes back as it ran" in await operator.publish("1")
+    assert "drive-1 is restored as it ran before" in await operator.publish("1")
     assert operator.current("drive").cases == passed != ()
 
 
@@ -148,7 +148,7 @@ def test_edit_is_named_once_if_it_concerns_a_running_version(folder, file, text,
     assert edits.describe(models, running) == []
     (folder / file).write_text(text)
     named = [sentence.partition(",")[0] for sentence in edits.describe(models, running)]
-    assert named == [f"the edit of {edited} does not reach version 1 of detect"] * bool(edited)
+    assert named == [f"the edit of {edited} does not affect version 1 of detect"] * bool(edited)
     assert edits.describe(models, running) == []
 
 

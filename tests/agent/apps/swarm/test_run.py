@@ -197,7 +197,7 @@ def test_version_that_the_swarm_has_published_is_offered_only_after_it_has_chang
         (folder / "drive-1.tflite").write_bytes(model)
         output = swarm.read("runs version 1 of drive")
         append(folder / "rover.toml", "# restarts the devices")
-        output += swarm.read("The devices and agents restart")
+        output += swarm.read("Restarting the devices and agents")
         output += swarm.read("runs version 1 of drive")
         (folder / "drive-1.toml").write_text("seed = 2")
         output += swarm.read("Changed: drive-1.toml")
@@ -213,9 +213,7 @@ async def test_agent_that_fails_is_quoted(tmp_path):
         tmp_path / "agent.py", "r1", 1, tmp_path, lambda _, line: lines.append(line)
     )
     ending = await agent.wait()
-    assert ending.sentence.endswith(
-        "r1 has ended with status 1: ZeroDivisionError: division by zero"
-    )
+    assert ending.sentence.endswith("r1 exited with status 1: ZeroDivisionError: division by zero")
     assert "".join(lines).count("\ufffd") == 200_000
     assert "runpy" not in "".join(lines)
 
@@ -224,7 +222,7 @@ async def test_agent_that_fails_is_quoted(tmp_path):
 def test_swarm_follows_edits_and_survives_broken_ones(folder):
     with own_swarm(folder, "--devices", 2) as swarm:
         output = swarm.read("r2 | this is r2 of site orchard", "--wait-for", "flockmq swarm stop")
-        assert f"r2 | MQTT at port {swarm.port + 1}, page at http://127.0.0.1:" in output
+        assert f"r2 | MQTT at port {swarm.port + 1}, dashboard at http://127.0.0.1:" in output
         (line,) = (line for line in output.splitlines() if "--wait-for" in line)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         subprocess.run(["sh", "-c", line], env=os.environ | {"PATH": path}, check=True)

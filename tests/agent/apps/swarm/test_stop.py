@@ -70,7 +70,7 @@ async def test_rovers_stop_stay_stopped_and_go_on(folder):
         with pytest.raises(AssertionError, match="timed out"):
             await swarm.wait_for("r1", results, lambda result: result["version"] == "2", timeout=1)
         done = await operate(swarm.device("r2"), "go")
-        assert (done.code, done.out.splitlines()[-1]) == (0, "going on: r1, r2")
+        assert (done.code, done.out.splitlines()[-1]) == (0, "resumed: r1, r2")
         for rover in swarm.names:
             await until_speed(rover, bool)
 
@@ -138,7 +138,7 @@ async def test_update_of_a_stopped_rover_needs_no_results(folder, monkeypatch):
 async def test_stop_without_a_rover_fails():
     async with LocalFleet() as fleet:
         done = await operate(await fleet.add_device({"device": "camera"}), "stop")
-    assert done.code and "no device of site home runs a swarm's folder" in done.err
+    assert done.code and "no device of site home runs a swarm folder" in done.err
 
 
 def answers_of(*, is_stop, state="up", **resources):
@@ -171,11 +171,11 @@ def answers_of(*, is_stop, state="up", **resources):
     [
         ({"is_stop": True, "stop": "on"}, "", True),
         ({"is_stop": False, "stop": "off"}, "", True),
-        ({"is_stop": True, "stop": "off"}, "may still drive", False),
+        ({"is_stop": True, "stop": "off"}, "may still be moving", False),
         ({"is_stop": False, "stop": "unheard"}, "is still stopped", False),
         ({"is_stop": True}, "does not answer", False),
         ({"is_stop": True, "state": "down"}, "it is down", True),
-        ({"is_stop": True, "release": "0.13.0"}, "0.13.0 cannot obey", True),
+        ({"is_stop": True, "release": "0.13.0"}, "0.13.0 does not support this command", True),
         ({"is_stop": False, "release": "0.13.0"}, "", True),
     ],
 )
@@ -192,7 +192,7 @@ async def test_stop_warns_of_a_rover_whose_agent_does_not_listen(folder):
         done = await operate(await fleet.add_device({"device": "r1", "swarm": str(folder)}), "stop")
         assert done.code == 0 and "warning: no agent of r1 listens" in done.out
         assert "stopped:" not in done.out
-        assert "going on: r1" in (await operate(fleet.device("r1"), "go")).out
+        assert "resumed: r1" in (await operate(fleet.device("r1"), "go")).out
 
 
 @pytest.mark.slow

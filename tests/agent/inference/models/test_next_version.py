@@ -163,12 +163,12 @@ async def test_doctor_checks_the_settings_against_the_stored_versions(fleet):
     async with fleet:
         rover = await fleet.add("r1", NEW_INPUTS)
         assert await rover.doctor() == ["ok model drive: no version is stored here yet"]
-        assert "version 1 does not take inputs.tank of r1" in await fleet.publish(
+        assert "version 1 does not use inputs.tank of r1" in await fleet.publish(
             1, FIRST, "--wait-for 1"
         )
         await rover.stop()
         assert await rover.doctor() == [
-            "ok model drive: version 1 is stored, and does not take inputs.tank"
+            "ok model drive: version 1 is stored, and does not use inputs.tank"
         ]
         for inputs, error in (
             (NEW_INPUTS.replace("inputs.obs", "inputs.osb"), "the closest key, inputs.osb"),
@@ -188,13 +188,14 @@ async def test_publish_warns_of_a_used_name_and_of_a_lost_output(fleet):
         await first_rover(fleet, OLD_INPUTS)
         assert "warning" not in await fleet.model("publish drive-1")
         renamed = FIRST.replace("speed", "pace")
-        assert "warning: version 2 lacks the output speed of version 1" in await fleet.publish(
-            2, renamed, "--wait-for 1"
+        assert (
+            "warning: version 2 does not have the output speed of version 1"
+            in await fleet.publish(2, renamed, "--wait-for 1")
         )
         await fleet.run("fleet issue anna --role operator")
         printed = await fleet.publish(1, renamed, "--wait-for 1", operator="anna")
         assert (
-            "warning: version 1 was already published with other bytes" in printed
+            "warning: version 1 was already published with different contents" in printed
             and "lacks" not in printed
         )
         assert len(set(re.findall(r"1 \(file (\w+)\)", await fleet.model("history")))) == 2

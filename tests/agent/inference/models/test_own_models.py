@@ -383,4 +383,4 @@ def test_pack_says_that_a_model_takes_the_batch_of_its_training(tmp_path, call):
     (tmp_path / "batch.onnx").write_bytes(onnx_models.echo(32, 2))
     described = "--name", "own", "--version", "1", "--task", "a test"
     done = call("model", "pack", tmp_path / "batch.onnx", *described, "-o", tmp_path / "own")
-    assert "the model takes 32 rows at once, as in its training" in done.out
+    assert "the model takes 32 rows at once, as it did in training" in done.out

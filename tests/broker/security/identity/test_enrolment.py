@@ -213,7 +213,7 @@ def test_invitation_names_the_remedy_for_ipv6_if_it_has_no_address_for_other_mac
 ):
     printed = expired_invitation(host, ipv4)
     assert f" --at {shown}:" in printed
-    assert ("on IPv6, name this machine's address with --listen" in printed) == has_remedy
+    assert ("on IPv6, specify this machine's address with --listen" in printed) == has_remedy
 
 
 @pytest.mark.slow

@@ -109,7 +109,7 @@ def test_device_is_revoked_with_an_older_copy(tmp_path):
         output_of("ca", "issue", "lot-4", cwd=tmp_path)
         output_of("ca", "renew", "lot-3", *via, cwd=tmp_path)
         revoke = ("ca", "revoke", "lot-3", "--directory", "copy", *via)
-        assert "copy lacked revocations or keys" in output_of(*revoke, cwd=tmp_path)
+        assert "copy was missing revocations or keys" in output_of(*revoke, cwd=tmp_path)
         poll_until(lambda: report(plain), lambda r: r["identity"]["revoked"] == 3)
     members = output_of("ca", "list", "--directory", "copy", "--json", cwd=tmp_path)
     assert [member["name"] for member in json.loads(members)["members"]] == ["lot-1", "lot-4"]

@@ -105,7 +105,7 @@ class ProcessGroup:
             if process.was_killed and is_allowed:
                 killed.append(name)
             elif process.ended_unexpectedly:
-                raise DeviceExitedError(f"{name} ended unexpectedly: {process.explain_end()}")
+                raise DeviceExitedError(f"{name} exited unexpectedly: {process.explain_end()}")
         return killed
 
     def crash(self, name: str) -> None:

@@ -20,7 +20,7 @@ def broker(
         int, typer.Option("--port", "-p", min=0, max=65_535, help="Port; 0 picks a free one.")
     ] = 1883,
     host: Annotated[str, typer.Option(help="Loopback address to listen on.")] = LOOPBACK,
-    name: Annotated[str, typer.Option(help="Id of this broker in the mesh.")] = "broker",
+    name: Annotated[str, typer.Option(help="ID of this broker in the mesh.")] = "broker",
     state: Annotated[
         Path | None,
         path_option(help="State directory; without one, nothing survives a restart."),

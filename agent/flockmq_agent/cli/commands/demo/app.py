@@ -25,22 +25,23 @@ def demo(
         DemoName,
         typer.Argument(
             metavar="[NAME]",
-            help="swarm: rovers share obstacles, tasks and a model. hall: robots slow down for people whom other "
-            "devices see. city: road junctions forecast traffic.",
+            help="swarm: rovers share obstacles, tasks and a model. "
+            "hall: robots slow down for people that other devices see. city: road junctions forecast traffic.",
         ),
     ] = DemoName.CITY,
     headless: Annotated[
         bool,
         typer.Option(
-            "--headless", help="Run as a check that ends by itself, without the live table."
+            "--headless",
+            help="Run as an automated check that exits when it is done, without the live table.",
         ),
     ] = False,
     seconds: Annotated[
         float | None,
         number_option(
             min=1,
-            help="How long the city runs; by default until Ctrl-C, or 30 s with --headless. In the hall and the "
-            "swarm, the time before the first fault.",
+            help="In the city demo, how long to run (by default until Ctrl-C, or 30 s with --headless). "
+            "In the swarm and hall demos, the time before the first fault.",
         ),
     ] = None,
     json: Annotated[
@@ -50,37 +51,43 @@ def demo(
     speed: Annotated[
         float | None,
         number_option(
-            min=0.1, max=100, help="Seconds of the city's traffic per second; by default 10."
+            min=0.1,
+            max=100,
+            help="Simulated seconds per real second in the city demo; by default 10.",
         ),
     ] = None,
     stages: Annotated[
         bool,
         typer.Option(
-            "--stages", help="Let three devices of the city share one model, a stage on each."
+            "--stages",
+            help="In the city demo, split one model across three devices, with one stage on each.",
         ),
     ] = False,
     seed: Annotated[
         int | None,
         typer.Option(
-            min=0, max=2**32, help="Random seed of the hall's people and sensors; by default 1."
+            min=0,
+            max=2**32,
+            help="Random seed for the people and sensors in the hall demo; by default 1.",
         ),
     ] = None,
     port: Annotated[
         int | None,
         first_port_option(
-            help="Port of the first device; by default 18831, in the swarm 1901, or else a free one."
+            help="Port of the first device. The default is 1901 in the swarm demo and 18831 in the others, or a "
+            "free port if that is in use."
         ),
     ] = None,
 ) -> None:
     """Run five devices on this machine as a demonstration."""
     if name is not DemoName.CITY and (stages or speed is not None):
-        raise typer.BadParameter("--speed and --stages belong to `flockmq demo city`")
+        raise typer.BadParameter("--speed and --stages apply only to `flockmq demo city`")
     if name is DemoName.HALL:
         run_hall, options = load_hook("flockmq demo hall"), load_hook("hall demo options")
         seed = 1 if seed is None else seed
         raise typer.Exit(run_hall(options(headless, seconds, json, calm, seed, port)))
     if seed is not None:
-        raise typer.BadParameter("--seed belongs to `flockmq demo hall`")
+        raise typer.BadParameter("--seed applies only to `flockmq demo hall`")
     if name is DemoName.SWARM:
         from flockmq_agent.apps.swarm.command import SwarmOptions
         from flockmq_agent.apps.swarm.command import demo as run_swarm

@@ -91,9 +91,7 @@ def try_accelerators(library: str, models: Sequence[TrialModel]) -> Iterator[Fin
         else:
             yield from asyncio.run(_try_accelerator(accelerator, library, models))
     if accelerators and not models:
-        advice = (
-            f"add --model NAME{COMPILED_SUFFIX}; only a compiled model computes on the accelerator"
-        )
+        advice = f"add --model NAME{COMPILED_SUFFIX}; only a compiled model runs on the accelerator"
         yield Finding("warn", "no compiled model was run", advice)
 
 
@@ -109,7 +107,7 @@ def _describe_machine(library: str) -> Iterator[Finding]:
     for name in ("ai-edge-litert", "tflite-runtime", "numpy"):
         with contextlib.suppress(metadata.PackageNotFoundError):
             versions.append(f"{name} {metadata.version(name)}")
-    versions.append(library if "/" in library else library_package() or "no package of libedgetpu")
+    versions.append(library if "/" in library else library_package() or "no libedgetpu package")
     yield Finding("ok", ", ".join(versions))
 
 

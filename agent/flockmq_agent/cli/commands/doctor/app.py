@@ -14,24 +14,24 @@ app = typer.Typer(rich_markup_mode=None)
 def doctor(
     config: Annotated[
         Path | None,
-        path_option(help="Configuration to check; by default device.toml, if there is one."),
+        path_option(help="Config file to check; by default device.toml, if there is one."),
     ] = None,
     accelerator: Annotated[
         bool,
         typer.Option(
             "--accelerator",
-            help="Open each Edge TPU instead, and time the configured models on it.",
+            help="Instead of the usual checks, open each Edge TPU and time the configured models on it.",
         ),
     ] = False,
     model: Annotated[
         Path | None,
         path_option(
-            help="A file compiled for an Edge TPU, to time instead; implies --accelerator."
+            help="Time this file, which must be compiled for an Edge TPU. Implies --accelerator."
         ),
     ] = None,
     json: Json = False,
 ) -> None:
-    """Check this machine and device.toml, and suggest remedies."""
+    """Check this machine and device.toml, and suggest fixes."""
     from flockmq_agent.cli.commands.doctor import checks
 
     if accelerator or model is not None:

@@ -173,7 +173,7 @@ def _clock() -> Finding:
     return Finding(
         "warn",
         "the clock is not synchronised",
-        "install chrony or systemd-timesyncd; until then certificates and models expire by this clock",
+        "install chrony or systemd-timesyncd; until then, this clock decides when certificates and models expire",
     )
 
 

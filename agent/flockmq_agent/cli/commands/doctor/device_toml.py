@@ -107,7 +107,9 @@ def check_device_toml(path: Path, *, with_running_problems: bool = True) -> Iter
             if not is_running:
                 yield Finding("missing", f"{what}: {error}")
                 continue
-            advice = "if the running device uses its camera or port, stop that to check the sensor"
+            advice = (
+                "if the running device uses its camera or port, stop the device to check the sensor"
+            )
             yield Finding("warn", f"{what} cannot be checked now: {error}", advice)
     if config.model is not None:
         model = config.model
@@ -213,7 +215,7 @@ def _check_identity(device: str, folder: Path) -> Finding:
 
 def _check_operator(folder: Path, device_folder: Path) -> Finding:
     """Check the operator identity that the web page uses to roll back models. The device also runs without it."""
-    advice = "until this is fixed, the device's page cannot roll models back"
+    advice = "until this is fixed, the dashboard cannot roll models back"
     try:
         trust = Trust(device_folder, system_moment)
         certificate = OperatorIdentity(folder, device_folder, trust).check()

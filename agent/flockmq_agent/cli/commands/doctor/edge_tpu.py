@@ -38,7 +38,7 @@ def check_edge_tpus(library: str) -> Iterator[Finding]:
         yield Finding("warn", f"the Edge TPU cannot be used: {problem}", LIBRARY_REMEDY)
     elif package and FORK_MARK not in package:
         yield Finding(
-            "warn", f"{package} is Google's, which crashes current runtimes", LIBRARY_REMEDY
+            "warn", f"{package} is Google's build, which crashes current runtimes", LIBRARY_REMEDY
         )
     else:
         what = f"{package or library} is installed; `flockmq doctor --accelerator` tests whether it works"

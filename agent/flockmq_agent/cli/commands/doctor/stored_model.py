@@ -71,7 +71,7 @@ def _check_version(config: Config, model: ModelConfig, manifest: Manifest) -> li
         return [Finding("warn", f"{stored}, but [model] does not fit it: {printable(mismatch)}")]
     unused = ", ".join(f"inputs.{key}" for key in fields.unused_keys)
     return [
-        Finding("ok", stored + (unused and f", and does not take {printable(unused)}")),
+        Finding("ok", stored + (unused and f", and does not use {printable(unused)}")),
         *(
             Finding(
                 "warn",

@@ -71,7 +71,7 @@ Via = Annotated[
     typer.Option(
         parser=checked_via,
         metavar="HOST[:PORT]",
-        help="Any running device, which passes the change to the fleet.",
+        help="Address of any running device, which passes the change on to the fleet.",
     ),
 ]
 ToBackbone = Annotated[
@@ -86,10 +86,10 @@ RequiredVia = Annotated[
     typer.Option(
         parser=checked_via,
         metavar="HOST[:PORT]",
-        help="Any running device, which passes the changes to the fleet.",
+        help="Address of any running device, which passes the changes on to the fleet.",
     ),
 ]
-NewMember = Annotated[str, typer.Argument(metavar="DEVICE", help="Id of the new member.")]
+NewMember = Annotated[str, typer.Argument(metavar="DEVICE", help="ID of the new member.")]
 MemberHosts = Annotated[
     list[str] | None,
     typer.Option(
@@ -128,7 +128,9 @@ def init(
     ] = None,
     site: Annotated[
         str,
-        typer.Option(help="Site of the fleet's devices, which their topics name; by default home."),
+        typer.Option(
+            help="Site of the fleet's devices, which appears in their topics; by default home."
+        ),
     ] = "",
     directory: Directory = CA,
 ) -> None:
@@ -144,13 +146,15 @@ def invite(
     name: NewMember,
     role: MemberRole = RoleName.DEVICE,
     minutes: Annotated[
-        float, number_option(min=0.01, max=1_440, help="Validity of the code in minutes.")
+        float,
+        number_option(min=0.01, max=1_440, help="Number of minutes for which the code is valid."),
     ] = 10,
     site: Annotated[
         str,
         typer.Option(
-            help="Site of the new device. It goes into its device.toml, and after `fleet backbone` into its "
-            "certificate. By default the site of this machine's device, or else that of `fleet init`."
+            help="Site of the new device. It is written to the device.toml and, once you have run `fleet "
+            "backbone`, to the certificate. The default is the site of this machine's device, or else the "
+            "site given to `fleet init`."
         ),
     ] = "",
     seed: Annotated[
@@ -205,9 +209,9 @@ def enroll(
         str, typer.Option(help="HOST or HOST:PORT of the machine that runs `flockmq fleet invite`.")
     ],
     identity: Annotated[Path, path_option(help="Identity folder to create.")] = Path("identity"),
-    config: Annotated[Path, path_option(help="Configuration to create, unless it exists.")] = Path(
-        "device.toml"
-    ),
+    config: Annotated[
+        Path, path_option(help="Config file to create, unless it already exists.")
+    ] = Path("device.toml"),
 ) -> None:
     """Join a fleet with a code from `flockmq fleet invite`."""
     from flockmq_agent.cli.commands.fleet.enroll import default_folder
@@ -264,7 +268,9 @@ def renew(
     ] = None,
     out: Annotated[
         Path | None,
-        path_option(help="Identity folder on this machine; writes its new certificate there."),
+        path_option(
+            help="Identity folder on this machine, to which the new certificate is written."
+        ),
     ] = None,
     site: SiteOfDevice = "",
     days: Annotated[
@@ -272,7 +278,7 @@ def renew(
         number_option(
             min=0.01,
             max=LIFE_DAYS,
-            help="Validity of each certificate in days, from now on; by default as before.",
+            help="Validity of each certificate in days, from now on. By default it is unchanged.",
         ),
     ] = None,
     via: Via = None,
@@ -290,7 +296,7 @@ def renew(
 
 @app.command()
 def revoke(
-    name: Annotated[str, typer.Argument(metavar="DEVICE", help="Id of the member.")],
+    name: Annotated[str, typer.Argument(metavar="DEVICE", help="ID of the member.")],
     via: Via = None,
     backbone: ToBackbone = False,
     directory: Directory = CA,
@@ -305,7 +311,7 @@ def revoke(
 @connects_to_device
 def remove(
     name: Annotated[
-        str, typer.Argument(metavar="NAME", help="Id of the device that will not return.")
+        str, typer.Argument(metavar="NAME", help="ID of the device that will not return.")
     ],
     connection: ConnectionOptions,
     json: Json = False,
@@ -358,7 +364,7 @@ def rotate_key(via: Via = None, backbone: ToBackbone = False, directory: Directo
 
 @app.command("confirm-clock")
 def confirm_clock(directory: Directory = CA) -> None:
-    """Confirm this machine's clock after a command refused it."""
+    """Confirm this machine's clock after a command rejected it."""
     from flockmq_agent.cli.commands.fleet import authority as ca
 
     ca.confirm_clock(directory)

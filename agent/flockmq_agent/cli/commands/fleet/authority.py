@@ -211,7 +211,8 @@ def renew_members(
                 ends = time.strftime("%Y-%m-%d", time.gmtime(member.not_after_ms // 1000))
                 print_line(
                     f"{member.role} {member.name} has a certificate until {ends}: run `flockmq fleet renew "
-                    f"{member.name} --out FOLDER` with its identity folder, since only devices get theirs over the mesh"
+                    f"{member.name} --out FOLDER` with its identity folder, since only devices receive new "
+                    "certificates over the mesh"
                 )
         if not names and authority.key_due(now_ms):
             due.append("key")
@@ -429,8 +430,8 @@ async def catch_up(
         is_older = authority.is_older(_pems_in(values))
     if is_older:
         print_line(
-            f"{directory} lacked revocations or keys that the devices have, so it may be an older copy; it is now up "
-            "to date"
+            f"{directory} was missing revocations or keys that the devices have, so it may be an older copy; "
+            "it is now up to date"
         )
     if is_older or site != "+":  # all sites together may have 10,000 certificates
         values |= await retained(f"flock/v1/{site}/certificate/+")

@@ -188,7 +188,7 @@ async def _serve(
             if is_loopback(first) and not is_loopback(host):
                 print_line(
                     "this machine has no IPv4 network, so only a device on it can join; "
-                    "on IPv6, name this machine's address with --listen"
+                    "on IPv6, specify this machine's address with --listen"
                 )
             if others:
                 print_line(f"if it cannot reach that address, try {', '.join(others)}")
@@ -201,8 +201,8 @@ def _advice_for_new_board(invitation: str) -> str:
     if not sys.stdout.isatty():
         return "on a new board without flockmq, give the same code and address to `sudo deploy/pi/install --join`"
     return (
-        "or, on a new board without flockmq, this in a clone, with --swarm FOLDER for a rover:\n"
-        f"  sudo deploy/pi/install --join {invitation}"
+        "or, on a new board without flockmq, run this in a clone (for a rover, add --swarm FOLDER):\n  sudo "
+        f"deploy/pi/install --join {invitation}"
     )
 
 

@@ -25,8 +25,8 @@ def _lines(operator: str, report: bytes | None) -> Iterator[str]:
     confirm = f"another operator runs `flockmq setting confirm {operator}`"
     if report is None:
         yield (
-            f"halls, zones and calibrations that {operator} has saved remain in force, but the areas that they cover "
-            f"count as unwatched until {confirm}; `flockmq status` then lists them"
+            f"floor plans, zones and calibrations that {operator} has saved remain in force, but the areas that "
+            f"they cover count as unwatched until {confirm}; `flockmq status` then lists them"
         )
         return
     settings = msgspec.json.decode(report, type=dict[str, KnownSetting]).items()
@@ -36,14 +36,14 @@ def _lines(operator: str, report: bytes | None) -> Iterator[str]:
     ended = [key for key in saved if not is_saved_work(key.rpartition("/")[2])]
     work_keys = [key for key in saved if key not in stops and key not in ended]
     for keys, heading in (
-        (stops, "the swarm's stop stays as it is, until another operator changes it:"),
+        (stops, "the swarm's stop setting stays as it is until another operator changes it:"),
         (
             work_keys,
             f"these settings of {operator} remain in force, but their areas count as unwatched until {confirm}:",
         ),
         (
             ended,
-            f"these settings of {operator} no longer apply, and another operator's earlier value returns:",
+            f"these settings of {operator} no longer apply, and another operator's earlier value applies again:",
         ),
     ):
         if keys:

@@ -92,7 +92,7 @@ def replay(
         typer.Option(help="Prefix for all topics: lab turns home/lamp into lab/home/lamp."),
     ] = None,
 ) -> None:
-    """Publish the messages of a recording again, with their original timing.
+    """Publish recorded messages again, with their original timing.
 
     Without --prefix, commands, poses and floor reports are skipped if the fleet has robots, which would act on them.
     The exit status is 1 if the device refused any message, for example on a topic that only devices may publish to.

@@ -60,13 +60,16 @@ app = typer.Typer(
 )
 
 LOW = number_option(
-    min=-1e30, max=1e30, help="Minimum of the random input with which devices test the model."
+    min=-1e30,
+    max=1e30,
+    help="Minimum value of the random input that devices use to test the model.",
 )
-HIGH = number_option(min=-1e30, max=1e30, help="Maximum of that random input.")
+HIGH = number_option(min=-1e30, max=1e30, help="Maximum value of that random input.")
 TOLERANCE = number_option(
     min=0,
     max=1e30,
-    help="How far the outputs of the version's files may differ; by default as much as runtimes differ.",
+    help="Allowed difference between the outputs of the version's files. "
+    "The default allows for differences between runtimes.",
 )
 
 
@@ -76,7 +79,9 @@ def pack(
         list[Path],
         typer.Argument(parser=expanded, metavar="FILE...", help="Model files: .tflite, .onnx"),
     ],
-    name: Annotated[str, typer.Option(help="Name of the model: 1 to 32 of a-z, 0-9 and -.")],
+    name: Annotated[
+        str, typer.Option(help="Name of the model: 1 to 32 characters of a-z, 0-9 and -.")
+    ],
     version: Annotated[str, typer.Option(help="Name of this version, up to 32 characters.")],
     task: Annotated[str, typer.Option(help="Purpose of the model, up to 64 characters.")],
     out: Annotated[
@@ -85,7 +90,7 @@ def pack(
     ] = None,
     low: Annotated[float, LOW] = 0.0,
     high: Annotated[float, HIGH] = 1.0,
-    seed: Annotated[int, typer.Option(min=0, help="Random seed of the sample's input.")] = 1,
+    seed: Annotated[int, typer.Option(min=0, help="Random seed for the sample input.")] = 1,
     tolerance: Annotated[float | None, TOLERANCE] = None,
     canary_share: Annotated[float, CANARY_SHARE] = 0.0,
     health_window: Annotated[float, HEALTH_WINDOW] = 0.0,
@@ -113,7 +118,8 @@ def pack(
         bool,
         typer.Option(
             "--softmax",
-            help="Turn a classifier's logits into probabilities, as exports of PyTorch need. One score gets a sigmoid.",
+            help="Convert a classifier's logits to probabilities, which PyTorch exports usually need. "
+            "A single score gets a sigmoid instead.",
         ),
     ] = False,
     size: ImageSizeOption = None,
@@ -135,8 +141,8 @@ def pack(
 ) -> None:
     """Create a package from model files.
 
-    The package contains the files, their digests and tensor shapes, and a sample: a random input and its output,
-    with which the files are compared. Each device runs it before it uses the version.
+    The package contains the files, their digests and tensor shapes, and a sample. The sample is a random input and its
+    expected output, and is used to compare the files. Each device runs the sample before it uses the version.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.commands.model.model_options import (
@@ -306,10 +312,11 @@ def publish(
 ) -> None:
     """Publish a version to the fleet.
 
-    With --identity it is signed by that operator. Rollout options replace those of the package.
+    With --identity, the version is signed by that operator. Rollout options override those in the package. To resume an
+    interrupted upload, run the command again.
 
-    Devices follow the highest counter, whatever the version is called. If two operators publish at once, all devices
-    settle on one of the versions; --after prevents that race. Repeat an interrupted upload, and it continues.
+    Devices follow the publication with the highest counter, whatever the version is called. If two operators publish at
+    the same time, all devices settle on one of the two versions. Use --after to prevent that race.
     """
     from flockmq_agent.cli.commands.model import publish as model_publish
     from flockmq_agent.cli.output.text import print_result
@@ -409,7 +416,8 @@ def verify(
 ) -> None:
     """Check a package, and whether the fleet has this version.
 
-    Checks digests, shapes and cases; with --host or --port, also the version and signature that are published.
+    Checks digests, shapes and test cases. With --host or --port, it also checks the published version and its
+    signature.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.connection.connect import target_of
@@ -455,8 +463,8 @@ def key(
 ) -> None:
     """Show or rotate the key that signs models and settings.
 
-    The first key is created when it is needed. After --rotate, publish any setting or version in each site. That
-    also signs your current settings and versions again, and from then on devices refuse the old key.
+    The first key is created when it is needed. After --rotate, publish any setting or version in each site. Doing so
+    also signs your current settings and versions again. From then on, devices refuse the old key.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.output.text import print_result

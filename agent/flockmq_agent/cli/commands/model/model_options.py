@@ -50,8 +50,8 @@ def parse_model_options(
         pixels = _colours("--mean", mean or "0"), _colours("--deviation", deviation or "1")
         if max(pixels[1]) < 1 or min(pixels[1]) <= 0:
             raise ModelUnusable(
-                "--mean and --deviation refer to pixels from 0 to 255, and the deviation must be above 0; multiply "
-                "values such as 0.229 by 255"
+                "--mean and --deviation refer to pixels from 0 to 255, and the standard deviation must be above 0; "
+                "multiply values such as 0.229 by 255"
             )
     return ModelOptions(
         state=StateKind.KEPT if states else StateKind.NONE,
@@ -66,8 +66,8 @@ def warn_of_missing_deviation(mean: str, deviation: str) -> None:
     """Print a warning if pixels are shifted but not scaled, and the user may have forgotten the scaling."""
     if mean and not deviation:
         print_line(
-            "warning: mean is set without deviation, so the pixels are not scaled; set deviation as in the training, "
-            "such as 255 for values from 0 to 1, or to 1 if the model needs no scaling"
+            "warning: mean is set without deviation, so the pixels are not scaled; set deviation to the value used "
+            "in training, such as 255 for values from 0 to 1, or to 1 if the model needs no scaling"
         )
 
 
@@ -130,8 +130,8 @@ def check_pixels(options: ModelOptions, inputs: Sequence[TensorInfo]) -> None:
     ]
     if not pictures:
         raise ModelUnusable(
-            f"--mean and --deviation are for {'colour ' if colours > 1 else ''}pictures of a fixed size, but the model "
-            f"takes {describe_tensors(inputs)}; add --size, or remove them"
+            f"--mean and --deviation are for {'colour ' if colours > 1 else ''}images of a fixed size, but the "
+            f"model takes {describe_tensors(inputs)}; add --size, or remove them"
         )
     scaled_range = 255 / min(options.pixels[1])
     if all(scaled_range < PIXEL_STEPS_MIN * tensor.scale for tensor in pictures):
@@ -234,7 +234,7 @@ def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
         if len(tensor.classes) == 1:
             yield f"results have {tensor.classes[0]} as best from a score of 0.5, and an empty best below that"
         else:
-            yield f"results name the best of the {len(tensor.classes):,} classes in {tensor.name}"
+            yield f"results report the best of the {len(tensor.classes):,} classes in {tensor.name}"
         if (scores := probe_scores(backend, at)) is not None and not scores.are_probabilities:
             yield (
                 f"warning: the scores in {tensor.name} are not probabilities, since they range from "

@@ -23,7 +23,8 @@ Days = Annotated[
     number_option(
         min=0.001,
         max=400,
-        help="Days for which devices accept the version. Those that have it keep running it.",
+        help="Number of days for which devices accept the version. "
+        "Devices that already have it keep running it afterwards.",
     ),
 ]
 Wait = Annotated[
@@ -34,7 +35,9 @@ Wait = Annotated[
 ]
 LegacyWaitOption = Annotated[int, typer.Option("--wait", min=0, max=10_000, hidden=True)]
 """Hidden alias of --wait-for, its name in release 0.3.0. Users mistook that name for a number of seconds."""
-Within = Annotated[float, number_option(min=0.1, max=604_800, help="Seconds to wait at most.")]
+Within = Annotated[
+    float, number_option(min=0.1, max=604_800, help="Maximum number of seconds to wait.")
+]
 DetectorFormat = Annotated[
     str, typer.Option(help="Output format of a detection model: ssd, yolo, yolox, detr, ...")
 ]
@@ -91,26 +94,30 @@ Mean = Annotated[
     str,
     typer.Option(
         metavar="NUMBER[,G,B]",
-        help="A picture's input is (pixel - mean) / deviation, with pixels from 0 to 255. "
-        "Without both options, only an input of uint8 takes pictures, as they are.",
+        help="Mean for normalising images. The model gets (pixel - mean) / deviation, where pixels range from 0 to "
+        "255. If you set neither option, only a uint8 input accepts images, and they are not scaled.",
     ),
 ]
 Deviation = Annotated[
-    str, typer.Option(metavar="NUMBER[,G,B]", help="See --mean. With --mean alone, it is 1.")
+    str,
+    typer.Option(
+        metavar="NUMBER[,G,B]",
+        help="Standard deviation for normalising images; see --mean. If you set only --mean, it is 1.",
+    ),
 ]
 Channels = Annotated[
     str,
     typer.Option(
         metavar="rgb|bgr",
-        help="Order in which the model takes an image's colours; by default rgb, or the order of --format. "
-        "Three values of --mean and --deviation follow this order.",
+        help="Order of the colour channels that the model expects. The default is rgb, or the order that --format "
+        "implies. Per-channel values of --mean and --deviation follow this order.",
     ),
 ]
 IgnoreReaders = Annotated[
     bool,
     typer.Option(
         "--ignore-readers",
-        help="Let the version run even if it lacks or renumbers what a rule, command or input reads, "
-        "or drops an input that comes from the map or lies behind a command.",
+        help="Let the version run even if it removes or renumbers an output or class that a rule, command or input "
+        "reads. Also let it drop an input that comes from the map, or any input if the model drives a command.",
     ),
 ]

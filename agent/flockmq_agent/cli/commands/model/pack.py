@@ -250,8 +250,8 @@ def _print_tensors(draft: Draft, onnx: bytes, notes: Iterable[str]) -> None:
     rows = {named.shape[0] for named in both if len(named.shape) > 1}
     if len(rows) == 1 and rows != {1}:
         print_line(
-            f"the model takes {rows.pop()} rows at once, as in its training; to run it on single readings, export "
-            "it for one row (in Keras, begin it with keras.Input before you train it)"
+            f"the model takes {rows.pop()} rows at once, as it did in training; to run it on single readings, "
+            "export it for one row (in Keras, begin it with keras.Input before you train it)"
         )
     sample = draft.sample
     if len(set(sample.expected)) == 1 < len(sample.expected):

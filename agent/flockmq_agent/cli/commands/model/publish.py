@@ -82,7 +82,9 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
     fleet = asyncio.run(fetch_retained(target, topics_of(loaded.draft.name)))
     topic = model_topic(site=fleet.site, name=loaded.draft.name)
     if settings.first and topic in fleet.retained:
-        print_line(f"nothing was published, since the fleet has a version of {loaded.draft.name}")
+        print_line(
+            f"nothing was published, since the fleet already has a version of {loaded.draft.name}"
+        )
         return PublishResult(loaded.draft.name, fleet.site)
     draft = loaded.draft
     signed = _sign(draft, fleet, target, settings)
@@ -109,10 +111,12 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
     published = asyncio.run(publish_signed(signed, target, loaded.folder))
     if signed.manifest.rollout.is_urgent:
         print_line(
-            f"this goes back to version {draft.version}, so no later version's inputs, classes or cases apply"
+            f"this goes back to version {draft.version}, so no later version's inputs, classes or test cases apply"
         )
     if inherited := len(signed.manifest.cases) - len(draft.cases):
-        print_line(f"this version must also pass {count_of(inherited, 'case')} of earlier versions")
+        print_line(
+            f"this version must also pass {count_of(inherited, 'test case')} of earlier versions"
+        )
     print_line(published.describe(settings.days))
     published.uploaded_bytes = uploaded_bytes
     if settings.devices:

@@ -17,14 +17,14 @@ from flockmq_agent.cli.connection.options import with_options
 CANARY_SHARE = number_option(
     min=0,
     max=1,
-    help="Fraction of devices that update first, from 0 to 1; 0: all at once. "
+    help="Fraction of devices that update first (the canaries), from 0 to 1. With 0, all devices update at once. "
     "The rollout stops if a device rejects the version, or if three of these canaries are lost.",
 )
 HEALTH_WINDOW = number_option(
     min=0,
     max=86_400,
-    help="Seconds for which a device monitors the version, from its first inference. "
-    "Meanwhile the previous version repeats any inference that fails.",
+    help="Number of seconds for which a device monitors the version, starting at its first inference. "
+    "During that time, any inference that fails is repeated with the previous version.",
 )
 ERROR_SHARE = number_option(
     min=0, max=1, help="Fraction of inferences that may fail before a device rolls back."
@@ -32,13 +32,13 @@ ERROR_SHARE = number_option(
 LATENCY_FACTOR = number_option(
     min=0,
     max=1e6,
-    help="Maximum inference time, as a multiple of the previous version's, plus 10 ms; 0: no limit.",
+    help="Maximum inference time, as a multiple of the previous version's, plus 10 ms. Use 0 for no limit.",
 )
 ERROR_FACTOR = number_option(
     min=0,
     max=1e6,
-    help="Maximum forecast error, as a multiple of the previous version's; 0: no limit. "
-    "It needs features with an outcome, and a health window of at least 480 s and 15 horizons.",
+    help="Maximum forecast error, as a multiple of the previous version's. Use 0 for no limit. "
+    "This check needs features with an outcome, and a health window of at least 480 s and 15 horizons.",
 )
 
 
@@ -55,7 +55,7 @@ def _to_settings(
         int | None,
         typer.Option(
             min=0,
-            help="Publish only if this is still the current counter; 0: if there is no version.",
+            help="Publish only if this is still the current counter. With 0, publish only if there is no version yet.",
         ),
     ] = None,
     first: Annotated[
@@ -76,15 +76,15 @@ def _to_settings(
         bool,
         typer.Option(
             "--replace-cases",
-            help="Drop the cases of earlier versions; only this version's cases apply.",
+            help="Drop the test cases of earlier versions, so that only this version's test cases apply.",
         ),
     ] = False,
     ignore_readers: IgnoreReaders = False,
     site: Annotated[
         list[str] | None,
         typer.Option(
-            help="Publish to this site through the backbone broker at --host; all: to every site. May be "
-            "repeated."
+            help="Publish to this site through the backbone broker at --host. "
+            "Use `all` for every site. May be repeated."
         ),
     ] = None,
     wait_for: Wait = 0,

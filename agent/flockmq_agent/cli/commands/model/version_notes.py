@@ -77,8 +77,9 @@ def _reused_name(draft: Draft, earlier: Sequence[Manifest], fleet: FleetSnapshot
     own = {variant.content.sha256 for variant in draft.variants}
     if counters := [counter for counter, file in files.items() if file not in own]:
         yield (
-            f"warning: version {draft.version} was already published with other bytes, under counter {max(counters)}; "
-            "results do not tell them apart, and `rollback --to` takes the later one, so give each version its own name"
+            f"warning: version {draft.version} was already published with different contents, under counter "
+            f"{max(counters)}; results do not tell them apart, and `rollback --to` chooses the later one, so give "
+            "each version its own name"
         )
 
 
@@ -108,8 +109,8 @@ def _changed_outputs(
         lost = [output.name for output in old.results if output.name and output.name not in outputs]
         if lost and all(outputs):
             yield (
-                f"warning: version {draft.version} lacks the output {', '.join(lost)} of version {old.version}, and "
-                f"gives {', '.join(outputs)}; programs that read results by name must be changed"
+                f"warning: version {draft.version} does not have the output {', '.join(lost)} of version "
+                f"{old.version}, and gives {', '.join(outputs)}; programs that read results by name must be changed"
             )
         for was, now in _same_outputs(old.results, draft.results):
             if was.shape != now.shape:
@@ -144,6 +145,6 @@ def _input_notes(draft: Draft, keys_by_device: Mapping[str, Sequence[str]]) -> I
             yield f"warning: version {draft.version} cannot run on {where}: {missing}"
         elif unused := [key for key in keys if key not in match_keys(keys, names)]:
             listed = ", ".join(f"inputs.{key}" for key in unused)
-            yield f"version {draft.version} does not take {listed} of {where}"
+            yield f"version {draft.version} does not use {listed} of {where}"
             for key, meant in misspelt_keys(keys, unused):
                 yield f"warning: inputs.{key} of {where} is unused, and resembles inputs.{meant}"

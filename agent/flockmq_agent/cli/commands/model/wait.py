@@ -69,7 +69,7 @@ async def wait_for_verdict(
                         break
                     if status.state == "missing" or manifest.rollout.canary_share:
                         print_line(
-                            f"warning: it does not run yet on {rollout.describe_device(device)}"
+                            f"warning: it is not running yet on {rollout.describe_device(device)}"
                         )
                         return
     status = rollout.statuses.get(device)

@@ -30,7 +30,7 @@ TopicOption = Annotated[
 ]
 MessageText = Annotated[
     str | None,
-    typer.Argument(metavar="MESSAGE", help="The message; write -- before one that begins with -."),
+    typer.Argument(metavar="MESSAGE", help="The message. If it begins with -, write -- before it."),
 ]
 MessageOption = Annotated[
     str | None,
@@ -63,7 +63,9 @@ def pub(
     lines: Lines = False,
     delete: Annotated[
         bool,
-        typer.Option("--delete", help="Delete the topic's retained value, by an empty message."),
+        typer.Option(
+            "--delete", help="Delete the topic's retained value by publishing an empty message."
+        ),
     ] = False,
     repeat: Repeat = 1,
     repeat_delay: RepeatDelay = 0.0,
@@ -86,10 +88,10 @@ def pub(
         raise ConfigError("TOPIC and --topic contradict each other; leave one of them out")
     topic = topic_option if topic is None else topic
     if topic is None:
-        raise ConfigError("give a TOPIC, such as home/lamp")
+        raise ConfigError("specify a TOPIC, such as home/lamp")
     sources = [value is not None for value in (message, message_option, file)]
     if [*sources, stdin, lines, delete].count(True) != 1:
-        raise ConfigError("give one of MESSAGE, --file, --stdin, --lines and --delete")
+        raise ConfigError("specify one of MESSAGE, --file, --stdin, --lines and --delete")
     if lines and repeat > 1:
         raise ConfigError("--lines and --repeat contradict each other; leave one of them out")
     asks_password = connection.user is not None and connection.password_file is None

@@ -91,7 +91,7 @@ def property_options(
     ] = None,
     user_property: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME=VALUE", help="A property of your own; may be repeated."),
+        typer.Option(metavar="NAME=VALUE", help="A user property; may be repeated."),
     ] = None,
     message_expiry_interval: Annotated[
         int | None,
@@ -99,7 +99,7 @@ def property_options(
             min=0,
             max=2**32 - 1,
             metavar="SECONDS",
-            help="Drop the message for subscribers who cannot get it in this time.",
+            help="TTL of the message. Subscribers that cannot receive it within this time do not get it.",
         ),
     ] = None,
     payload_format_indicator: Annotated[

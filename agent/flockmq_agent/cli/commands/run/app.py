@@ -14,7 +14,7 @@ app = typer.Typer(rich_markup_mode=None)
 
 @app.command()
 def run(
-    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+    config: Annotated[Path, path_option(help="Config file of the device.")] = Path("device.toml"),
 ) -> None:
     """Run a device: its broker, mesh links, sensor and model."""
     from flockmq_agent.cli.commands.run.serve import run_device

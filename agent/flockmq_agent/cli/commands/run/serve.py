@@ -144,7 +144,9 @@ async def serve(
 
 def _force_exit() -> None:
     """Force the process to exit when a sensor's task or thread does not end. All state is stored by then."""
-    logging.getLogger("flockmq").warning("the process ends, although a task or thread still runs")
+    logging.getLogger("flockmq").warning(
+        "the process is exiting, although a task or thread is still running"
+    )
     logging.shutdown()
     os._exit(0)
 

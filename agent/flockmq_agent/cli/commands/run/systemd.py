@@ -57,9 +57,7 @@ def how_to_start(config: Path) -> str:
     try:
         command = f" run --config {config.absolute()}\n"
         if command in UNIT.read_text(encoding="utf-8"):
-            return (
-                "`sudo systemctl enable --now flockmq`, or restart the service if it already runs"
-            )
+            return "`sudo systemctl enable --now flockmq`, or restart the service if it is already running"
     except (OSError, ValueError):
         pass  # no service is installed, or its unit file is not flockmq's
     return "`flockmq run`" if config == CONFIG else f"`flockmq run --config {config}`"

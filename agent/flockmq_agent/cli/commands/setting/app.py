@@ -21,7 +21,7 @@ After = Annotated[
 Sites = Annotated[
     list[str] | None,
     typer.Option(
-        help="Set it in this site through the backbone broker at --host; all: in every site. May be repeated."
+        help="Set it in this site through the backbone broker at --host. Use `all` for every site. May be repeated."
     ),
 ]
 
@@ -29,7 +29,9 @@ Sites = Annotated[
 @app.command("set", context_settings={"ignore_unknown_options": True})
 @connects_to_any_device
 def set_setting(
-    name: Annotated[str, typer.Argument(help="Name of the setting: 1 to 32 of a-z, 0-9 and -.")],
+    name: Annotated[
+        str, typer.Argument(help="Name of the setting: 1 to 32 characters of a-z, 0-9 and -.")
+    ],
     value: Annotated[
         str, typer.Argument(help="Any JSON, such as 5, true or '\"slow\"'; null unsets it.")
     ],
@@ -44,10 +46,12 @@ def set_setting(
     ] = "",
     json: Json = False,
 ) -> None:
-    """Change a setting for all devices, or for one. With --identity the change is signed by that operator.
+    """Change a setting for all devices, or for one.
 
-    With --device, flockmq-zones and flockmq-camera-NAME override zones and calibrations of device.toml. Only the keys
-    that you name change. See docs/reference/robot-topics.md.
+    With --identity, the change is signed by that operator.
+
+    With --device, the settings flockmq-zones and flockmq-camera-NAME override the zones and calibrations in
+    device.toml. Only the keys that you specify change. See docs/reference/robot-topics.md.
     """
     from flockmq_agent.cli.commands.setting.settings import set_for_all
     from flockmq_agent.cli.output.text import print_result
@@ -69,7 +73,7 @@ def show(connection: ConnectionOptions, name: OnlyName = None, json: Json = Fals
 @app.command()
 @connects_to_any_device
 def history(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
-    """Show who changed which setting, and when. With --json, each value is whole."""
+    """Show who changed which setting, and when. With --json, values are shown in full."""
     from flockmq_agent.cli.commands.setting.settings import history as setting_history
 
     setting_history(connection.target(), name, as_json=json)
@@ -81,12 +85,14 @@ def restore(
     name: Annotated[str, typer.Argument(help="Name of the setting.")],
     counter: Annotated[int, typer.Argument(help="A counter that `flockmq setting history` shows.")],
     connection: ConnectionOptions,
-    device: Annotated[str, typer.Option(help="The device, if the setting is for one only.")] = "",
+    device: Annotated[
+        str, typer.Option(help="The device, if the setting applies to only one device.")
+    ] = "",
     json: Json = False,
 ) -> None:
-    """Bring back an earlier value of a setting.
+    """Restore an earlier value of a setting.
 
-    That may be a calibration or a hall, too.
+    This also works for calibrations and floor plans.
     """
     from flockmq_agent.cli.commands.setting.settings import restore as restore_setting
     from flockmq_agent.cli.output.text import print_result
@@ -104,7 +110,7 @@ def confirm(
 ) -> None:
     """Confirm the settings of a revoked operator.
 
-    Signs that operator's halls, zones and calibrations, so that their ground is watched again.
+    Signs that operator's floor plans, zones and calibrations, so that the areas they cover count as watched again.
     """
     from flockmq_agent.cli.commands.setting.settings import confirm as confirm_settings
     from flockmq_agent.cli.output.text import print_result

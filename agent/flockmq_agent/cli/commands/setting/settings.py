@@ -131,7 +131,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
     chosen = {key: settings[key] for key in settings if name in {None, key.rpartition("/")[2]}}
     if name is not None and not chosen:
         names = ", ".join(sorted({key.rpartition("/")[2] for key in settings}))
-        raise SettingError(f"{name} is not set; these settings are: {names or 'none'}")
+        raise SettingError(f"{name} is not set; the following are set: {names or 'none'}")
     if as_json:
         values = {key: setting.value for key, setting in chosen.items()}
         print_json(values)

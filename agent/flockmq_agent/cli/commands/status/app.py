@@ -34,9 +34,9 @@ def status(
     ] = False,
     sites: Annotated[bool, typer.Option("--sites", help="Show all sites on the backbone.")] = False,
 ) -> None:
-    """List the fleet's problems, with causes and remedies.
+    """List the fleet's problems, with causes and suggested fixes.
 
-    Also shows a device's links, sensors and models.
+    Also shows the links, sensors and models of the connected device.
     """
     if check + watch + world + sites > 1:
         raise typer.BadParameter("use only one of --check, --watch, --world and --sites")

@@ -40,8 +40,8 @@ async def fetch_report(target: Target) -> tuple[DeviceReport, bytes]:
     payload = await first_payload(target, [STATUS_TOPIC, NODE_TOPIC], WAIT_S)
     if payload is None:
         raise NoDevice(
-            f"the broker on {target} has published no {STATUS_TOPIC} within {WAIT_S:.0f} s, so it is not flockmq's; "
-            "set the address of the device with --host and --port"
+            f"the broker on {target} has published no {STATUS_TOPIC} within {WAIT_S:.0f} s, so it is not a flockmq "
+            "broker; set the address of the device with --host and --port"
         )
     return read_report(target, payload), payload
 

@@ -110,7 +110,7 @@ def render(report: DeviceReport, console: Console) -> None:
         console.print(_link_table(report))
     elif report.site is not None and not (report.known or report.hubs or _discovers(report)):
         console.print(
-            "no links: device.toml names no other device; add "
+            "no links: device.toml lists no other device; add "
             + escaped("[[neighbour]] or [discovery]")
         )
     elif report.site is not None:
@@ -134,7 +134,7 @@ def render(report: DeviceReport, console: Console) -> None:
     if report.last_problem:
         ago_s = report.last_problem_ago_s
         ago = "" if ago_s is None else f" ({duration(ago_s)} ago)"
-        console.print(f"last event of links or disk: {escaped(report.last_problem)}{ago}")
+        console.print(f"last link or disk event: {escaped(report.last_problem)}{ago}")
 
 
 def _render_disk(report: DeviceReport, console: Console) -> None:
@@ -475,7 +475,7 @@ def _worker_line(runtime: str, worker: WorkerStatus) -> str:
     for cause, readings in worker.dropped.items():
         text += f", {readings} {DROPPED.get(cause) or escaped(cause)}"
     if worker.unchanged:
-        text += f"\nresults repeated for unchanged pictures: {worker.unchanged}"
+        text += f"\nresults repeated for unchanged frames: {worker.unchanged}"
     if worker.last_failure:
         text += f"\n[yellow]last reading without a result:[/yellow] {escaped(worker.last_failure)}"
     return text

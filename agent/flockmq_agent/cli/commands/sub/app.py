@@ -41,7 +41,7 @@ Seconds = Annotated[
         "--seconds",
         "-W",
         min=0,
-        help="Exit after this time; with status 1 if --count was not reached.",
+        help="Exit after this time. The exit status is 1 if --count was not reached.",
     ),
 ]
 Since = Annotated[
@@ -65,7 +65,7 @@ PayloadOnly = Annotated[
 ]
 NoLineEnd = Annotated[
     bool,
-    typer.Option("--no-line-end", "-N", help="Print only the raw payloads, without line ends."),
+    typer.Option("--no-line-end", "-N", help="Print only the raw payloads, without newlines."),
 ]
 
 

@@ -22,10 +22,10 @@ app = typer.Typer(
 )
 
 Folder = Annotated[
-    Path, typer.Argument(parser=expanded, metavar="FOLDER", help="The swarm's folder.")
+    Path, typer.Argument(parser=expanded, metavar="FOLDER", help="The swarm folder.")
 ]
 ConfirmWithin = Annotated[
-    int, typer.Option(min=1, max=3600, help="Seconds to wait for the rovers' confirmations.")
+    int, typer.Option(min=1, max=3600, help="Seconds to wait for the rovers to confirm.")
 ]
 CONFIRM_S: Final = 12
 """Long enough for two of the resources messages that each device sends every five seconds."""
@@ -35,13 +35,17 @@ CONFIRM_S: Final = 12
 def new(
     folder: Folder,
     site: Annotated[
-        str, typer.Option(help="Name of the site in topics: 1 to 32 of a-z, 0-9 and -.")
+        str,
+        typer.Option(
+            help="Name of the site, as used in topics: 1 to 32 characters of a-z, 0-9 and -."
+        ),
     ] = "swarm",
     devices: Annotated[int, typer.Option(help="Number of devices, from 1 to 32.")] = 5,
 ) -> None:
     """Create a folder with a working swarm.
 
-    It has an agent, settings, a model with its cases, a test, and the files for Docker Compose. Nothing is overwritten.
+    The folder contains an agent, a config file, a model with its test cases, a test, and the files for Docker Compose.
+    Existing files are never overwritten.
     """
     from flockmq_agent.apps.swarm.template import create_swarm
 
@@ -58,23 +62,25 @@ def run(
     devices: Annotated[
         int | None,
         typer.Option(
-            help="Number of devices, from 1 to 32; by default those of the folder's docker-compose.yml, or else five."
+            help="Number of devices, from 1 to 32. The default is the number in the folder's docker-compose.yml, "
+            "or five without that file."
         ),
     ] = None,
     port: Annotated[
         int | None,
         first_port_option(
-            help="MQTT port of the first device; by default 1901, or else a free one."
+            help="MQTT port of the first device. The default is 1901, or a free port if that is in use."
         ),
     ] = None,
 ) -> None:
-    """Run a swarm's folder on this machine, until Ctrl-C.
+    """Run a swarm folder on this machine until you press Ctrl-C.
 
-    Each device and each agent is a process. Every run begins with empty state, and with the lowest version of each
-    model. FLOCKMQ_PRETEND is 1, so motors are pretended, and cameras play their films.
+    Each device and each agent runs as a separate process. Every run starts with empty state and the lowest version of
+    each model. FLOCKMQ_PRETEND is set to 1, so motors are simulated and cameras play their video files.
 
-    Agents restart when a Python file changes. Devices restart, with their state, when rover.toml changes or a file that
-    it names. They listen only on 127.0.0.1, and leave out its neighbours, discovery, hubs and bridges.
+    The agents restart when a Python file changes. The devices restart when rover.toml or a file that it refers to
+    changes, and they keep their state. They listen only on 127.0.0.1, and ignore the neighbours, discovery, hubs and
+    bridges in rover.toml.
     """
     from flockmq_agent.apps.swarm.run import run_swarm
 
@@ -92,24 +98,29 @@ def publish(
         str | None,
         typer.Argument(
             metavar="[VERSION]",
-            help="A model's file without its suffix, such as detect-2; for [model], 2 will do. "
-            "By default, the lowest version of each model that the fleet lacks.",
+            help="Name of a model file without its extension, such as detect-2. "
+            "For the model in [model], the number is enough. "
+            "The default is the lowest version of each model that the fleet does not have yet.",
         ),
     ] = None,
     json: Json = False,
 ) -> None:
-    """Pack a version from a swarm's folder, and publish it.
+    """Pack a model version from a swarm folder and publish it.
 
-    A version is NAME-VERSION.tflite or NAME-VERSION.onnx, with NAME-VERSION_edgetpu.tflite if that exists. NAME is a
-    model of rover.toml. That of [model] must pass cases-VERSION.toml, or else cases.toml. NAME-VERSION.toml takes the
-    options of `flockmq model pack` as keys, such as mean = 0, deviation = 255 or size = [160, 120]. A detector takes
-    format, labels and size from its camera, unless that file has others.
+    A version is a file called NAME-VERSION.tflite or NAME-VERSION.onnx, where NAME is a model in rover.toml.
+    NAME-VERSION_edgetpu.tflite is included if it exists. The model in [model] must pass the test cases in
+    cases-VERSION.toml, or in cases.toml if there is no such file.
 
-    A detector is first tried on some frames of each rover's film, beside the current version. It is refused if it never
-    finds a kind that the current one finds in most frames of a film, unless it has run before or --ignore-readers is
-    given. For a camera without kinds, finding a new name there counts as renaming. Boxes are not compared.
+    Write options of `flockmq model pack` as keys in NAME-VERSION.toml, such as mean = 0, deviation = 255 or
+    size = [160, 120]. A detector uses the format, labels and size of its camera, unless that file overrides them.
 
-    The options are those of `flockmq model publish`. `flockmq swarm run` prints those that reach its swarm.
+    A new detector is first compared with the current version on some frames of each rover's video. It is refused if it
+    never finds a class that the current version finds in most frames of a video. A version that has run before is not
+    checked, and --ignore-readers turns the refusal into a warning. If the camera has no key `kinds` and the detector
+    finds a new class in that video, the missing class counts as renamed. Bounding boxes are not compared.
+
+    The options are the same as for `flockmq model publish`. `flockmq swarm run` prints the options that connect to its
+    swarm.
     """
     from flockmq_agent.cli.commands.swarm.publish import publish_from_folder
     from flockmq_agent.cli.output.text import print_result
@@ -121,11 +132,13 @@ def publish(
 @app.command()
 @connects_to_any_device
 def stop(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> None:
-    """Stop all rovers, until `flockmq swarm go`.
+    """Stop all rovers until you run `flockmq swarm go`.
 
-    Every device of the site that runs a swarm's folder stops its rover, also after a restart, or once it is reached
-    again. The command fails if a device has not confirmed that, and names it. This is no emergency stop, since it needs
-    the network.
+    This is not an emergency stop, because it depends on the network.
+
+    Every device in the site that runs a swarm folder stops its rover. The rover stays stopped after a restart. A device
+    that is out of reach stops its rover once it is reached again. The command fails if any device has not confirmed the
+    stop, and lists those devices.
     """
     from flockmq_agent.cli.commands.swarm.stop import change_stop
 
@@ -135,7 +148,7 @@ def stop(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> No
 @app.command()
 @connects_to_any_device
 def go(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> None:
-    """Let the rovers go on after `flockmq swarm stop`."""
+    """Let the rovers resume after `flockmq swarm stop`."""
     from flockmq_agent.cli.commands.swarm.stop import change_stop
 
     run_async(change_stop(connection.target(), within, is_stop=False))

@@ -62,17 +62,17 @@ class FilmCheck:
         try:
             films = self._films()
             if self._fleet.has_run(new.draft):
-                print_line(f"{stem} has run before, so it is not tried on films")
+                print_line(f"{stem} has run before, so it is not tested on the videos")
                 return
             current = self._current()
             counts = _count(films, [new, *current])
         except NoDevice:
             raise
         except AgentError as error:
-            print_line(f"{stem} is not tried on films: {error}")
+            print_line(f"{stem} is not tested on the videos: {error}")
             return
         for name, reason in films.unreadable.items():
-            print_line(f"warning: {stem} is not tried on {name}: {reason}")
+            print_line(f"warning: {stem} is not tested on {name}: {reason}")
         titles = [f"the new version {new.draft.version}"]
         titles += (f"the current version {each.draft.version}" for each in current)
         for line in describe_counts(counts, titles):
@@ -85,17 +85,17 @@ class FilmCheck:
             kind, film = lost
             is_certain = not film.may_be_renamed
             problem = (
-                f'{stem} never finds "{kind}" in the films, although version {current[0].draft.version} finds it in '
-                f"{film.found[1][kind]} of {count_of(film.frames, 'frame')} of {film.film}"
+                f'{stem} never finds "{kind}" in the videos, although version {current[0].draft.version} finds it '
+                f"in {film.found[1][kind]} of {count_of(film.frames, 'frame')} of {film.film}"
             )
         elif working:
             # Another format may find people in an empty room. But a true SSD is never tried in another.
             is_certain = format_ == "ssd"
-            problem = f"{stem} finds none of the camera's kinds in the films"
+            problem = f"{stem} finds none of the camera's classes in the videos"
         else:
             return
         remedy = (
-            f"{working} works on the films, so write that"
+            f"{working} works on the videos, so write that"
             if working
             else "check its format and labels"
         )
@@ -104,7 +104,7 @@ class FilmCheck:
             print_line(f"warning: {problem}")
         else:
             raise ModelUnusable(
-                f"nothing was published: {problem}; --ignore-readers overrules this"
+                f"nothing was published: {problem}; --ignore-readers overrides this"
             )
 
     def with_tried_advice(self, problem: str) -> str:
@@ -115,8 +115,8 @@ class FilmCheck:
                 working = self._working_formats(self._films(), self._current())
         if not working:
             return problem
-        advised, replaced = _FORMAT_ADVICE.subn(f"{working}, which works on the films", problem)
-        return advised if replaced else f"{problem}; {working} works on the films"
+        advised, replaced = _FORMAT_ADVICE.subn(f"{working}, which works on the videos", problem)
+        return advised if replaced else f"{problem}; {working} works on the videos"
 
     def _films(self) -> FilmCounter:
         cameras = self._models.cameras[self._version.model]
@@ -153,5 +153,5 @@ class FilmCheck:
 
 
 def _count(films: FilmCounter, versions: Sequence[Runnable]) -> list[FilmCounts]:
-    with without_info_lines() as errors, waiting("trying it on the films", errors):
+    with without_info_lines() as errors, waiting("testing it on the videos", errors):
         return films.count(versions)

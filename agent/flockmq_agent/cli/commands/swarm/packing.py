@@ -156,8 +156,8 @@ def _fitted(options: PackOptions, version: Version, picture_keys: Sequence[str])
             options = replace(options, mean="", deviation="")
         if tensor.name in fed and tensor.dtype != "uint8" and not _scales_pixels(options):
             raise ModelUnusable(
-                f"{version.stem} takes a picture as {tensor.dtype}, so write into {version.options_file.name} how its "
-                "training scaled the pixels; for values from 0 to 1, that is mean = 0 and deviation = 255"
+                f"{version.stem} takes an image as {tensor.dtype}, so specify in {version.options_file.name} how "
+                "the pixels were scaled in training; for values from 0 to 1, that is mean = 0 and deviation = 255"
             )
         return replace(options, size=None)
     return options

@@ -50,7 +50,7 @@ def publish_from_folder(
         if target.identity is not None:
             raise
         raise NoDevice(
-            f"{error}; for a swarm on this machine, copy the line that `flockmq swarm run` has printed"
+            f"{error}; for a swarm on this machine, copy the command that `flockmq swarm run` printed"
         ) from None
 
 
@@ -58,9 +58,9 @@ def _publish_lacking(
     models: FolderModels, target: Target, settings: PublishSettings
 ) -> list[PublishResult]:
     if settings.sites:
-        raise ConfigError("--site needs a version; name one after the folder")
+        raise ConfigError("--site needs a version; add one after the folder name")
     if not models.on_rovers:
-        print_line(f"{SETTINGS} names no model for the rovers, so nothing is published")
+        print_line(f"{SETTINGS} specifies no model for the rovers, so nothing is published")
         return []
     fleet = asyncio.run(fetch_retained(target, ["flock/v1/+/model/+"]))
     only_first = settings._replace(first=True)
@@ -70,7 +70,8 @@ def _publish_lacking(
             versions = models.numbered(model)
             example = shlex.quote(versions[-1].stem) if versions else f"{model}-2"
             print_line(
-                f"the fleet keeps its version of {model}; to replace it, name one after the folder, such as {example}"
+                f"the fleet keeps its version of {model}; "
+                f"to replace it, add a version after the folder name, such as {example}"
             )
             if running := FleetVersions(models, model, target, ()).running:
                 warn_of_edits(models, running)

@@ -57,7 +57,7 @@ def pack_for_fleet(
         if (earlier := _pack_as_it_ran(models, version, fleet, directory)) is None:
             raise
         print_line(
-            f"warning: {version.stem} goes back as it ran, since the folder no longer fits it: {error}"
+            f"warning: {version.stem} is restored as it ran before, since the folder no longer fits it: {error}"
         )
         return earlier
     draft = read_package(package).draft
@@ -67,7 +67,7 @@ def pack_for_fleet(
         return package
     changes = " and ".join(differences(record_of(read_package(earlier).draft), record_of(draft)))
     print_line(
-        f"warning: {version.stem} goes back as it ran, although the folder now gives it {changes}; {APPLY}"
+        f"warning: {version.stem} is restored as it ran before, although the folder now gives it {changes}; {APPLY}"
     )
     return earlier
 

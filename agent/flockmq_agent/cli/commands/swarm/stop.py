@@ -68,16 +68,16 @@ class Confirmations:
         for device in self.confirmed():
             if self._resources[device].stop == STOP_UNHEARD:
                 yield (
-                    f"no agent of {device} listens for stops, so it stops only if it needs the model's results; "
-                    "call `await control.obey(mqtt)` in agent.py"
+                    f"no agent of {device} listens for stops, so the rover stops only if its agent depends on "
+                    "inference results; call `await control.obey(mqtt)` in agent.py"
                 )
         robots = sorted(
             device for device, its in self._resources.items() if its.commands and not its.stop
         )
         if robots and self._is_stop:
             yield (
-                f"the stop does not cover {', '.join(robots)}; it holds a robot's [[command]] only if its device "
-                "runs a swarm's folder with release 0.14.0 or later"
+                f"the stop does not cover {', '.join(robots)}; it applies to a robot's [[command]] only if the "
+                "device runs a swarm folder with release 0.14.0 or later"
             )
 
     def unconfirmed(self) -> dict[str, str]:
@@ -98,17 +98,17 @@ class Confirmations:
             if supports(resources.release, Feature.OPERATOR_STOP) or not self._is_stop:
                 return ""
             return (
-                f"its release {printable(resources.release) or '0.1.0'} cannot obey; "
+                f"its release {printable(resources.release) or '0.1.0'} does not support this command; "
                 "if it is a rover, stop it by hand"
             )
         if absence := self._absences.get(device):
-            return f"it is {absence}, and gets the change when it returns"
+            return f"it is {absence}, and will get the change when it returns"
         if resources is None:
-            return "it does not answer, and gets the change when it is reached"
-        state = "may still drive" if self._is_stop else "is still stopped"
+            return "it does not answer, and will get the change once it can be reached"
+        state = "may still be moving" if self._is_stop else "is still stopped"
         return (
-            f"it {state}; see `flockmq status` for a refusal, and `flockmq setting show {STOP_SETTING}` for a value "
-            "of its own"
+            f"it {state}; check whether it refused the change with `flockmq status`, and whether it has an override "
+            f"with `flockmq setting show {STOP_SETTING}`"
         )
 
 
@@ -133,7 +133,7 @@ async def change_stop(target: Target, wait_s: float, *, is_stop: bool) -> None:
                     if answers.is_complete():
                         break
     if obeying := answers.obeying():
-        print_line(f"{'stopped' if is_stop else 'going on'}: {', '.join(obeying)}")
+        print_line(f"{'stopped' if is_stop else 'resumed'}: {', '.join(obeying)}")
     for warning in answers.warnings():
         print_line(f"warning: {warning}")
     for device, why in (unconfirmed := answers.unconfirmed()).items():
@@ -141,4 +141,4 @@ async def change_stop(target: Target, wait_s: float, *, is_stop: bool) -> None:
     if unconfirmed:
         raise SettingError(f"not confirmed by {', '.join(unconfirmed)}; the change stays in force")
     if is_stop and not answers.confirmed():
-        raise SettingError(f"no device of site {site} runs a swarm's folder, so none has stopped")
+        raise SettingError(f"no device of site {site} runs a swarm folder, so nothing was stopped")

@@ -53,7 +53,7 @@ def import_mosquitto(
     from flockmq_agent.cli.commands.user import users as user
 
     if passwords is None and acl is None:
-        raise typer.BadParameter("name a file to import with --passwords or --acl")
+        raise typer.BadParameter("specify a file to import with --passwords or --acl")
     user.import_mosquitto(file, passwords, acl)
 
 

@@ -77,7 +77,7 @@ def import_mosquitto(file: Path, passwords: Path | None, acl_file: Path | None) 
         print_line(f"imported the ACL from {acl_file} into {file}")
         if unknown := [name for name in acl.users if name and name not in content.users]:
             print_line(
-                f"the ACL names users without a password, who cannot log in: {', '.join(unknown)}; "
+                f"the ACL lists users without a password, who cannot log in: {', '.join(unknown)}; "
                 "the ACL does not limit a fleet certificate of such a name"
             )
         if None in acl.users:

@@ -233,7 +233,7 @@ def test_device_that_ends_by_itself_ends_a_headless_demo(start, tmp_path):
     os.kill(device, signal.SIGKILL)
     _, errors = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == 1
-    assert errors == "flockmq demo: j-1-2 ended unexpectedly: SIGKILL, and its log is empty\n"
+    assert errors == "flockmq demo: j-1-2 exited unexpectedly: SIGKILL, and its log is empty\n"
     wait_gone(family)
     assert list(tmp_path.iterdir()) == []
 

@@ -68,8 +68,8 @@ async def follow(
                         return
         except TimeoutError:
             raise NoDevice(
-                f"the broker on {target} has published no {STATUS_TOPIC} for {SILENCE_S:.0f} s; is it flockmq's, and "
-                "does the device still run?"
+                f"the broker on {target} has published no {STATUS_TOPIC} for {SILENCE_S:.0f} s; "
+                "is it a flockmq broker, and is the device still running?"
             ) from None
 
 
