@@ -1,7 +1,14 @@
-"""A Linux gamepad as a car's joystick. The left stick drives, and the pilot drives while you hold the first button.
+"""A Linux gamepad as a car's joystick. Drive with the left stick, or hold the first button to let the pilot drive.
 
-Copy this file beside real_hardware.py. There, set `self.gamepad = Gamepad()` in the rover's `__init__`, and let its
-method `stick` return `self.gamepad.stick()`. `jstest /dev/input/js0` shows the numbers of your axes and buttons.
+1. Copy this file next to real_hardware.py, and add `from gamepad import Gamepad` there.
+2. In the rover's `__init__`, set `self.gamepad = Gamepad()`.
+3. Make the rover's `stick` method return `self.gamepad.stick()`.
+
+`jstest /dev/input/js0` shows the numbers of your gamepad's axes and buttons.
+
+The car stops as soon as Linux reports that the gamepad is disconnected. If a wireless gamepad falls asleep or goes out
+of range, that can take many seconds, and some receivers never report it. Until then, a button or stick that you were
+holding still counts as held. Try this with the car's wheels off the ground.
 """
 
 import os
@@ -9,19 +16,19 @@ import struct
 
 STEERING_AXIS, THROTTLE_AXIS = 0, 1
 HAND_OVER_BUTTON = 0  # A on an Xbox controller
+DEAD_ZONE = 0.1  # smaller movements count as 0; raise this if the car creeps
 EVENT = struct.Struct("IhBB")  # the kernel's js_event: time, value, type and number
 BUTTON, AXIS, INITIAL = 0x01, 0x02, 0x80  # the bits of an event's type
 AXIS_MAX = 32767
 
 
 class Gamepad:
-    """Reads a gamepad without blocking. It may be missing at the start, be unplugged, and return."""
+    """Reads a gamepad without blocking. You can plug it in and unplug it at any time."""
 
     def __init__(self, path: str = "/dev/input/js0") -> None:
         self._path = path
         self._file: int | None = None
         self._values: dict[tuple[int, int], int] = {}
-        self._is_touched = False
         self._problem = ""
 
     def stick(self) -> list[float] | None:
@@ -33,20 +40,21 @@ class Gamepad:
             self.close()
             if self._problem != str(error):
                 self._problem = str(error)
-                print(f"the car stops, since its gamepad cannot be read: {error}", flush=True)
-        if not self._is_touched:  # until then, some gamepads report their sticks at the limit
-            return [0.0, 0.0]
+                print(f"the car stops because its gamepad cannot be read: {error}", flush=True)
         if self._values.get((BUTTON, HAND_OVER_BUTTON)):
             return None
         steering = self._values.get((AXIS, STEERING_AXIS), 0)
         throttle = -self._values.get((AXIS, THROTTLE_AXIS), 0)  # forward is negative
-        return [steering / AXIS_MAX, throttle / AXIS_MAX]
+        return [
+            axis / AXIS_MAX if abs(axis) > DEAD_ZONE * AXIS_MAX else 0.0
+            for axis in (steering, throttle)
+        ]
 
     def close(self) -> None:
-        """Close the device, and forget its sticks and buttons. The next `stick` opens it again."""
+        """Close the device, and forget the state of its axes and buttons. The next call of `stick` opens it again."""
         if self._file is not None:
             os.close(self._file)
-        self._file, self._values, self._is_touched = None, {}, False
+        self._file, self._values = None, {}
 
     def _read_events(self) -> None:
         if self._file is None:
@@ -58,6 +66,8 @@ class Gamepad:
         if not events or len(events) % EVENT.size:
             raise OSError(f"{self._path} is disconnected, or is not a gamepad")
         # The kernel sends the whole state as initial events after `open`, and after it has had to drop events.
+        # Some gamepads report an axis at its limit until it is first moved, so those events only update known values.
         for _, value, kind, number in EVENT.iter_unpack(events):
-            self._values[kind & ~INITIAL, number] = value
-            self._is_touched |= not kind & INITIAL
+            key = kind & ~INITIAL, number
+            if key in self._values or not kind & INITIAL:
+                self._values[key] = value

@@ -55,6 +55,13 @@ def test_resting_stick_keeps_its_newest_position_without_blocking(device, gamepa
         assert gamepad.stick() == pytest.approx([-1, 0.5], abs=0.001)
 
 
+def test_drifting_stick_does_not_move_the_car(device, gamepad):
+    device.send((AXIS, 0, 2500), (AXIS, 1, -2500))
+    assert gamepad.stick() == STOP
+    device.send((AXIS, 0, -4000), (AXIS, 1, -4000))
+    assert gamepad.stick() == pytest.approx([-0.12, 0.12], abs=0.01)
+
+
 def test_button_hands_over_while_it_is_held(device, gamepad):
     device.send((BUTTON, 0, 1))
     assert [gamepad.stick(), gamepad.stick()] == [None, None]
@@ -70,12 +77,15 @@ def test_release_counts_although_the_kernel_has_dropped_its_event(device, gamepa
 
 
 @pytest.mark.parametrize("event", [(AXIS | INITIAL, 1, -32767), (BUTTON | INITIAL, 0, 1)])
-def test_gamepad_that_nobody_has_touched_does_not_move_the_car(device, gamepad, event):
+def test_axis_or_button_that_nobody_has_touched_does_not_move_the_car(device, gamepad, event):
+    kind, number, value = event
     for _ in range(2):
         device.send(event)
         assert gamepad.stick() == STOP
-        device.send((AXIS, 0, 1))
-        assert gamepad.stick() != STOP
+        device.send((AXIS, 0, 32767))
+        assert gamepad.stick() == [1, 0]
+        device.send((kind & ~INITIAL, number, value))
+        assert gamepad.stick() in ([1, 1], None)
         device.unplug()
         gamepad.stick()
         device.plug_in()
