@@ -8,18 +8,18 @@ Agents of earlier folders use it too, so its names and arguments stay. It must a
 
 from __future__ import annotations
 
+import ast
 import asyncio
 import contextlib
 import inspect
 import json
 import math
 import os
-import re
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
@@ -358,13 +358,31 @@ def _method_of(rover: object, call: Any) -> object:
 
 
 def _agent_uses_steer() -> bool:
-    """Return whether the main program, or a module that it has imported from its folder, has `.steer` outside comments.
+    """Return whether the agent's code uses an attribute `steer`. Code that cannot be read is assumed to use it.
 
-    Agents of release 0.14.0 do not declare their joystick, and its first read may hang before they call `steer`.
+    Agents of release 0.14.0 do not declare their joystick, and the model's first command can arrive before they
+    first read it. Until then, only their code tells them apart from agents without a joystick, which must not wait.
     """
-    main = Path(getattr(sys.modules["__main__"], "__file__", "-")).resolve()
-    return any(
-        re.search(rb"(?m)^[^#\n]*\.steer\b", file.read_bytes())
-        for file in main.parent.glob("*.py")
-        if file == main or (file.stem in sys.modules and file.stem != __name__)
-    )
+    try:
+        return any(
+            isinstance(node, ast.Attribute) and node.attr == "steer"
+            for file in _agent_files()
+            for node in ast.walk(ast.parse(file.read_bytes()))
+        )
+    except (OSError, SyntaxError, ValueError):
+        return True
+
+
+def _agent_files() -> Iterator[Path]:
+    """Yield the source files of the main program and of the modules imported from its folder, except installed ones."""
+    main = getattr(sys.modules.get("__main__"), "__file__", None)
+    folder = Path(main).resolve().parent if main else Path.cwd()
+    for module in list(sys.modules.values()):
+        name = inspect.getattr_static(module, "__file__", None)  # does not load a lazy module
+        if isinstance(name, str) and name.endswith(".py"):
+            file = Path(name)
+            is_own = (
+                file.parent.resolve().is_relative_to(folder) and "site-packages" not in file.parts
+            )
+            if name == main or is_own:
+                yield file
