@@ -1,5 +1,5 @@
 # A device with your own sensor, model and agent. It joins the running fleet of flockmq's docker-compose.yml.
-# Copy this folder to any place, and run these commands in the copy:
+# Copy this folder anywhere, and run these commands in the copy:
 #
 #     docker compose up -d                 adds the device, and publishes version 1 of its model
 #     docker compose run --rm model 2      rolls out version 2
@@ -8,7 +8,7 @@
 #     docker compose down --volumes        before you remove the fleet
 
 x-container: &container
-  image: flockmq                # the fleet has built it; it has aiomqtt, paho-mqtt, numpy and orjson
+  image: flockmq                # built with the fleet; it contains aiomqtt, paho-mqtt, numpy and orjson
   pull_policy: never
   working_dir: /etc/flockmq
   read_only: true
@@ -28,8 +28,8 @@ services:
     depends_on: {identity: {condition: service_completed_successfully}}
     restart: unless-stopped
 
-  # Any image with an MQTT client will do, if it runs as this user. Through the socket it is a local program of the
-  # device, and needs no login.
+  # Any image with an MQTT client will do, if it runs as this user. It connects through the socket, so it counts as
+  # a local program of the device and needs no login.
   agent:
     <<: *container
     user: "10001"
@@ -39,8 +39,8 @@ services:
     healthcheck: {disable: true}
     restart: unless-stopped
 
-  # Packs wear-VERSION.tflite with its cases, and publishes it as the fleet's operator. With --first, another start does
-  # not replace a newer version.
+  # Packs wear-VERSION.tflite with its test cases, and publishes it as the fleet's operator. With --first, starting this
+  # service again does not replace a newer version.
   model:
     <<: *container
     networks: [mesh]
@@ -56,7 +56,8 @@ services:
     healthcheck: {disable: true}
     restart: on-failure:5
 
-  # Has the fleet's authority issue the device's certificate, once. It revokes that of an earlier, removed pump.
+  # Issues the device's certificate from the fleet's authority, once. If an earlier pump was removed, it revokes the old
+  # certificate first.
   identity:
     <<: *container
     network_mode: none

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Starts boat 1, 2 or 3 on this machine: its device at the port 1881, 1882 or 1883, and its agent. Ctrl-C ends both.
+# Starts boat 1, 2 or 3 on this machine: its device on port 1881, 1882 or 1883, and its agent. Ctrl-C stops both.
 set -e
 boat="boat-${1:?give the number of a boat}" port="188$1"
 {

@@ -54,7 +54,10 @@ class FrameRate:
         """Return the problem of the camera with this name, if its rate is too low for counting."""
         gap_s, model_s = _usual_s(self._gaps_ns), _usual_s(self._model_ns)
         if self._frames_per_s < COUNTING_MIN:
-            why, do = f"frames_per_s is {self._frames_per_s:g}", "raise it to 2, or better 5"
+            why, do = (
+                f"frames_per_s is {self._frames_per_s:g}",
+                "raise it to at least 2, and preferably to 5",
+            )
         elif model_s > 1 / COUNTING_MIN:
             why = f"its model takes {model_s:.1f} s for a frame"
             do = "use a smaller model or size, more threads, an Edge TPU or a neighbour's detector"

@@ -30,22 +30,23 @@ REGIONS_MAX: Final = 32
 class Options(CameraKeys, frozen=True):
     """The keys in `[sensor]` of a camera.
 
-    A camera with `floor` or `height_m` watches no ground that it cannot see. These checks have limits:
+    A camera with `floor` or `height_m` watches only the ground that it can actually see. Its checks have limits:
 
-    - An obstruction goes unnoticed if it takes less than a fourteenth of the picture, or looks like the bare ground.
-    - Sudden sunlight counts as an obstruction until it ends, or until you confirm the view.
-    - The top and bottom tenths may hold a clock, so a view without detail in between counts as covered.
+    - An obstruction goes unnoticed if it fills less than a fourteenth of the image, or looks like the bare ground.
+    - Sudden sunlight counts as an obstruction until it goes away, or until you confirm the view.
+    - The top and bottom tenths may show a clock, so a view without detail in between counts as covered.
     - A camera on a robot does not notice that it is turned or partly covered.
     """
 
     source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
-    """A USB camera as `/dev/v4l/by-id/...` or its number; a Pi's module as `picamera` or `picamera:1`; an `rtsp`,
-    `rtsps`, `http` or `https` stream; the address of a snapshot, which is fetched twice a second; or a video file,
-    which repeats. Prefer RTSP to MJPEG over HTTP, whose lag is unknown. H.264 arrives one frame late. Write `#`,
-    `/` and `?` in a password as `%23`, `%2F` and `%3F`. FFmpeg decodes inside the device's process, so use only
-    cameras that you trust. `{device}` in a path stands for the device's id, unless a file has that very name."""
+    """Where the frames come from: a USB camera, as `/dev/v4l/by-id/...` or its number; a Pi camera module, as
+    `picamera` or `picamera:1`; an `rtsp`, `rtsps`, `http` or `https` stream; a snapshot URL, which is fetched twice a
+    second; or a video file, which plays in a loop. Prefer RTSP to MJPEG over HTTP, whose lag is unknown. H.264 arrives
+    one frame late. In a password, write `#`, `/` and `?` as `%23`, `%2F` and `%3F`. FFmpeg decodes inside the device's
+    process, so use only cameras that you trust. `{device}` in a path stands for the device's id, unless a file has
+    exactly that name."""
     model: str = ""
-    """Path of a detection model; empty: `detector` is used alone."""
+    """Path of a detection model. Leave it empty to use only `detector`."""
     format: Literal[
         "ssd",
         "yolo",
@@ -64,52 +65,55 @@ class Options(CameraKeys, frozen=True):
     `rtdetr`: RT-DETR, and Hugging Face's D-FINE. `rtdetr-yolo`: Ultralytics' RT-DETR. `dfine`: D-FINE's own export.
     YOLOs are TFLite or ONNX, and DETRs are ONNX."""
     size: tuple[Side, Side] | None = None
-    """Width and height of the model's input images, if its file leaves them open. A YOLO with a 16:9 camera is faster
-    with `[640, 360]`. DETR needs `[1066, 800]`, or `[1333, 750]` for 16:9; RT-DETR and D-FINE take `[640, 640]`."""
+    """Width and height of the model's input images, if the model file does not specify them. A YOLO with a 16:9 camera
+    is faster with `[640, 360]`. DETR needs `[1066, 800]`, or `[1333, 750]` for 16:9. RT-DETR and D-FINE use `[640,
+    640]`."""
     detector: Annotated[str, Meta(pattern=ID_PATTERN)] | None = None
-    """Name of a published detection model, in place of `model`. This device runs its current version, whose package
-    overrides `format`, `labels` and `size`. With `[ask]` or `[share]`, the devices that share it run it instead, and
-    frames leave the device. If none answers within half of `deadline_ms`, `model` then runs, which needs the same
-    classes, format and size. Without it, the frame counts as failed."""
+    """Name of a published detection model, in place of `model`. This device runs the current version, whose package
+    overrides `format`, `labels` and `size`. With `[ask]` or `[share]`, the devices that share the model run it instead,
+    so frames leave this device. If none of them answers within half of `deadline_ms`, `model` runs as a fallback, and
+    must have the same classes, format and size. Without `model`, the frame counts as failed."""
     unsigned: bool = False
     """Like `unsigned` in `[model]`, for the `detector` of a device without that table."""
     edge_tpu_model: str = ""
-    """The file of `model` that is compiled for an Edge TPU; empty: no Edge TPU is used. It is tried against `model`,
-    and is not used if their results differ by more than rounding explains."""
+    """The same model as `model`, compiled for an Edge TPU. Without it, no Edge TPU is used. The device compares the
+    results of both files, and does not use this one if they differ by more than rounding explains."""
     labels: str = ""
-    """A file with the class names: one on each line, lines such as `0 person`, CSV with a column `name`, JSON such as
-    Hugging Face's config.json, YAML with `names`, or TensorFlow's label map. A first name such as `background` is
-    dropped if there is one name too many. Number them from 1 for a model trained with rfdetr up to 1.4.3. Names that
-    [contradict the file](../guide/published-models.md#a-detectors-labels) are a problem in the status.
-    Default: the names in `model`, or else `class-0` and so on."""
+    """A file with the class names: one on each line, lines such as `0 person`, CSV with a `name` column, JSON such as
+    Hugging Face's config.json, YAML with `names`, or a TensorFlow label map. If there is one name too many, a first
+    name such as `background` is dropped. For a model trained with rfdetr up to 1.4.3, number the names from 1. The
+    status reports names that [contradict the model file](../guide/published-models.md#a-detectors-labels). Default: the
+    names in `model`, or else `class-0` and so on."""
     kinds: tuple[str, ...] = ()
     """The classes to report, in upper or lower case; default: all."""
     score_min: Fraction = 0.5
-    """Minimum score of a detection that counts. Somewhat lower ones only help an object to keep its id."""
+    """Minimum score for a detection to count. Slightly lower scores only help a tracked object to keep its id."""
     pixels_min: Annotated[int, Meta(ge=1, le=4096)] = 25
-    """The least height in the model's input at which it reliably finds an object; coverage ends there. On PETS 2009,
-    YOLOX-Nano finds 96 % of the people above 30 pixels, and 64 % of those at 15 to 20."""
+    """Minimum height, in pixels of the model's input, at which the model reliably finds an object. The camera's
+    coverage ends where objects are smaller. On PETS 2009, YOLOX-Nano finds 96 % of the people above 30 pixels, and 64 %
+    of those at 15 to 20."""
     overlap_min: Annotated[float, Meta(gt=0, le=1)] = 0.3
     """Minimum overlap (IoU) of an object with its next detection, as in SORT."""
     frames_min: Annotated[int, Meta(ge=1, le=100)] = 3
     """Consecutive frames with a detection before an object is reported, as in SORT."""
     gone_ms: Annotated[int, Meta(ge=0, le=600_000)] = 2_000
-    """Time without a detection until an object is gone."""
+    """Time without a detection after which an object counts as gone."""
     lost_ms: Annotated[int, Meta(ge=0, le=600_000)] = 300
-    """Time without a detection until an object no longer counts in readings: one missed frame at five a second. Raise
-    it where things stand and are often hidden."""
+    """Time without a detection after which an object no longer counts in readings. The default allows one missed frame
+    at five frames a second. Raise it where stationary objects are often hidden."""
     rest_ms: Annotated[int, Meta(ge=0, le=20_000)] | None = None
-    """Maximum time for which the model rests while nothing moves; default: 5000. A calibrated camera has the default 0,
-    and so examines every frame. Somebody who hardly differs from the background can be missed for this long. Mask what
-    keeps changing, such as a clock."""
+    """Maximum time for which the model is skipped while nothing moves; default: 5000. For a calibrated camera the
+    default is 0, so every frame is examined. A person who hardly differs from the background can be missed for this
+    long. Mask anything that keeps changing, such as a clock."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
     frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] | None = None
-    """How long a camera may repeat a picture before it counts as frozen; default: 1,400, or 20,000 for a video with
-    timestamps. An encoder may repeat a still room until its next key frame; with one every second, write 1400. A higher
-    value also lets it send nothing for that long. A clock in the picture hides a frozen scene unless it is masked."""
+    """How long a camera may repeat the same frame before it counts as frozen; default: 1,400, or 20,000 for a video
+    with timestamps. An encoder may repeat a still scene until its next key frame. To detect a frozen stream sooner, set
+    the camera to send a key frame every second, and write 1400. A higher value also lets the camera send nothing for
+    that long. A clock in the image hides a frozen scene unless you mask it."""
     view_checked: Annotated[str, Meta(max_length=64)] = ""
-    """Any text, such as a date. A new one says that the calibration fits the present view."""
+    """Any text, such as a date. Change it to confirm that the calibration still fits the camera's current view."""
     approaches: Annotated[
         tuple[Annotated[str, Meta(min_length=1, max_length=8)], ...],
         Meta(min_length=1, max_length=8),
@@ -121,34 +125,35 @@ class Options(CameraKeys, frozen=True):
     lines: dict[str, Points] = msgspec.field(default_factory=dict)
     """Polylines by name. Looking along a line, an object that crosses it from left to right counts as coming in."""
     floor: tuple[tuple[float, float, float, float], ...] = ()
-    """The floor points: four or more points on the ground. Each has x and y as fractions of the image, from the
-    top left, and then x and y in metres. A fixed camera's are on the map. On a device that moves they are relative to
-    it, with x ahead and y to the left. They place the camera. Six or more also reveal a typo, and the distortion of a
-    wide lens."""
+    """The floor points: four or more points on the ground, which determine the camera's position. Each has x and y as
+    fractions of the image, from the top left, and then x and y in metres. For a fixed camera, the metres are map
+    coordinates. On a device that moves, they are relative to the device, with x ahead and y to the left. With six or
+    more points, flockmq can also detect a typo, and the distortion of a wide lens."""
     height_m: Annotated[float, Meta(ge=0.02, le=5)] | None = None
-    """The height of the lens above the ground, on a device that moves. With `tilt_deg` and either `view_deg` or `lens`,
-    it places a camera that has no `floor`. The camera looks ahead from the device's position, unless it has a `mount`
-    in `[floor.observers.NAME]`. It covers the ground up to 20 times this height away."""
+    """The height of the lens above the ground, on a device that moves. Together with `tilt_deg` and either `view_deg`
+    or `lens`, it determines the position of a camera that has no `floor`. The camera looks ahead from the device's
+    position, unless it has a `mount` in `[floor.observers.NAME]`. It covers the ground up to a distance of 20 times
+    this height."""
     tilt_deg: Annotated[float, Meta(ge=-60, le=90)] | None = None
-    """The angle by which a camera with `height_m` looks down: 0 is level, and a negative angle looks up."""
+    """The angle by which a camera with `height_m` points down: 0 is level, and a negative angle points up."""
     lens: Intrinsics | None = None
-    """The lens; default: fitted to `floor`. device.toml may instead name a calibration file of OpenCV or ROS. That
-    is YAML, JSON or XML with `image_width`, `image_height`, `camera_matrix` and `distortion_coefficients`, and for
-    a fisheye `distortion_model: equidistant`. Four points are then enough. The stream may be scaled, but not
-    cropped."""
+    """The lens parameters; default: fitted to `floor`. In device.toml, you can instead specify a calibration file from
+    OpenCV or ROS. That file is YAML, JSON or XML with `image_width`, `image_height`, `camera_matrix` and
+    `distortion_coefficients`. A fisheye lens also needs `distortion_model: equidistant`. With such a file, four floor
+    points are enough. The stream may be scaled, but not cropped."""
     pictures: Literal["off", "device", "fleet"] = "off"
-    """Who sees the live view and the best picture of each object. `device`: programs and browsers on this machine, but
-    no reverse proxy. `fleet`: everybody who may open the page of any device."""
+    """Who can see the live view and the best image of each object. `device`: programs and browsers on this machine, but
+    not through a reverse proxy. `fleet`: everyone who can open the dashboard of any device."""
     view_deg: Annotated[float, Meta(gt=0, lt=180)] = 40.0
-    """The vertical angle of view, from which the camera estimates an obstacle's distance by the height of its box. That
-    needs a level camera and an object in full view. Positions on the map follow from `floor` or `height_m`."""
+    """The vertical field of view. The camera uses it to estimate an obstacle's distance from the height of its box,
+    which needs a level camera and an object in full view. Positions on the map follow from `floor` or `height_m`."""
     heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = msgspec.field(default_factory=dict)
-    """The real height of each kind, as in `{ forklift = 2.2 }`. It gives the distance of an obstacle, and the place on
-    the map of an object whose foot is hidden. Default: 1.5 for distances; on the map, a person has 1.7."""
+    """The real height of each class, as in `{ forklift = 2.2 }`. It is used to estimate the distance of an obstacle,
+    and the map position of an object whose base is hidden. Default: 1.5 for distances; on the map, 1.7 for a person."""
     mean: Annotated[float, Meta(ge=-1_000, le=1_000)] = 127.5
-    """The input of an `ssd` is (pixel - mean) / deviation, with pixels from 0 to 255."""
+    """The input of an `ssd` is (pixel - `mean`) / `deviation`, where pixel values range from 0 to 255."""
     deviation: Annotated[float, Meta(ge=0.001, le=1_000)] = 127.5
-    """The divisor of an `ssd`'s input; see `mean`."""
+    """The standard deviation by which the input of an `ssd` is divided; see `mean`."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """The number of CPU threads that run the detection model."""
     ttl_ms: Annotated[int, Meta(ge=1_000, le=3_600_000)] = 10_000
@@ -217,7 +222,7 @@ def _check_measures(options: Mapping[str, Any]) -> None:
     missing = [key for key in keys if key not in options]
     if missing and ("height_m" in options or "tilt_deg" in options):
         raise SensorError(
-            f"[sensor] lacks {' and '.join(missing)}; give the camera's height_m, its tilt_deg downwards, and its "
+            f"[sensor] is missing {' and '.join(missing)}; give the camera's height_m, its tilt_deg downwards, and its "
             "vertical view_deg"
         )
 

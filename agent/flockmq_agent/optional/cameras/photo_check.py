@@ -82,7 +82,7 @@ def read_photo(path: Path, degrees: int = 0) -> Picture:
     except cv2.error:
         photo = None
     if photo is None:
-        raise SensorError(f"{path} is not a picture that OpenCV can read; give a JPEG or PNG file")
+        raise SensorError(f"{path} is not an image that OpenCV can read; give a JPEG or PNG file")
     return np.ascontiguousarray(rotated(cast("Picture", photo), degrees))
 
 

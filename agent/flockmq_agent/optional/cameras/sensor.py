@@ -227,7 +227,7 @@ class CameraSensor:
         """See `Commissioned.install`."""
         if self._options.height_m and not (moves or self._options.floor):
             raise SensorError(
-                "height_m in [sensor] places a camera on a device that moves; name the reading with its position as "
+                "height_m in [sensor] places a camera on a device that moves; specify the reading with its position as "
                 "pose in [floor], or give a fixed camera floor points"
             )
         if self._detector.file is not None:
@@ -306,7 +306,7 @@ class CameraSensor:
         fault = self._blindness.fault
         if fault is None or fault.state != TOO_SLOW.state:
             return self._sight.problem(name)
-        what = f"{name} is {fault.state}, so it counts as blind"
+        what = f"{name} is {fault.state}, so it counts as failed"
         return ProblemFinding("sensor", what, fault.why, fault.do, self._slowness_level, about=name)
 
     def _missing_results(self) -> Iterator[ProblemFinding]:
@@ -318,7 +318,7 @@ class CameraSensor:
         elif self._capture and (report := self.report()).state == "away":
             capture_state = self._capture.statistics().state
             if capture_state == "delivering":
-                do = "its frames arrive, so check its detector, and the devices that run it"
+                do = "frames are arriving, so check its detector and the devices that run it"
             elif capture_state != "away" or not (do := advice_for(self._source, "source")):
                 return
             yield ProblemFinding("sensor", f"{name} is silent", report.last_problem, do, about=name)

@@ -187,7 +187,7 @@ class InferenceRoutes:
         """Build the request for a body that is only binary tensor data. The response is binary too."""
         model_input, *others = self._service.describe(name, version)["inputs"]
         if others or -1 in model_input["shape"]:
-            text = f"{name} needs a request with JSON, which names its inputs and their shapes"
+            text = f"{name} needs a request with JSON, which lists its inputs and their shapes"
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         whole: Parameters = {"binary_data_size": len(data)}
         tensor = _Input(

@@ -194,7 +194,7 @@ class OpenInference:
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         served = self._local_model(name)
         if served is None:
-            text = f"{name} runs only where [share] names it, and is not running on this device now; {NOT_SHARED}"
+            text = f"{name} runs only where [share] lists it, and is not running on this device now; {NOT_SHARED}"
             raise InferenceRefusedError(InferenceErrorCode.BUSY, text)
         input_arrays = {tensor.name: tensor.array() for tensor in inputs}
         try:

@@ -65,7 +65,7 @@ class TrafficFeatures:
             return False
         if len(own.vehicles) != APPROACHES:
             raise ValueError(
-                f"the forecaster needs {APPROACHES} approaches, but the reading has {len(own.vehicles)}; name "
+                f"the forecaster needs {APPROACHES} approaches, but the reading has {len(own.vehicles)}; list "
                 "four in approaches of the camera"
             )
         neighbours: dict[str, JunctionSecond | None] = {}
@@ -123,7 +123,9 @@ def make(device: str, options: Mapping[str, Any]) -> TrafficFeatures:
     """
     for unknown in sorted(options.keys() - OPTIONS):
         logger.warning(
-            "[model.options]: %s is unknown and ignored; known are: %s", unknown, ", ".join(OPTIONS)
+            "[model.options]: %s is unknown and ignored; known keys: %s",
+            unknown,
+            ", ".join(OPTIONS),
         )
     junction = str(options.get("junction", device))
     path = Path(str(options.get("network") or DATA_FOLDER / "recordings" / "network.json"))

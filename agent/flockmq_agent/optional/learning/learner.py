@@ -543,5 +543,5 @@ class Learner:
         if name and name not in outputs:
             raise ValueError(f"output in [learn] is {name}, and the model has: {names}")
         if not name and len(outputs) > 1:
-            raise ValueError(f"name the output with the features, as output in [learn]: {names}")
+            raise ValueError(f"specify the output with the features, as output in [learn]: {names}")
         return name or next(iter(outputs))

@@ -259,7 +259,7 @@ class HeldByTopic(HoldingMapper):
             return
         content, problem = None, ""
         if len(self._values) == VALUES_MAX or len(payload) > VALUE_BYTES_MAX:
-            problem = f"at most {VALUES_MAX} topics of up to {VALUE_BYTES_MAX} bytes can be held; name fewer topics"
+            problem = f"at most {VALUES_MAX} topics of up to {VALUE_BYTES_MAX} bytes can be held; list fewer topics"
         else:
             try:
                 content = decoded(payload)

@@ -30,7 +30,7 @@ class Availability(ConfigTable, frozen=True):
     topic: str
     """The topic of the source's status."""
     jq: str = '. == "online"'
-    """Gives true if the source works. Any other message ends its pose or its coverage until then."""
+    """Gives true if the source works. After any other result, its pose or coverage is invalid until it works again."""
 
 
 class PositionOptions(ConfigTable, frozen=True):
@@ -90,11 +90,11 @@ def _problems(options: PositionOptions) -> Iterator[str]:
     if len({availability.topic for availability in options.availabilities}) < len(
         options.availabilities
     ):
-        yield "`available` names a topic twice; join the conditions with `and` in one jq expression"
+        yield "`available` lists a topic twice; join the conditions with `and` in one jq expression"
     for available in options.availabilities:
         yield filter_problem(available.topic)
         if _has_wildcard(available.topic):
-            yield "the topic of `available` has a wildcard; name the topic of this one source"
+            yield "the topic of `available` has a wildcard; specify the topic of this one source"
     for name, (_, _, heading) in options.frames.items():
         if not abs(heading) <= math.tau:
             yield f"the heading of {name} in frames is {heading:g}; give radians, within a turn"
@@ -103,11 +103,11 @@ def _problems(options: PositionOptions) -> Iterator[str]:
     has_wildcard = any(map(_has_wildcard, options.topics))
     if not isinstance(options, ScanOptions):
         if has_wildcard:
-            yield "`topics` has a wildcard, which would mix vehicles; name the topics of this vehicle only"
+            yield "`topics` has a wildcard, which would mix vehicles; list the topics of this vehicle only"
     elif (options.hold is None) != (options.hold_s is None):
         yield "hold and hold_s belong together; give both"
     elif options.hold is None and (has_wildcard or len(options.topics) > 1):
-        yield "the scans of several topics would replace each other; name one topic, or add `hold`"
+        yield "the scans of several topics would replace each other; specify one topic, or add `hold`"
     elif options.camera is not None and options.frames:
         yield "it has both `camera` and `frames`; remove `frames`, and calibrate the camera on the floor"
 

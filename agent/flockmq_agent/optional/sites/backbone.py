@@ -199,7 +199,7 @@ class BackboneConnection:
         if certified or asyncio.get_running_loop().time() >= self._suspect_until_s:
             return ""
         return (
-            f"the certificate of {device} names no site, so the broker refuses what it publishes; run "
+            f"the certificate of {device} specifies no site, so the broker refuses what it publishes; run "
             f"`flockmq fleet renew {device} --site {site}`"
         )
 

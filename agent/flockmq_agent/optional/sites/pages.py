@@ -154,5 +154,5 @@ class RemoteSitePages(Part, ShowsOtherSites):
                 del self._pages[name]
                 return
         raise web.HTTPServiceUnavailable(
-            text=f"this device shows {SITES_MAX} other sites already; close the page of one\n"
+            text=f"this device shows {SITES_MAX} other sites already; close the dashboard of one\n"
         )

@@ -130,7 +130,7 @@ async def test_version_is_published_if_it_cannot_be_tried(folder, publish, monke
     with monkeypatch.context() as without:
         without.setitem(sys.modules, "cv2", None)
         done = await publish(1)
-    assert done.code == 0 and "not tested on the videos: reading films needs OpenCV" in done.out
+    assert done.code == 0 and "not tested on the videos: reading videos needs OpenCV" in done.out
     swap_labels(folder, 2)
     (folder / "r2.mp4").write_text("<html>")
     done = await publish(2)
@@ -140,7 +140,7 @@ async def test_version_is_published_if_it_cannot_be_tried(folder, publish, monke
     for name in ("r1.mp4", "r2.mp4"):
         (folder / name).unlink()
     done = await publish(1)
-    assert done.code == 0 and "not tested on the videos: the folder has no films" in done.out
+    assert done.code == 0 and "not tested on the videos: the folder has no videos" in done.out
 
 
 @pytest.mark.slow

@@ -26,6 +26,6 @@ def test_button_releases_its_robot_alone_and_the_stops_say_so(in_browser):
             await page.keyboard.press("Escape")
             await page.locator("#stops select").select_option("r2")
             await page.locator("#stops button").first.click()
-            await page.get_by_text("r2 was released by somebody on the page at r1").wait_for()
+            await page.get_by_text("r2 was released by somebody on the dashboard at r1").wait_for()
 
     in_browser(story)

@@ -99,7 +99,9 @@ def test_output_with_the_features_is_named_if_there_are_several(here, call, onnx
     for name, each in (("drill", DRILL), ("saw", SAW)):
         np.save(here / "examples" / name / "x.npy", -around(each, 5) - 2)
     told = call("model", "pack", "two.onnx", *PACK)
-    assert_one_line(told, "--features must name the output with the features; the model has: y, z")
+    assert_one_line(
+        told, "--features must specify the output with the features; the model has: y, z"
+    )
     told = call("model", "pack", "two.onnx", *PACK, "--features", "y")
     assert_one_line(told, "drill/x.npy: the model gives NaN or infinity")
     assert pack(call, "two.onnx", "--features", "z")["saw"]["recognised"] == 1
@@ -117,7 +119,7 @@ def test_pictures_are_examples(here, call, onnx, high):
     assert pack(call, "colours.onnx", "--high", high)["drill"]["recognised"] == 1
     (here / "examples" / "saw" / "x.png").write_bytes(b"none")
     assert_one_line(
-        call("model", "pack", "colours.onnx", *PACK), "x.png is not a picture that OpenCV"
+        call("model", "pack", "colours.onnx", *PACK), "x.png is not an image that OpenCV"
     )
 
 
@@ -137,7 +139,7 @@ WRONG = {
     "drill/x.npy: it has no rows": save("x.npy", np.ones((0, 4))),
     "drill/y.npy: it is damaged": write("y.npy", ""),
     "drill/y.npz: it is damaged": write("y.npz", "PK\x03\x04"),
-    "drill/x.txt is not a supported kind of file; use .npy": write("x.txt", "1,2,3,4"),
+    "drill/x.txt is not a supported file type; use .npy": write("x.txt", "1,2,3,4"),
     "drill/x.csv: line 2 has 'a', which is not a number": write("x.csv", "1,2,3,4\na,b,c,d"),
     "drill/x.csv: line 1 has '4 mm', which is not a number": write("x.csv", "1,2,3,4 mm\n1,2,3,4"),
     "drill/x.csv: line 1 has '', which is not a number": write("x.csv", "1,2,,4\n1,2,3,4"),

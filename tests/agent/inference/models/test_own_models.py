@@ -311,7 +311,7 @@ def test_size_of_pictures_can_be_given_if_the_file_leaves_it_open(tmp_path, call
     assert "input pixel_values: (1, 3, 30, 40) float32\noutput logits: (1, 3)" in done.out
     (tmp_path / "photos.onnx").write_bytes((tmp_path / "own" / "own.onnx").read_bytes())
     assert (
-        "takes pictures of [40, 30], not [30, 40]; remove --size"
+        "expects images of [40, 30], not [30, 40]; remove --size"
         in pack_photos("--size", 30, 40).err
     )
     told = pack_photos("--size", 40, 30, file="flower.onnx").err

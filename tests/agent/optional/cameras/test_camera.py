@@ -437,7 +437,7 @@ def test_height_of_an_unknown_kind_is_reported(labels, caplog):
 def test_unknown_kind_is_an_error_unless_others_are_known(labels, caplog):
     with pytest.raises(SensorError, match='no class is called "cars"; did you mean "car"'):
         CameraSensor(options(labels=labels, kinds=["cars"]), None)
-    with pytest.raises(SensorError, match="set labels to the file with the model's names"):
+    with pytest.raises(SensorError, match="set labels to the file with the model's class names"):
         CameraSensor(options(kinds=["person"]), None)
     with pytest.raises(SensorError, match='no class is called "cars"; did you mean'):
         CameraSensor(options(labels=labels, kinds=["Person", "cars"]), None)

@@ -210,7 +210,7 @@ def test_file_of_opencv_bends_rays_as_opencv_does(tmp_path, suffix):
     ("text", "cause"),
     [
         (None, "cannot be read"),
-        ("", "lacks camera_matrix"),
+        ("", "is missing camera_matrix"),
         (ROS.replace("image_", "photo_"), "add image_width and image_height to it, in pixels, see"),
         ("[1", "cannot be used"),
         ("1", "no named values"),

@@ -127,7 +127,7 @@ async def test_stream_that_ends_is_reopened(caplog):
         await run(source, story)
     said = [record.getMessage() for record in caplog.records]
     assert said.count("camera yard is silent: it is unplugged; trying again") == 1
-    assert said.count("camera yard is silent: it delivers no more frames; trying again") == 3
+    assert said.count("camera yard is silent: it has stopped delivering frames; trying again") == 3
 
 
 async def test_recording_restarts_without_a_warning(caplog):
@@ -152,7 +152,7 @@ async def test_address_of_a_single_picture_is_read_again_without_a_warning(caplo
         await until(lambda: camera.statistics().opened == 4, "the fourth picture")
         statistics = camera.statistics()
         assert (statistics.state, statistics.lost) == ("delivering", 0)
-        assert [record.getMessage() for record in caplog.records] == ["camera yard delivers"]
+        assert [record.getMessage() for record in caplog.records] == ["camera yard delivers frames"]
         done.set()
 
     with caplog.at_level(logging.INFO, "flockmq.agent.optional.cameras.capture.reader"):
@@ -172,7 +172,7 @@ async def test_camera_that_repeats_one_picture_is_away_until_another_comes(monke
 
     async def story(camera, frames):
         await until(lambda: camera.statistics().state == "away", "its problem")
-        assert "its picture has not changed" in camera.statistics().last_problem
+        assert "its image has not changed" in camera.statistics().last_problem
         await asyncio.sleep(0)  # the last frame before may still be on its way to the loop
         given = len(frames)
         await until(lambda: source.opened > 3, "other attempts")

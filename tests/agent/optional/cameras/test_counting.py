@@ -199,7 +199,7 @@ def test_detect_explains_what_is_wrong(shop, tmp_path, wrong, arguments, reason)
 
 def test_detect_explains_a_photo_that_is_none(shop, tmp_path):
     (tmp_path / "photo.png").write_text("nothing")
-    with pytest.raises(AgentError, match="not a picture that OpenCV can read"):
+    with pytest.raises(AgentError, match="not an image that OpenCV can read"):
         detect(tmp_path, shop)
 
 
@@ -221,7 +221,7 @@ SQUARE = [[0.1, 0.1], [0.9, 0.1], [0.9, 0.9], [0.1, 0.9]]
             {"zones": {"till": [SQUARE[i] for i in (0, 2, 1, 3)]}},
             r"zones\.till in .* crosses itself",
         ),
-        ({"masks": [[*SQUARE, [0.1, 1.1]]]}, r"masks\.1 in .* \[0\.1, 1\.1\] outside the picture"),
+        ({"masks": [[*SQUARE, [0.1, 1.1]]]}, r"masks\.1 in .* \[0\.1, 1\.1\] outside the image"),
         ({"masks": [[*SQUARE, [40, 300]]]}, "fractions from 0 to 1"),
         ({"masks": {"street": SQUARE}}, '"masks" must be a list, not a table; see'),
         ({"zones": {"till": [[i / 99, i * i / 9801] for i in range(33)]}}, "at most 32"),

@@ -217,12 +217,12 @@ async def test_objects_of_one_class_that_overlap_little_are_all_found(camera_mod
 
 async def test_picture_size_that_the_file_leaves_open_is_asked_for(camera_model):
     data = yolo(size=("height", "width"))
-    with pytest.raises(SensorError, match=r"size of its pictures; add size = \[640, 640\]"):
+    with pytest.raises(SensorError, match=r"size of its input images; add size = \[640, 640\]"):
         camera_model(data, "yolo")
     detector = camera_model(data, "yolo", size=[WIDTH, HEIGHT])
     assert len(await look(detector, np.zeros((80, 160, 3), np.uint8))) == len(THINGS)
     with pytest.raises(
-        SensorError, match=r"takes pictures of \[160, 96\], not \[96, 160\]; remove size"
+        SensorError, match=r"expects images of \[160, 96\], not \[96, 160\]; remove size"
     ):
         camera_model(yolo(), "yolo", size=[96, 160])
 

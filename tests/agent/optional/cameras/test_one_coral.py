@@ -86,7 +86,7 @@ async def test_compiled_file_of_another_detector_is_not_used(workbench, tpu, mon
             workbench,
             pi,
             "instead of the Edge TPU",
-            "edge_tpu_model gives other results than model",
+            "edge_tpu_model is refused, because its results differ",
         )
         await until(lambda: pi.device.report()["sensor"]["counters"]["decided"], "a detection")
     assert "Edge TPU USB 2-1: runs" not in status

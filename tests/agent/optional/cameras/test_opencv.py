@@ -153,7 +153,7 @@ def test_absent_camera_is_lost(where):
 
 
 def test_busy_camera_is_lost():
-    with pytest.raises(SourceLost, match="another program uses it"):
+    with pytest.raises(SourceLost, match="another program is using it"):
         opened("/dev/null")
 
 
@@ -168,7 +168,7 @@ def test_silent_stream_is_lost_after_a_timeout(monkeypatch):
     monkeypatch.setattr(opencv, "OPEN_MS", 300)
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
-        pytest.raises(SourceLost, match="its machine answers, but gives no video"),
+        pytest.raises(SourceLost, match="the host responds, but sends no video"),
     ):
         opened(f"rtsp://127.0.0.1:{silent.getsockname()[1]}/live")
 

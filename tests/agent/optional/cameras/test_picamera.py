@@ -123,7 +123,7 @@ def test_old_picamera2_is_explained(bench):
 
 def test_usb_camera_is_left_to_opencv(bench):
     bench.delivered = "YUYV"
-    with pytest.raises(SourceLost, match="its pictures are YUYV"):
+    with pytest.raises(SourceLost, match="its frames are YUYV"):
         opened()
     assert bench.opened == []
 

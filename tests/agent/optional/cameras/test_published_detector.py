@@ -143,10 +143,10 @@ BROKEN = {
     "no detector": (
         "",
         lambda bench: bench.version(tiny_models.read("dense")),
-        "no usable detector",
+        "not a usable detector",
     ),
-    "no format": ("", lambda bench: bench.version(GRAPHS["yolo"]()), "no usable detector"),
-    "no labels": ("", lambda bench: ssd(bench, []), 'lacks the class "person"'),
+    "no format": ("", lambda bench: bench.version(GRAPHS["yolo"]()), "not a usable detector"),
+    "no labels": ("", lambda bench: ssd(bench, []), 'is missing the class "person"'),
     "lacks a kind": (
         'kinds = ["Person", "car"]',
         lambda bench: ssd(bench, ["human", "car"]),
@@ -220,7 +220,7 @@ async def test_camera_goes_back_to_a_version_that_lacks_one_of_its_kinds(workben
         await sees(pi, "person", "dog")
         await workbench.upload(first, pi, "--wait-for 1")
         await sees(pi, "person")
-        await problem(pi, "lacks one of the kinds")
+        await problem(pi, "is missing a class from kinds")
 
 
 @pytest.mark.parametrize(

@@ -71,8 +71,8 @@ async def test_log_tells_cameras_of_one_recorder_apart(caplog):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
     assert sorted(record.getMessage() for record in caplog.records) == [
-        "camera door (http://192.0.2.40) delivers",
-        "camera yard (http://192.0.2.40) delivers",
+        "camera door (http://192.0.2.40) delivers frames",
+        "camera yard (http://192.0.2.40) delivers frames",
     ]
 
 

@@ -64,7 +64,7 @@ def test_camera_with_four_approaches_feeds_the_forecaster():
     for reading in readings([(0.1, 0.2)] * 10):
         assert features.note(Observation(1, reading), world)
     features.fill(np.empty(INPUT_SHAPE, np.float32))
-    with pytest.raises(ValueError, match="name four in approaches of the camera"):
+    with pytest.raises(ValueError, match="list four in approaches of the camera"):
         features.note(Observation(1, readings([(0.1, 0.2)], ("left", "right"))[0]), world)
 
 

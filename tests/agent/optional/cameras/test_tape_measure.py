@@ -75,7 +75,7 @@ def test_floor_points_win_and_a_lens_replaces_the_angle_of_view():
 
 @pytest.mark.parametrize("missing", MEASURES)
 def test_no_measure_has_a_default(missing):
-    with pytest.raises(SensorError, match=f"lacks {missing};"):
+    with pytest.raises(SensorError, match=f"is missing {missing};"):
         options(**{key: value for key, value in MEASURES.items() if key != missing})
 
 

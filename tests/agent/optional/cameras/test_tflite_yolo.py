@@ -140,7 +140,7 @@ async def test_compiled_int8_file_runs_beside_a_float_file(
     ("export", "options", "remedy"),
     [
         ({}, {"format_": "ssd"}, 'for a YOLO set format = "yolo"'),
-        ({}, {"size": (320, 320)}, r"takes pictures of \[160, 96\]; remove size"),
+        ({}, {"size": (320, 320)}, r"expects images of \[160, 96\]; remove size"),
         ({"compiled": True}, {}, "a Coral's file in edge_tpu_model"),
     ],
 )

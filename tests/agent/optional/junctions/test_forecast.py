@@ -118,4 +118,4 @@ def test_forecasts_with_a_long_horizon_are_compared():
 
 def test_unknown_option_is_reported(caplog):
     forecast.make("j-1-1", {"netwrk": "town.json"})
-    assert "netwrk is unknown and ignored; known are: junction, network" in caplog.text
+    assert "netwrk is unknown and ignored; known keys: junction, network" in caplog.text

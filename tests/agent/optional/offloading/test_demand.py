@@ -44,7 +44,7 @@ def test_reason_is_given(ask, offers, why_not):
     [
         ((), {"why_not_shared": NOT_SHARED}, NOT_SHARED),
         (("see",), {"stages": ()}, "this version has no stages; pack it with --cut"),
-        (("sea",), {}, "stages in [ask] must name see, the first stage of this version"),
+        (("sea",), {}, "stages in [ask] must list see, the first stage of this version"),
     ],
     ids=["several outputs", "no stages", "another stage"],
 )

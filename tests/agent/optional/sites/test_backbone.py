@@ -432,7 +432,7 @@ def test_status_says_which_certificate_is_wrong_or_expires(fleet, call):
         port = free_ports(1)
         async with mosquitto(fleet / "backbone", port):
             for site, device, expected in (
-                ("east", "lone", "names no site, so the broker refuses what it publishes; run"),
+                ("east", "lone", "specifies no site, so the broker refuses what it publishes; run"),
                 ("west", "till-1", "is for site north, but its device.toml says west"),
                 (
                     "south",
@@ -476,7 +476,7 @@ def test_hosts_that_make_no_cluster_are_refused(fleet, call):
     done = call("ca", "backbone", "--nats", "192.0.2.1", "192.0.2.2")
     assert_one_line(done, "a cluster of two nats-servers stops when one of them does")
     done = call("ca", "backbone", "--nats", "192.0.2.1", "192.0.2.2", "192.0.2.1")
-    assert_one_line(done, "one host is named twice")
+    assert_one_line(done, "one host is listed twice")
 
 
 async def connected(port, tls_params):

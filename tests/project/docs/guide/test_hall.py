@@ -131,7 +131,7 @@ def start_the_robots(hall):
     *prepare, run = commands(COMMISSION, "5. Start the robots")
     for name in ROBOTS:
         shutil.copy(FILE, hall.boards[name].folder)
-        assert "has no hall yet" in hall.boards[name].shell("\n".join(prepare))
+        assert "there is no floor plan yet" in hall.boards[name].shell("\n".join(prepare))
         edit(hall.boards[name].folder / "device.toml", "= 500", f"= {AGE_MAX_MS}")
         hall.start(name, run)
         hall.plug_in(name)

@@ -93,6 +93,6 @@ class CalibrationPart(Part):
                 f"{self._context.config.device}/{camera_name}" for camera_name in self._cameras
             )
             progress = CalibrationProgress(
-                name, f"name one of these cameras: {cameras}", is_over=True
+                name, f"specify one of these cameras: {cameras}", is_over=True
             )
         return msgspec.to_builtins(progress)

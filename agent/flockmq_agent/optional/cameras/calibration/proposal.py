@@ -40,11 +40,11 @@ DELAY_MS_MAX: Final = 5_000
 """The limit of `delay_ms`."""
 
 UNRELATED: Final = (
-    "what the camera sees does not move like anything that the others report; "
+    "the movement that the camera sees matches nothing that the other observers report; "
     "keep walking, with turns, on ground that both it and another observer see"
 )
 RIGID_MOTION: Final = (
-    "the path always goes the same way round, which hides the delay; walk with turns and stops"
+    "the path always turns the same way, which hides the camera's delay; walk with turns and stops"
 )
 STRAIGHT: Final = "the path is nearly a straight line; walk a wide figure of eight"
 
@@ -61,7 +61,7 @@ def lack_of(traffic: Traffic) -> str:
             for kinds in (set(traffic.boxes), {key[0] for key in traffic.tracks})
         )
         return (
-            f"the camera sees {own}, but the other observers see {theirs}; if these are the same kind, set rename in "
+            f"the camera sees {own}, but the other observers see {theirs}; if these are the same class, set rename in "
             "[floor.observers]"
         )
     if len(traffic.boxes[kind]) < MATCHES_MIN:
@@ -138,7 +138,7 @@ def _proposal(guess: Guess, covariance: Array, path: Array, options: Options) ->
         corner = (
             f"{'upper' if v < points[:, 1].mean() else 'lower'} {'left' if u < 0.5 else 'right'}"
         )
-        return f"the error is still {error_m:.1f} m; walk with turns and stops, also in the {corner} of the picture"
+        return f"the error is still {error_m:.1f} m; walk with turns and stops, also in the {corner} of the image"
     delay_ms = min(max(options.delay_ms + 10 * round(guess.delay_s * 100), 0), DELAY_MS_MAX)
     x, y, height = camera.position.round(2).tolist()
     return Proposal(pairs, delay_ms, round(error_m, 2), (x, y, height))

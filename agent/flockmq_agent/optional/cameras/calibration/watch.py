@@ -87,7 +87,7 @@ class CameraWatch:
             yield ProblemFinding(
                 "camera-turned",
                 f"the camera {name} has turned by about {self._turn_deg:.0f}°",
-                "it sees objects at different positions than the other observers",
+                "it disagrees with the other observers about where objects are",
                 f"turn it back, or run: flockmq fleet calibrate {self._device}/{name}",
                 about=name,
             )
@@ -114,7 +114,7 @@ class CameraWatch:
         elif not self._rounds:
             text = (
                 lack_of(traffic)
-                or "the camera and the others see somebody; keep walking, with turns"
+                or "the camera and the other observers see somebody; keep walking, with turns"
             )
         seconds = (now_ns - self._started_ns) // 10**9
         is_over = (

@@ -51,7 +51,7 @@ OPENCV: Final = _Library(
     installer_argument="'.[camera]'",
     in_container="rebuild flockmq's image with `docker compose up -d --build`, or add "
     "`RUN pip install opencv-python-headless` to your own Dockerfile",
-    if_broken="install what it lacks, or opencv-python-headless",
+    if_broken="install the missing dependency, or use opencv-python-headless",
 )
 PICAMERA2: Final = _Library(
     "picamera2",

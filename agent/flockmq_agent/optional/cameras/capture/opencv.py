@@ -130,7 +130,7 @@ class OpenCvSource:
         pixels = self._number(cv2.CAP_PROP_FRAME_WIDTH) * self._number(cv2.CAP_PROP_FRAME_HEIGHT)
         if pixels > PIXELS_MAX:
             self.close()
-            raise SourceLost(f"its pictures have {pixels:.0f} pixels; the limit is {PIXELS_MAX}")
+            raise SourceLost(f"its frames have {pixels:.0f} pixels; the limit is {PIXELS_MAX}")
         fps = self._number(cv2.CAP_PROP_FPS)
         fps = fps if FPS_RANGE[0] <= fps <= FPS_RANGE[1] else USUAL_FPS
         self.period_s = 1 / fps if source.kind is SourceKind.FILE else 0.0
@@ -295,10 +295,10 @@ def _diagnose_open_failure(source: Source) -> str:
     except OSError as error:
         return f"it cannot be opened: {error.strerror or error}"
     if source.kind is SourceKind.ADDRESS:
-        return "it cannot be opened: its machine answers, but gives no video; check path, name and password"
+        return "it cannot be opened: the host responds, but sends no video; check the path, user name and password"
     if source.kind is SourceKind.DEVICE:
-        return "it cannot be opened: another program uses it, or it gives no pictures"
-    return "it is incomplete, or not a video that OpenCV can read; an MP4 file can be read when its recording has ended"
+        return "it cannot be opened: another program is using it, or it delivers no frames"
+    return "it is incomplete, or not a video that OpenCV can read; an MP4 file is unreadable until it is finished"
 
 
 def _threads(pixels_per_s: float, cameras: int) -> int:

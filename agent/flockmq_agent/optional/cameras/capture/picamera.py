@@ -108,7 +108,7 @@ class PiCameraSource:
         pixel_format = camera.camera_configuration()["main"]["format"]
         if pixel_format != RGB:
             raise RuntimeError(
-                f"its pictures are {pixel_format}, as from a USB camera; write its number instead of picamera"
+                f"its frames are {pixel_format}, as from a USB camera; write its number instead of picamera"
             )
         if "ScalerCrop" in camera.camera_controls:
             _, whole, _ = camera.camera_controls["ScalerCrop"]

@@ -45,7 +45,7 @@ PAUSE_S: Final = 0.5
 PAUSE_MAX_S: Final = 15.0
 """Maximum back-off, and so the longest wait for a frame after a camera is plugged in. An estimate."""
 HANG_S: Final = 45.0
-"""Time after which a blocked driver counts as hung: more than twice the time-out to open a stream (`opencv.py`)."""
+"""Time after which a blocked driver counts as hung: more than twice the timeout for opening a stream (`opencv.py`)."""
 FROZEN_S: Final = 60.0
 """Time after which an unchanged stream counts as frozen. Encoders may repeat a frame until the next key frame, which
 most send every few seconds. An estimate."""
@@ -250,7 +250,7 @@ class Capture:
             return
         if self._state != "delivering":
             self._state = "delivering"
-            logger.info("camera %s delivers", self._name)
+            logger.info("camera %s delivers frames", self._name)
         with self._lock:
             waits, self._newest = self._newest is not None, frame
         if waits:
@@ -284,7 +284,7 @@ class Capture:
         limit_s = FROZEN_S if self._is_stream else FROZEN_SINGLE_S
         if now_ns - self._picture_ns < limit_s * 1e9:
             return ""
-        return f"its picture has not changed for {limit_s:.0f} s, so it hangs or sees nothing"
+        return f"its image has not changed for {limit_s:.0f} s, so it has hung or sees nothing"
 
     def lost(self, reader: _CaptureThread, problem: str) -> None:
         """Note that the source was lost or could not be opened; called by the thread and by the event loop."""
@@ -394,7 +394,7 @@ class _CaptureThread(threading.Thread):
             source.close()
         if not self._delivered:
             return "it delivers no frames"
-        return "" if source.period_s or grabbed == 1 else "it delivers no more frames"
+        return "" if source.period_s or grabbed == 1 else "it has stopped delivering frames"
 
     def _keep_pace(self, period_s: float, began_ns: int) -> None:
         """Read a recording at its own speed."""

@@ -117,7 +117,7 @@ def _without_secrets(address: str) -> str:
         and address.lower().startswith(tuple(f"{scheme}://" for scheme in SCHEMES))
     ):
         raise SensorError(
-            "source in [sensor]: the name or password in the address contains #, / or ?; write %23, %2F or %3F "
+            "source in [sensor]: the user name or password in the address contains #, / or ?; write %23, %2F or %3F "
             "instead, as in rtsp://anna:pass%23word@192.0.2.40/stream"
         )
     if parts is None or not host or parts.scheme not in SCHEMES:

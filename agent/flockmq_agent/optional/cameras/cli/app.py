@@ -17,7 +17,7 @@ def detect(
     photo: Annotated[
         Path, typer.Argument(parser=expanded, metavar="PHOTO", help="A JPEG or PNG file.")
     ],
-    config: Annotated[Path, device_file_option(help="Configuration of the device.")] = Path(
+    config: Annotated[Path, device_file_option(help="The device's config file.")] = Path(
         "device.toml"
     ),
     sensor: Annotated[
@@ -29,7 +29,7 @@ def detect(
     ] = None,
     json: Json = False,
 ) -> None:
-    """Show the objects that a camera's settings detect in a photo."""
+    """Show the objects that a configured camera would detect in a photo."""
     from flockmq_agent.optional.cameras.cli.detect import detect as do_detect
 
     do_detect(photo, config, sensor, out, as_json=json)
@@ -44,7 +44,7 @@ def calibrate(
     connection: ConnectionOptions,
     save: Annotated[bool, typer.Option("--save", help="Save the result without asking.")] = False,
 ) -> None:
-    """Let a camera calibrate itself from the other observers.
+    """Calibrate a camera automatically against the other observers.
 
     Walk a wide figure of eight through its view for 30 s, on ground that another observer covers. See
     docs/features/cameras.md.

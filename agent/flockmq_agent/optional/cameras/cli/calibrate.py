@@ -47,7 +47,7 @@ async def calibrate(access: FleetAccess, camera: str, *, saves: bool) -> None:
         )
     progress = await _follow(access, device, sensor)
     if progress.proposal is None:
-        raise SensorError(f"{camera} has found no calibration: {printable(progress.text)}")
+        raise SensorError(f"{camera} could not be calibrated: {printable(progress.text)}")
     values = progress.proposal.values
     print_line(str(progress.proposal))
     change = SettingChange(

@@ -36,7 +36,7 @@ def detect(
     options = read_camera_options(camera.options)
     if not options.model:
         raise ConfigError(
-            f"this camera asks other devices for {options.detector}; to try a detector here, name its file as `model` "
+            f"this camera asks other devices for {options.detector}; to try a detector here, set `model` to its file "
             "in the camera's options"
         )
     try:
@@ -73,7 +73,7 @@ def _camera(config: Config, path: Path, name: str | None) -> SensorConfig:
 
 def _print(result: PhotoResult, options: Options) -> None:
     print_line(
-        f"{options.model} ({options.format}), pictures of {result.width} x {result.height}: {result.ms:.0f} ms"
+        f"{options.model} ({options.format}), input size {result.width} x {result.height}: {result.ms:.0f} ms"
     )
     for (kind, score, (top, left, bottom, right)), zones in result.objects:
         inside = f"  in {', '.join(zones)}" if zones else ""

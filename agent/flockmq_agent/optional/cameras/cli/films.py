@@ -59,11 +59,11 @@ class Films:
         ]
         self.unreadable: dict[str, str] = {}
         if not self._films:
-            raise SensorError("the folder has no films of its cameras")
+            raise SensorError("the folder has no videos for its cameras")
         try:
             import cv2  # noqa: F401, PLC0415 - OpenCV is optional
         except ImportError:
-            raise SensorError(f"reading films needs OpenCV; {OPENCV.how_to_install()}") from None
+            raise SensorError(f"reading videos needs OpenCV; {OPENCV.how_to_install()}") from None
 
     def count(self, versions: Sequence[Runnable]) -> list[FilmCounts]:
         """Run versions on the same frames of each film.

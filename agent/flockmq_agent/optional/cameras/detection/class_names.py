@@ -113,10 +113,10 @@ def _numbers(names: Mapping[int, str]) -> dict[str, int]:
 
 def _usual_mistake(names: Mapping[int, str], *, is_ssd: bool) -> Contradiction | None:
     """Check labels without the number of classes, which some files and helpers up to release 0.13.0 do not tell."""
-    why = "does not tell its number of classes, and the labels"
+    why = "does not specify its number of classes, and the labels"
     if is_background(names.get(0, "")):
         do = "remove the first label, or write n/a there if the model does count the background"
-        return Contradiction(f"{why} begin with a background", do, is_certain=False)
+        return Contradiction(f"{why} begin with a background class", do, is_certain=False)
     if is_ssd and COCO_ENDS[1] in names.values() and (of_coco := _other_numbers_than_coco(names)):
         why = f"{why} do not have the {COCO_LAST} numbers that SSDs for COCO use"
         return Contradiction(why, of_coco.do, is_certain=False)
@@ -147,18 +147,18 @@ def _other_count(
         is_start = all(comparable(names[at]) == comparable(known.get(at, "")) for at in names)
         if is_start or len(names) < length:  # a list with gaps names only some classes on purpose
             return None
-        do = "give the labels that belong to the model, with a line n/a for each class that it does not use"
+        do = "use the labels that belong to the model, with a line n/a for each class that it does not use"
         return Contradiction(why, do)
     surplus = [at for at, name in names.items() if at >= count and not is_placeholder(name)]
     # The paper on COCO lists one more class after the last one that has images.
     if not surplus or (length == count + 1 and names.get(count - 1) == COCO_ENDS[1]):
         return None
     if length > count + 1:
-        return Contradiction(why, "give the labels that belong to the model")
+        return Contradiction(why, "use the labels that belong to the model")
     if 0 not in names:
         why = f"has the classes 0 to {count - 1}, but the labels end at {count}"
         return Contradiction(why, "number the labels from 0, without an empty line above")
-    do = f'remove the first label, "{names[0]}", if it is the background, or else the one that is no class'
+    do = f'remove the first label, "{names[0]}", if it is the background, or else the one that is not a class'
     return Contradiction(why, do, is_certain=False)
 
 
@@ -167,7 +167,7 @@ def _other_numbers_than_coco(names: Mapping[int, str]) -> Contradiction | None:
     first, last = (_numbers(names).get(name) for name in COCO_ENDS)
     if first is None or (first != 1 and last in {None, COCO_LAST - 1}):
         return None
-    whole = f"give COCO's list of {COCO_LAST} names, such as Coral's coco_labels.txt"
+    whole = f"use COCO's list of {COCO_LAST} names, such as Coral's coco_labels.txt"
     if last is not None and last - first + 1 == COCO_LAST - len(COCO_UNUSED):
         lines = ", ".join(map(str, sorted(COCO_UNUSED)))
         return Contradiction(

@@ -194,7 +194,9 @@ class Detector:
         except ValueError as error:
             raise NoModel(f"{description.title} {error}") from None
         if model.missing_kind and not model.kinds:
-            raise NoModel(f"{description.title} lacks the kinds in [sensor]: {model.missing_kind}")
+            raise NoModel(
+                f"{description.title} does not match kinds in [sensor]: {model.missing_kind}"
+            )
         return model
 
 
@@ -210,7 +212,7 @@ def _label_problems(name: str, model: DetectionModel) -> Iterator[ProblemFinding
         )  # fmt: skip
     if model.missing_kind:
         yield ProblemFinding(
-            "model", f"the detector {name} lacks one of the kinds in [sensor]", model.missing_kind,
+            "model", f"the detector {name} is missing a class from kinds in [sensor]", model.missing_kind,
             "correct kinds, or the detector's labels", about=f"{name}/kinds",
         )  # fmt: skip
     if model.renumbered:
@@ -223,6 +225,6 @@ def _label_problems(name: str, model: DetectionModel) -> Iterator[ProblemFinding
     if packed is not None and not model.names:
         yield ProblemFinding(
             "model", f"the detector {name} has no class names",
-            "its objects are called class-0 and so on, so nothing that reads a kind such as person sees them",
+            "its objects are called class-0 and so on, so nothing that reads a class such as person sees them",
             "set labels in [sensor], or pack it with --format and --labels", NOTE, about=f"{name}/labels",
         )  # fmt: skip

@@ -62,7 +62,7 @@ class FileSource(ModelSource):
         height, width = image_size(info.input.shape)
         if info.kind is Kind.TFLITE and self._size not in {None, (width, height)}:
             raise SensorError(
-                f"{self._title} takes pictures of {[width, height]}; remove size in [sensor], or export the "
+                f"{self._title} expects images of {[width, height]}; remove size in [sensor], or export the "
                 "model with that size"
             )
         self._loaded = loaded

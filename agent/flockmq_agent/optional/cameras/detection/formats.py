@@ -166,7 +166,7 @@ def _yolo5_classes(shapes: Shapes, _: tuple[int, int]) -> int:
 
 def _yolox_classes(shapes: Shapes, size: tuple[int, int]) -> int:
     cells = sum((size[0] // stride) * (size[1] // stride) for stride in STRIDES)
-    what = f"(1, {cells}, 5 + classes) for this picture size"
+    what = f"(1, {cells}, 5 + classes) for this image size"
     shape = _only(shapes, what)
     if shape[1] != cells:
         raise FormatMismatchError(f"an output of shape {what}")

@@ -365,7 +365,7 @@ def _fit_shapes(
     has_colours_first = len(takes) == 4 and takes[:2] == (1, 3)
     if not (has_colours_first or (format_.is_yolo and _has_colours_last(takes))):
         raise ValueError(
-            f"takes {takes}, but {format_} takes (1, 3, height, width); export it for one picture, with colours first"
+            f"takes {takes}, but {format_} takes (1, 3, height, width); export it for one image, with channels first"
         )
     size = image_size(takes)
     try:
@@ -413,7 +413,9 @@ def describe_unknown_class(name: str, labels: Mapping[int, str]) -> str:
     """Explain that a name in an option is none of the labels."""
     label_names = list(labels.values())
     near = difflib.get_close_matches(name.casefold(), label_names, n=1)
-    advice = f'did you mean "{near[0]}"?' if near else f"known are: {', '.join(label_names[:20])}"
+    advice = (
+        f'did you mean "{near[0]}"?' if near else f"known classes: {', '.join(label_names[:20])}"
+    )
     if not labels:
-        advice = "set labels to the file with the model's names"
+        advice = "set labels to the file with the model's class names"
     return f'no class is called "{name}"; {advice}'

@@ -65,7 +65,7 @@ class ImageSizeError(ValueError):
     def remedy(self, example: str, option: str) -> str:
         """Return the advice for the user, given how the size option is spelt in their context."""
         if self._is_missing:
-            return f"add {example}, the width and height of its training"
+            return f"add {example}, the width and height that it was trained with"
         return f"remove {option}"
 
 
@@ -85,7 +85,7 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
     if kind.traits.source:
         raise SensorError(
             f"the model {options.model} in [sensor] does not load on a CPU, because it was compiled for the "
-            f"{kind.traits.accelerator}; name the {kind.traits.source} file that it was made from in model, and a "
+            f"{kind.traits.accelerator}; put the {kind.traits.source} file that it was made from in model, and a "
             "Coral's file in edge_tpu_model"
         )
     if not suits(Format(options.format), kind):
@@ -206,12 +206,12 @@ def fixed_shape(
     sides = takes[2:]  # height and width, 0 if they are dynamic
     if size is None:
         if not all(sides):
-            raise ImageSizeError("does not specify the size of its pictures", is_missing=True)
+            raise ImageSizeError("does not specify the size of its input images", is_missing=True)
         size = sides[1], sides[0]
     size_sides = size[1], size[0]
     if any(fixed not in {0, side} for fixed, side in zip(sides, size_sides, strict=True)):
         height, width = (fixed or side for fixed, side in zip(sides, size_sides, strict=True))
-        raise ImageSizeError(f"takes pictures of {[width, height]}, not {list(size)}")
+        raise ImageSizeError(f"expects images of {[width, height]}, not {list(size)}")
     if in_cells:
         size_sides = whole_cells(size_sides[0]), whole_cells(size_sides[1])
     grown = (fixed or side for fixed, side in zip(sides, size_sides, strict=True))

@@ -101,7 +101,7 @@ class _FollowedDetector:
         try:
             await self.follower.run()
         except Exception as error:  # the supervisor restarts this task
-            self.follower.publish_stopped(f"it has ended because of a bug: {reason_of(error)}")
+            self.follower.publish_stopped(f"it has crashed because of a bug: {reason_of(error)}")
             await run_to_completion(self.client.stop())
             raise
 

@@ -54,7 +54,7 @@ class PublishedSource(ModelSource):
         if self._client.start_problem:
             return DOCTOR_REMEDY
         if status is not None and status.state in {"missing", "waiting"}:
-            return "wait for its files and its canaries; see the device's log if this lasts"
+            return "wait for its files and its canaries; see the device's log if this persists"
         if status is not None or self._follower.refused:
             return "publish a corrected version, or correct the camera in device.toml"
         return PUBLISH_REMEDY
@@ -101,11 +101,11 @@ def describe_unusable(settings: ModelSettings, manifest: Manifest, running: Mani
     try:
         model = DetectionModel(ModelDescription.of_version(manifest), settings)
     except ValueError as error:
-        return f"it is no usable detector: it {error}"
+        return f"it is not a usable detector: it {error}"
     if (
         model.missing_kind and not manifest.rollout.is_urgent
     ):  # after going back, the status names it
-        return f"it lacks one of a camera's kinds: {model.missing_kind}"
+        return f"it is missing a class that a camera needs: {model.missing_kind}"
     if running is None or settings.kinds or manifest.may_change_outputs_of(running):
         return ""
     # Any device may read what this camera reports, so only `kinds` or an operator can say that a class may go.
@@ -114,6 +114,6 @@ def describe_unusable(settings: ModelSettings, manifest: Manifest, running: Mani
     if not lost:
         return ""
     return (
-        f'it lacks the class "{lost[0]}", which a camera reports; correct its labels, name the classes that you '
+        f'it is missing the class "{lost[0]}", which a camera reports; correct its labels, list the classes that you '
         "need as kinds in [sensor], or publish with --ignore-readers"
     )

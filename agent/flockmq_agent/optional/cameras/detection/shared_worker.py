@@ -202,8 +202,8 @@ class LocalModel:
         if await agree_on_pictures(cpu, compiled, info, self._pixels):
             return ""
         return (
-            "edge_tpu_model gives other results than model, by more than rounding explains, and is refused; compile "
-            "the file that model names"
+            "edge_tpu_model is refused, because its results differ from those of model by more than rounding; compile "
+            "the file that model specifies"
         )
 
 

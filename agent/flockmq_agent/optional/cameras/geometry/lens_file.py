@@ -37,7 +37,7 @@ def read_lens(path: str, rotate: int) -> Intrinsics:
         raise SensorError(str(error)) from None
     except (ValueError, TypeError, yaml.YAMLError, RecursionError) as error:
         why = str(error).partition("\n")[0]
-        remedy = "" if "; " in why else "; give a file of OpenCV or ROS"
+        remedy = "" if "; " in why else "; use a calibration file from OpenCV or ROS"
         raise SensorError(
             f"lens in [sensor]: {path} cannot be used: {why}{remedy}, see docs/reference/keys.md#camera"
         ) from None
@@ -72,7 +72,7 @@ def _numbers(fields: dict[str, Any], counts: tuple[int, ...], *names: str) -> Ar
             if len(numbers) not in counts or not (abs(numbers) < 1e9).all():
                 raise ValueError(f"{name} is not {' or '.join(map(str, counts))} finite numbers")
             return numbers
-    raise ValueError(f"it lacks {names[0]}")
+    raise ValueError(f"it is missing {names[0]}")
 
 
 def _lens_of(fields: dict[str, Any]) -> Intrinsics:
@@ -81,7 +81,7 @@ def _lens_of(fields: dict[str, Any]) -> Intrinsics:
         size = _numbers(fields, (2,), "camera_resolution", "image_size")
     elif not fields.keys() & {"imagewidth", "width"}:
         raise ValueError(
-            "it lacks the size of the photos; add image_width and image_height to it, in pixels"
+            "it does not specify the image size; add image_width and image_height to it, in pixels"
         )
     else:
         size = np.concatenate(

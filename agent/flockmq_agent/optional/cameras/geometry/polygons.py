@@ -26,7 +26,7 @@ def image_flaw_of(points: Sequence[Point], *, is_line: bool) -> str:
     """Return what is wrong with a zone, mask or line, and the remedy; empty if nothing."""
     for point in points:
         if not all(0 <= fraction <= 1 for fraction in point):
-            return f"has the point {list(point)} outside the picture; give fractions from 0 to 1, from the top left"
+            return f"has the point {list(point)} outside the image; give fractions from 0 to 1, from the top left"
     return flaw_of(points, POINTS_MAX, is_line=is_line)
 
 

@@ -108,7 +108,7 @@ class ImagesPart(Part):
     def problems(self) -> Iterator[ProblemFinding]:
         if self._problem:
             do = "free some space, or make the state folder writable"
-            yield ProblemFinding("pictures", "pictures are missing", self._problem, do, NOTE)
+            yield ProblemFinding("pictures", "images are missing", self._problem, do, NOTE)
 
     async def _run(self) -> None:
         """Store and publish images until cancelled."""
@@ -223,7 +223,7 @@ class ImagesPart(Part):
             if isinstance(error, OSError) and error.filename:
                 problem = f"{error.filename} cannot be used: {error.strerror}"
             if problem != self._problem:
-                logger.warning("a picture is missing: %s", problem)
+                logger.warning("an image is missing: %s", problem)
             self._problem = problem
             return None
         return result

@@ -28,5 +28,5 @@ def decode_picture(data: bytes, size: tuple[int, int], crop: Crop | None = None)
     except (struct.error, cv2.error):
         picture = None
     if picture is None:
-        raise ValueError("is a damaged picture")
+        raise ValueError("is a damaged image")
     return region_at_size(cast("Picture", picture), size, crop)

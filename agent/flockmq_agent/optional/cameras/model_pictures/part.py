@@ -66,7 +66,7 @@ BACKLOG_S: Final = 0.01
 """Interval at which a waiting file checks the model's queue, which has work for longer than that."""
 BLIND_S: Final = 3.0
 """How long pictures must be blind to be a problem. A camera that opens takes less. An estimate."""
-SEE_CAMERA: Final = "see the problem of that camera; results resume by themselves"
+SEE_CAMERA: Final = "see that camera's problem; results resume automatically"
 DETECTOR_WITHIN_S: Final = 10.0
 """Time after start-up by which a camera knows the classes of a detector that other devices share. An estimate."""
 
@@ -157,7 +157,7 @@ class ModelPicturesPart(Part):
             )  # fmt: skip
         if self._objects is not None and (missing := self._objects.describe_missing_kind()):
             yield ProblemFinding(
-                "model", f"{self._setting} names a kind that is never detected", missing,
+                "model", f"{self._setting} specifies a class that is never detected", missing,
                 "correct device.toml", about=self._setting, after_s=DETECTOR_WITHIN_S,
             )  # fmt: skip
 

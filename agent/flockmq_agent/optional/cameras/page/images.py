@@ -98,7 +98,7 @@ class ImageRoutes(Part):
         own = self._allowed(request, sensor)
         jpeg = await own.newest(sensor)
         if jpeg is None:
-            raise web.HTTPNotFound(text=f"{sensor} has no picture yet\n")
+            raise web.HTTPNotFound(text=f"{sensor} has no image yet\n")
         return _answer(jpeg)
 
     async def _send_stored(self, request: web.Request) -> web.Response:
@@ -106,7 +106,7 @@ class ImageRoutes(Part):
         own = self._allowed(request, name.split("_")[1] if name.count("_") == 3 else "")
         jpeg = await own.read(name)
         if jpeg is None:
-            raise web.HTTPNotFound(text="this picture was deleted, or never existed\n")
+            raise web.HTTPNotFound(text="this image was deleted, or never existed\n")
         return _answer(jpeg)
 
     async def _send_received(self, request: web.Request) -> web.Response:
@@ -141,7 +141,7 @@ class ImageRoutes(Part):
             return await self._fetched.get((device, sensor), fetch)
         except (CallError, Refused, ValueError) as error:
             is_earlier = isinstance(error, CallFailed) and error.kind == "no-service"
-            why = "it runs an earlier release, or keeps no pictures" if is_earlier else error
+            why = "it runs an earlier release, or keeps no images" if is_earlier else error
             raise web.HTTPBadGateway(text=f"{device} sends no live view: {why}\n") from None
 
     def _received_image(self, device: str, sensor: str) -> bytes:
@@ -149,7 +149,7 @@ class ImageRoutes(Part):
         received_image = self._received.get((device, sensor))
         if received_image is None:
             raise web.HTTPNotFound(
-                text=f'{device} has published no picture of {sensor}; for that, the camera needs pictures = "fleet"\n'
+                text=f'{device} has published no image from {sensor}; for that, the camera needs pictures = "fleet"\n'
             )
         return received_image.jpeg
 
@@ -186,11 +186,11 @@ class ImageRoutes(Part):
         check_read_access(client_of(request))
         if self._own is None or sensor not in self._own.sensors:
             raise web.HTTPNotFound(
-                text='there are no such pictures; set pictures = "device" in [sensor] of a camera\n'
+                text='there are no such images; set pictures = "device" in [sensor] of a camera\n'
             )
         if not self._may_see(request, self._own, sensor):
             raise web.HTTPForbidden(
-                text=f'pictures of {sensor} do not leave the device; its owner can set pictures = "fleet"\n'
+                text=f'images from {sensor} do not leave the device; its owner can set pictures = "fleet"\n'
             )
         return self._own
 

@@ -18,7 +18,7 @@ class Fault(NamedTuple):
     do: str
 
 
-SILENT: Final = Fault("silent", "no picture arrives", "check its power, cable and address")
+SILENT: Final = Fault("silent", "no frames are arriving", "check its power, cable and address")
 TOO_SLOW: Final = Fault(
     "too slow",
     "it has slowed down to one frame in {:.1f} s",
@@ -28,22 +28,22 @@ TOO_SLOW: Final = Fault(
 NO_DETECTOR: Final = Fault(
     "without its detector", "its frames get no results", "check its detector"
 )
-DARK: Final = Fault("dark", "its picture is nearly black", "switch a light on, or uncover its lens")
+DARK: Final = Fault("dark", "its image is nearly black", "switch a light on, or uncover its lens")
 DAZZLED: Final = Fault(
-    "dazzled", "much of its picture is white", "shade its lens, or shorten its exposure"
+    "dazzled", "much of its image is white", "shade its lens, or shorten its exposure"
 )
 COVERED: Final = Fault(
     "covered",
-    "its picture has almost no detail",
+    "its image has almost no detail",
     "uncover or clean its lens, and check the light; if it faces a bare wall, turn it away",
 )
 BLURRED: Final = Fault(
-    "blurred", "its picture has no sharp edges", "uncover, clean or focus its lens"
+    "blurred", "its image has no sharp edges", "uncover, clean or focus its lens"
 )
 PARTLY_HIDDEN: Final = Fault(
     "partly covered",
     "a large part of its floor looks different, as if something blocks the view",
-    "clear its view; if the floor itself has changed, confirm the view on the page or with view_checked",
+    "clear its view; if the floor itself has changed, confirm the view on the dashboard or with view_checked",
 )
 LATE: Final = Fault(
     "late",
@@ -52,8 +52,8 @@ LATE: Final = Fault(
 )
 FROZEN: Final = Fault(
     "frozen",
-    "it repeats a picture",
-    "restart the camera; if it sends nothing new for a still room, shorten its key frame interval or raise frozen_ms",
+    "it keeps repeating the same frame",
+    "restart the camera; if it sends nothing new for a still scene, shorten its key frame interval or raise frozen_ms",
 )
 STALLED: Final = Fault("frozen", "its frames have stopped", "check its power and its link")
 TURNED: Final = Fault(
@@ -62,6 +62,6 @@ TURNED: Final = Fault(
 UNRECOGNISED: Final = Fault(
     "turned or covered",
     "it does not show the view that it had when it was calibrated",
-    "restore its view, or calibrate it again; if its floor points still fit, confirm that on the page "
+    "restore its view, or calibrate it again; if its floor points still fit, confirm that on the dashboard "
     "or with view_checked",
 )

@@ -52,7 +52,7 @@ def release(
         ),
     ] = False,
 ) -> None:
-    """Release a held robot, once you have checked its way.
+    """Release a held robot, once you have checked its path.
 
     The robot forgets the lost objects and failed cameras within 5 m, or within the range of its inputs up to 10 m, and
     says what it has kept. It still stops for whatever is detected. Ask any device of its site, as an operator.

@@ -44,14 +44,14 @@ def check_own_sensors(
     kinds = set(map(kind_name, watched.kinds)) or set(read) if watched else set()
     body = kind_name(floor.body.kind) if floor.body else ""
     poses_alone = (
-        f"poses alone do not show a {body} that has lost its place, its radio or its power"
+        f"poses alone do not show a {body} that has lost its position, its radio or its power"
     )
     brakes = not {body, ""}.isdisjoint(read)
     if body and command.curve and not brakes:
         yield Finding(
             "warn",
             f"{name} does not brake for another {body}",
-            f'unless it never meets one, add "{body}" to the kinds of its input, of watched, and of its own sensor',
+            f'unless it never meets one, add "{body}" to kinds in its input, in watched, and in its own sensor',
         )
     elif body and brakes and watched and {body, ""}.isdisjoint(kinds):
         yield Finding(
@@ -67,7 +67,7 @@ def check_own_sensors(
     for kind in () if has_unknown else sorted(kinds):
         own = [observer for observer in floor.observers.values() if _detects(observer, kind)]
         if not own and (floor.observers or (body and kind == body)):
-            what = f'"{kind}"' if kind else "all kinds"
+            what = f'"{kind}"' if kind else "all classes"
             yield Finding(
                 "warn",
                 f"no sensor of this device detects {what}, so {name} uses its fallback wherever no other observer does",

@@ -107,8 +107,8 @@ def _check_body(floor: FloorConfig, needs: Sequence[Need], *, is_robot: bool) ->
     if floor.body is None and may_find_itself:
         yield Finding(
             "warn",
-            "[floor] has no body, so the model can take a sighting of this device for an obstacle",
-            'add body = { kind = "robot", radius_m = 0.4 }, with the kind as the observers spell it',
+            "[floor] has no body, so the model can mistake a sighting of this device for an obstacle",
+            'add body = { kind = "robot", radius_m = 0.4 }, with the class as the observers spell it',
         )
 
 
@@ -125,7 +125,7 @@ def _check_hall(floor: FloorConfig, state: Path) -> Iterator[Finding]:
     if ranged and floor.walls is None and not floor.solid and not _has_hall(state, floor.frame):
         yield Finding(
             "warn",
-            f"the device has no hall yet, so all ground within range_m of {', '.join(ranged)} counts as watched, even "
+            f"there is no floor plan yet, so all ground within range_m of {', '.join(ranged)} counts as watched, even "
             "behind a shelf",
             "list the walls and shelves in a file, and run `flockmq hall set FILE`; see docs/guide/commission.md",
         )

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 WAIT_S: Final = 20.0
 """Timeout for the answer: the device's call, and that of one query before it."""
-_WORDS: Final = {"stop": "stopped", "fallback": "fell back", "go": "went on"}
+_WORDS: Final = {"stop": "stopped", "fallback": "fell back", "go": "resumed"}
 
 
 async def print_stops(target: Target, device: str, at: str | None, *, as_json: bool) -> None:
@@ -81,7 +81,8 @@ async def _ask(target: Target, query: StopsQuery) -> list[StopRecord]:
             >= FAILURE
         ):
             raise NotAcceptedError(
-                f"the device on {target} refuses {EXPLAIN_TOPIC}; use an operator's --user or --identity, or the page"
+                f"the device on {target} refuses {EXPLAIN_TOPIC}; use an operator's --user or --identity, "
+                "or the dashboard"
             )
         with suppress(TimeoutError), waiting(f"waiting for {query.device}"):
             async with time_limit(WAIT_S):
@@ -102,7 +103,7 @@ async def _ask(target: Target, query: StopsQuery) -> list[StopRecord]:
 
 def _lines(record: StopRecord) -> Iterator[str]:
     if record.skipped:
-        yield f"({count_of(record.skipped, 'change')} of {record.topic} not recorded, to spare the disk)"
+        yield f"({count_of(record.skipped, 'change')} of {record.topic} not recorded, to reduce disk wear)"
     at = datetime.fromtimestamp(record.at_ms / 1e3).isoformat(" ", "milliseconds")  # noqa: DTZ006 - as above
     why = record.why and f": {record.why}"
     what = (
@@ -121,7 +122,7 @@ def _lines(record: StopRecord) -> Iterator[str]:
     if record.scene is not None:
         yield from _scene_lines(record.scene)
     if record.is_brief:
-        yield "  (details not recorded, to spare the disk)"
+        yield "  (details not recorded, to reduce disk wear)"
 
 
 def _scene_lines(scene: Scene) -> Iterator[str]:

@@ -152,7 +152,7 @@ class CommandProblems:
             )
         return (
             f"{why}, says {observers or 'the map'}",
-            "clear the way, or move the robot; mask the area if the detection is false",
+            "clear the path, or move the robot; mask the area if the detection is false",
         )
 
     def _fallback(self, now_ns: int) -> ProblemFinding | None:
@@ -165,7 +165,7 @@ class CommandProblems:
         if command.decision.lacking:
             do = "check the observers, the pose and the network, and `requires` and `watched` in [[command]]"
         if status.value != config.fallback:
-            do += f"; if the way is free, run `flockmq release {self._device}`"
+            do += f"; if the path is clear, run `flockmq release {self._device}`"
         return ProblemFinding(
             "command", f"{status.topic} is using its fallback, {status.value:g}", status.why, do,
             about=status.topic, for_s=(now_ns - command.fallback_since_ns) / 1e9,

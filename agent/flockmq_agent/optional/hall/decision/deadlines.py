@@ -207,7 +207,7 @@ def _of_scan(settings: Settings, scanned_ns: int, observer: str) -> Deadline:
 
 def _unwatched(moment: FloorMoment, ground: Ground, cells: int, kind: str) -> str:
     (x, y), hint = ground.window.point_in(cells), _explain(moment, ground, [kind])
-    return f"the ground at ({x:.1f}, {y:.1f}) is not watched for {kind or 'all kinds'}{hint}"
+    return f"the ground at ({x:.1f}, {y:.1f}) is not watched for {kind or 'all classes'}{hint}"
 
 
 def _unscanned(need: Need, moment: FloorMoment) -> str:
@@ -222,7 +222,7 @@ def _unscanned(need: Need, moment: FloorMoment) -> str:
 def _explain(moment: FloorMoment, ground: Ground, kinds: Collection[str]) -> str:
     """Return a clause about an observer that explains why some ground is unwatched; empty if there is none."""
     if not moment.floor.hall.is_confirmed:
-        return "; the hall awaits confirmation, since the operator who saved it is revoked"
+        return "; the floor plan awaits confirmation, since the operator who saved it is revoked"
     for observer in moment.floor.observers_near(ground.circle):
         if observer.report.unplaced is not None:
             return f"; {observer.name} detects something that it cannot place"

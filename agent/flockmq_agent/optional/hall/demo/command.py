@@ -135,7 +135,7 @@ class _Demo:
         story = Story(fleet, hall, narrator, self.referees[-1], self.steps)
 
         async def tell() -> None:
-            write_line(f"Starting two cameras and three robots, with the settings in {FILES}")
+            write_line(f"Starting two cameras and three robots, with the config files in {FILES}")
             await get_ready(fleet, hall, ROBOTS[:1])
             if amqtt_port := next(filter(None, fleet.amqtt_ports.values()), 0):
                 watch = f"mosquitto_sub -p {amqtt_port} -v -t 'flock/v1/#'"

@@ -46,7 +46,7 @@ KILLED_CAMERA: Final = "camera-2"
 CUT_OFF: Final = ("camera-2", "robot-3")
 """The devices on one side of the network partition. Each side lacks a camera."""
 OBJECTS: Final = f"local/flockmq/floor/{SITE}/objects"
-INVITATION: Final = 'Try "Kill a device" or "Cut the network" at the top of the page.'
+INVITATION: Final = 'Try "Kill a device" or "Cut the network" at the top of the dashboard.'
 
 
 def _follow_models(hall: Hall, robots: Iterable[str] = ROBOTS) -> bool:
@@ -135,7 +135,7 @@ class Story:
     async def go_on(self) -> None:
         """Point out hidden people, and carry out what operators ask for, until cancelled."""
         self._is_over = True
-        self._say(f"The robots drive on. {INVITATION}", OBJECTS)
+        self._say(f"The robots keep driving. {INVITATION}", OBJECTS)
         while True:
             await self._point_out(EFFECT_S)
 
@@ -164,7 +164,7 @@ class Story:
     async def _kill(self) -> None:
         heard, others = self._narrator.speeds, [name for name in ROBOTS if name != KILLED]
         self._say(
-            f"The computer of {KILLED} dies. Its drive stops, and the others drive on.",
+            f"{KILLED}'s computer crashes. That robot stops, and the others keep moving.",
             speed_topic("+"),
         )
         self._fleet.kill(KILLED)
@@ -180,12 +180,12 @@ class Story:
         await asyncio.sleep(READ_S)
         self._fleet.restart(KILLED)
         if await self._expect("device-returns", lambda: _follow_models(self._hall, [KILLED])):
-            self._say(f"{KILLED} has started again, and drives on.", speed_topic(KILLED))
+            self._say(f"{KILLED} has restarted and is moving again.", speed_topic(KILLED))
 
     async def _kill_camera(self) -> None:
         # The worst moment is when a robot depends on the camera for a person.
         await until(lambda: KILLED_CAMERA in map(self._hall.hidden_witness, ROBOTS), MOMENT_S)
-        text = f"{KILLED_CAMERA} dies. It has watched the east aisle, so robots will crawl there, and only there."
+        text = f"{KILLED_CAMERA} crashes. It was watching the east aisle, so robots will crawl there, and only there."
         self._say(text, speed_topic("+"))
         self._fleet.kill(KILLED_CAMERA)
         await asyncio.sleep(READ_S)
@@ -200,7 +200,7 @@ class Story:
             )
 
     async def _split(self) -> None:
-        text = f"The network splits: {' and '.join(CUT_OFF)} are cut off. Each robot misses the camera of one aisle."
+        text = f"The network splits: {' and '.join(CUT_OFF)} are cut off. Each robot loses the camera of one aisle."
         self._say(text, speed_topic("+"))
         try:
             await self._fleet.processes.cut(CUT_OFF)
@@ -219,7 +219,7 @@ class Story:
         """Say so, and return true, if a robot crawls towards ground that nobody watches for it."""
         for name in sorted(self._referee.blind):
             if 0 < self._hall.robots[name].command_mps <= FALLBACK_MPS:
-                text = f"{name} crawls until it can see round the corner. On watched ground, robots drive on."
+                text = f"{name} crawls until it can see round the corner. On watched ground, robots keep moving."
                 self._say(text, speed_topic("+"))
                 return True
         return False

@@ -37,10 +37,10 @@ class ReleaseRoute(Part):
         check_operator(client)
         if request.query.get("site", "") not in {"", self._site}:
             raise web.HTTPNotFound(
-                text="only the page of a device in that site releases its robots\n"
+                text="a robot can only be released from the dashboard of a device in its own site\n"
             )
         answer = await self._releases.request(
-            ask.device, client.admitted.described("somebody on the page")
+            ask.device, client.admitted.described("somebody on the dashboard")
         )
         if answer.problem:
             raise web.HTTPConflict(text=f"{answer.problem}\n")

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Request
 
 MINUTE_BYTES_MAX: Final = 48_000
-"""The budget of a minute. With SQLite's overhead it is 320 MB a day (measured), which an SD card bears for years."""
+"""The budget of a minute. With SQLite's overhead it is 320 MB a day (measured), which an SD card survives for years."""
 DETAILED_BYTES_MAX: Final = 32_000
 """The part of the budget for records with inputs and scene: a stop every five seconds in a busy aisle."""
 RELEASES_BYTES_MAX: Final = 8_000

@@ -85,7 +85,7 @@ def files_by_folder(folder: Path) -> dict[Path, list[Path]]:
                 )
             if file.suffix.lower() not in ARRAYS | IMAGES | {".csv"}:
                 raise ModelUnusable(
-                    f"{file} is not a supported kind of file; use .npy, .npz, .csv, .jpg or .png"
+                    f"{file} is not a supported file type; use .npy, .npz, .csv, .jpg or .png"
                 )
     if not by_folder:
         raise ModelUnusable(f"--examples {folder} has no folders; make one for each label")
@@ -190,9 +190,9 @@ def _read_image(path: Path, tensor: TensorInfo, levels: Levels | None) -> Array:
         )
     if levels is None and not says_how_to_scale(tensor):
         raise ModelUnusable(
-            "the package does not say how to scale a picture; pack it with --mean and --deviation"
+            "the package does not say how to scale an image; pack it with --mean and --deviation"
         )
-    read_stretched = load_hook("read picture", "an example that is a picture")
+    read_stretched = load_hook("read picture", "an example that is an image")
     image = read_stretched(path, (layout.height, layout.width))
     if levels is None:
         return picture_as_input(image, tensor)

@@ -129,7 +129,7 @@ def _output(backend: Backend, name: str) -> int:
     names = [tensor.name for tensor in backend.outputs]
     if name not in names if name else len(names) > 1:
         raise ModelUnusable(
-            f"--features must name the output with the features; the model has: {', '.join(names)}"
+            f"--features must specify the output with the features; the model has: {', '.join(names)}"
         )
     at = names.index(name) if name else 0
     values = 0 if backend.outputs[at].is_text else math.prod(backend.outputs[at].shape)

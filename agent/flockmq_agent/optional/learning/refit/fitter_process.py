@@ -133,7 +133,7 @@ class FitterProcess:
                         return reply
                     self.progress = reply.progress
         except (EOFError, OSError):
-            return Reply(refused="its process for fitting has ended, perhaps for lack of memory")
+            return Reply(refused="its fitting process has exited, perhaps for lack of memory")
 
     def cpu_s(self) -> float:
         """Return the CPU time that the process has used; 0 if it has ended."""

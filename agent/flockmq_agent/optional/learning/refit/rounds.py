@@ -135,7 +135,7 @@ class Refit:
             for unused in count.unused:
                 self._say(f"{device}: {unused}")
             if max(count.classes, default=0) >= self._classes:
-                self._leave_out(device, "it names classes that the model lacks")
+                self._leave_out(device, "it lists classes that the model does not have")
             elif count.examples < DEVICE_EXAMPLES_MIN or count.held_back < HELD_BACK_MIN:
                 self._leave_out(device, _describe_lack(count))
         if not self._sessions:

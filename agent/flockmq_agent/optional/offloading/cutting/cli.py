@@ -92,14 +92,14 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
     console_for_tables().print(table)
     if any(cut.shows_picture for cut in cuts):
         print_line(
-            "early: the picture, and so a face, can be restored from this tensor; cut later if pictures must stay with "
+            "early: the image, including faces, can be restored from this tensor; cut later if images must stay with "
             "the camera"
         )
     if best is not None:
         print_line(
             f"suggested: --cut {best.tensor}, where the fewest bytes are sent with at least a tenth of the "
             "computation on each side"
-            + "; but the picture can be restored from that tensor"
+            + "; but the image can be restored from that tensor"
             * best.shows_picture
         )
 

@@ -101,7 +101,7 @@ class CuttableFile(ABC):
         if key in self.results:
             return "it is an output of the model"
         if self.joined and self.graph.reads(self.source, (key,)).intersection(self.joined):
-            return "it depends on several inputs, and only the last stage can take further ones"
+            return "it depends on several inputs, and only the last stage can take additional ones"
         return self.activations[self.source].problem or self.activations[key].problem
 
     def inputs_of(self, taken: TensorKey, ends: tuple[TensorKey, ...]) -> tuple[TensorKey, ...]:
@@ -139,7 +139,7 @@ class CuttableFile(ABC):
         keys = [self._find(name, order) for name in names]
         for key in keys:
             if keys.count(key) > 1:
-                raise ModelUnusable(f"--cut names {self.activations[key].name} twice")
+                raise ModelUnusable(f"--cut lists {self.activations[key].name} twice")
         return sorted(keys, key=order.index)
 
     def _find(self, name: str, order: list[TensorKey]) -> TensorKey:

@@ -276,7 +276,7 @@ def _add_compiled(stages: list[Stage], name: str, data: bytes, *, has_softmax: b
 def _check_plans(plans: Sequence[StagePlan], cuts: int) -> None:
     if len(plans) != cuts + 1:
         raise ModelUnusable(
-            f"--cut makes {cuts + 1} stages, but --stage names {len(plans)}; name each stage, in the order they run"
+            f"--cut makes {cuts + 1} stages, but --stage lists {len(plans)}; list each stage, in the order they run"
         )
     if len(plans) > STAGES_MAX:
         raise ModelUnusable(f"--cut makes {len(plans)} stages; a version has at most {STAGES_MAX}")
@@ -287,7 +287,7 @@ def _check_plans(plans: Sequence[StagePlan], cuts: int) -> None:
                 f"--stage {name} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
             )
         if names.count(name) > 1:
-            raise ModelUnusable(f"--stage names {name} twice; give each stage its own name")
+            raise ModelUnusable(f"--stage lists {name} twice; give each stage its own name")
 
 
 def _features(described: VersionDescription, whole: Backend, number: int) -> FloatArray:

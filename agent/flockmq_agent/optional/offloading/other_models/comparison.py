@@ -63,7 +63,7 @@ def describe_output_mismatch(
 def describe_gate_mismatch(gate: ModelInterface, experts: Sequence[str]) -> str:
     """Say why a gate's output is not a weight for each of the experts, in their order."""
     if gate.output.values != len(experts):
-        return f"it gives {gate.output.values} weights, and experts in [ask] names {len(experts)}"
+        return f"it gives {gate.output.values} weights, and experts in [ask] lists {len(experts)}"
     names = list(gate.classes.names()) if gate.classes is not None else []
     if sorted(names) == sorted(experts) and names != list(experts):
         return f"its labels are {', '.join(names)}; list experts in [ask] in that order"

@@ -113,7 +113,7 @@ class Question(JobAdapter):
             except InputRefused as refused:
                 mismatch = refused.reason
         elif mismatch and self._picture is not None:
-            mismatch += "; if it takes pictures, pack it with --mean and --deviation"
+            mismatch += "; if its input is an image, pack it with --mean and --deviation"
         if mismatch:
             raise ModelMismatchError(mismatch)
         return job

@@ -64,7 +64,7 @@ def offload_targets(
             ]
         first = manifest.stages[0].name
         if first not in ask.stages:
-            why_not = f"stages in [ask] must name {first}, the first stage of this version"
+            why_not = f"stages in [ask] must list {first}, the first stage of this version"
             return [OffloadTarget(manifest.name, "", why_not=why_not)]
         remote_stages = [stage for stage in manifest.stages if stage.name not in ask.stages]
         return [

@@ -235,10 +235,10 @@ class ServedModel:
         """Return a JPEG picture as the input of the running version. Raises JobRefusedError."""
         manifest = self.manifest
         if manifest is None or not self._takes_jpeg(manifest):
-            raise JobRefusedError("unknown", f"{self.name} takes no JPEG on {self._device} now")
+            raise JobRefusedError("unknown", f"{self.name} accepts no JPEG on {self._device} now")
         interface = ModelInterface.of(manifest)
         layout = interface.layout
-        assert layout is not None, "it takes pictures"
+        assert layout is not None, "its input is an image"
         try:
             return await asyncio.to_thread(
                 lambda: interface.tensor_of(decode_jpeg(data, (layout.height, layout.width)))

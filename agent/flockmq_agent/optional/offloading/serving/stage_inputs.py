@@ -39,7 +39,7 @@ class StageInputs:
             raise ConfigError(str(error).replace("[model]", "[share]")) from None
         if fields.picture or fields.has_step:
             raise ConfigError(
-                "[share]: a stage runs only on request, so its inputs cannot use pictures, `samples` or `step`"
+                "[share]: a stage runs only on request, so its inputs cannot use images, `samples` or `step`"
             )
         fields.limit_pauses(share.state_age_max_ms)
         fields.look(world, time.monotonic_ns())  # declares what is needed of the floor
@@ -105,7 +105,7 @@ class StageInputs:
         if self._problem:
             yield ProblemFinding(
                 "model", "the last stage of a model gives no results", self._problem,
-                "correct inputs in [share], or the readings that they name", about="stage", after_s=LASTING_S,
+                "correct inputs in [share], or the readings that they refer to", about="stage", after_s=LASTING_S,
             )  # fmt: skip
 
 

@@ -33,7 +33,7 @@ def stage_problems(config: Config, running: Manifest | None) -> Iterator[Problem
     for name, table in config.model.picture_inputs.items():
         if (topic := table.get("pictures")) and not topic.startswith("local/"):
             yield ProblemFinding(
-                "model", f"the pictures on {topic} leave this device, although it runs the first stage",
+                "model", f"the images on {topic} leave this device, although it runs the first stage",
                 "the mesh carries every topic that is not below local/",
                 f"publish them on local/{topic}, and write that in inputs.{name} of [model]", about=f"inputs.{name}",
             )  # fmt: skip
@@ -44,7 +44,7 @@ def stage_problems(config: Config, running: Manifest | None) -> Iterator[Problem
     is_sent = remote is not None and remote is not running.stages[0]
     if layout and remote and is_sent and has_fine_grid(remote.input.shape, layout):
         yield ProblemFinding(
-            "model", f"pictures can be restored from what this device sends to the stage {remote.name}",
+            "model", f"images can be restored from what this device sends to the stage {remote.name}",
             f"model {running.name} is cut early, at a tensor of shape {remote.input.shape}",
             "cut it after the tensors that `flockmq model cuts` marks as early", NOTE, about=f"{running.name}/cut",
         )  # fmt: skip
@@ -80,7 +80,7 @@ class StagedPlan(OffloadPlan):
     ) -> InferenceResult:
         if not local_stages:
             raise InputRefused(
-                f"stages in [ask] must name {query.manifest.stages[0].name}, the first stage"
+                f"stages in [ask] must list {query.manifest.stages[0].name}, the first stage"
             )
         if query.purpose is None:
             raise InputRefused(

@@ -53,5 +53,5 @@ def decode_jpeg(data: bytes, size: tuple[int, int]) -> Array:
     except (ValueError, struct.error, cv2.error):
         picture = None
     if picture is None or picture.shape[:2] != size:
-        raise InvalidTensorError(f"the input is not a JPEG picture of {width} x {height} pixels")
+        raise InvalidTensorError(f"the input is not a JPEG image of {width} x {height} pixels")
     return cast("Array", cv2.cvtColor(picture, cv2.COLOR_BGR2RGB))

@@ -71,5 +71,5 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     def tensor_of(self, picture: Array) -> PackedTensor:
         """Return an RGB picture as the input of a model that has a `layout`. Raises InputRefused."""
         tensor = self.input_info
-        values = array_for(picture_as_input(picture, tensor), tensor, "the picture")
+        values = array_for(picture_as_input(picture, tensor), tensor, "the image")
         return PackedTensor(WireTensorInfo.of(tensor), values=np.asarray(values, np.float32))

@@ -98,10 +98,10 @@ def prepare(
     """
     if nats and 1 < len(hosts) < NODES_MIN:
         raise ConfigError(
-            "a cluster of two nats-servers stops when one of them does; name one host, or three"
+            "a cluster of two nats-servers stops when one of them does; specify one host, or three"
         )
     if nats and len(set(hosts)) < len(hosts):
-        raise ConfigError("one host is named twice; each nats-server needs its own")
+        raise ConfigError("one host is listed twice; each nats-server needs its own")
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
         certificate, key = authority.broker_credentials(hosts, now_ms, timedelta(days=LIFE_DAYS))
@@ -136,7 +136,7 @@ def prepare(
     siteless = [member.name for member in members if member.role is Role.DEVICE and not member.site]
     if siteless:
         print_line(
-            f"{', '.join(siteless[:10])}{' and others' if siteless[10:] else ''}: their certificates name no site, so "
+            f"{', '.join(siteless[:10])}{' and others' if siteless[10:] else ''}: their certificates have no site, so "
             "the broker refuses them; run `flockmq fleet renew NAME --site SITE`"
         )
 

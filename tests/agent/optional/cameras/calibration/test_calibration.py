@@ -73,7 +73,7 @@ def test_one_walk_gives_the_floor_and_the_delay(optics, path, kind, aspect, dela
         (lambda _: (0.5, 0), [eight], "nobody from head to foot"),
         (eight, [], "no other observer"),
         slow(line, [line], "straight line"),
-        slow(eight, [circle], "does not move like"),
+        slow(eight, [circle], "matches nothing"),
         long(eight, [lambda at_s: eight(at_s + 2)], "add that to its delay_ms"),
         long(circle, [circle], "turns and stops"),
         long(lambda _: (5, 0), [lambda _: (5, 0)], "walk"),

@@ -101,7 +101,7 @@ async def test_command_and_page_release_one_robot_each_and_are_recorded(caplog, 
         async with aiohttp.request("POST", address, json={"device": "r1"}) as answer:
             assert answer.status == 204
         await until(lambda: speed_of(r1) == 0.2, "the fallback")
-        assert "r1: released by somebody on the page at r1" in caplog.text
+        assert "r1: released by somebody on the dashboard at r1" in caplog.text
 
 
 def test_acl_that_denies_the_release_also_denies_it_by_name():

@@ -91,9 +91,9 @@ def test_labels_that_teach_nothing_give_no_package(tmp_path, refit):
 @pytest.mark.parametrize(
     ("spoil", "sentence"),
     [
-        (lambda at: (at / "fox/Thumbs.db").touch(), "Thumbs.db is not a supported kind of file"),
+        (lambda at: (at / "fox/Thumbs.db").touch(), "Thumbs.db is not a supported file type"),
         (lambda at: (at / "fox/more").mkdir(), "more is a folder; put the examples directly into"),
-        (lambda at: (at / "fox/cut.jpg").write_bytes(b"\xff\xd8"), "cut.jpg is not a picture"),
+        (lambda at: (at / "fox/cut.jpg").write_bytes(b"\xff\xd8"), "cut.jpg is not an image"),
         (lambda at: [each.unlink() for each in (at / "owl").iterdir()], "photos/owl is empty"),
         (lambda at: (at / "owl").rename(at / "owls"), 'such folder in photos, as "owls" to "owl"'),
         (lambda at: [shutil.rmtree(each) for each in at.iterdir()], "photos has no folders"),

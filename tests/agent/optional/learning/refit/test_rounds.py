@@ -148,7 +148,7 @@ def test_liar_among_three_spoils_the_refit_but_gets_no_package(tmp_path, small, 
             lambda _: Counted({0: 50, 1: 50}, 20),
             " in round 1 of 5: it has answered a different request",
         ),
-        (lambda _: Counted({4: 50}, 10), ": it names classes that the model lacks"),
+        (lambda _: Counted({4: 50}, 10), ": it lists classes that the model does not have"),
         (lambda _: Counted({0: 0}, 10), ": it has too few usable examples (0 of 10)"),
     ],
 )

@@ -235,7 +235,7 @@ async def test_end_of_the_fitter_costs_only_the_refit_and_it_ends_with_the_devic
 
     process.kill()
 
-    assert "its process for fitting has ended" in (await fleet.result(session)).refused
+    assert "its fitting process has exited" in (await fleet.result(session)).refused
     _, process = await fleet.begin()
     await fleet.devices["a"].stop()
     await until(process.poll, "the end of the fitter")

@@ -47,4 +47,4 @@ def test_grids_above_seven_by_seven_are_early_in_any_layout(tmp_path, call, mode
     printed = call("model", "cuts", str(tmp_path / "m.onnx"))[1]
     rows = [line.split() for line in printed.splitlines()]
     assert [row[0] for row in rows if row[-1] == "early" and "%" in row[-2]] == early.split()
-    assert ("a face" in printed) == bool(early)
+    assert ("including faces" in printed) == bool(early)

@@ -30,7 +30,7 @@ def set_hall(
     site: Sites = None,
     json: Json = False,
 ) -> None:
-    """Replace the hall of a frame on all devices. With --identity the change is signed by that operator."""
+    """Replace the floor plan of a frame on all devices. With --identity the change is signed by that operator."""
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.optional.hall.cli.plan.hall import set_hall as set_from_file
 
@@ -42,10 +42,12 @@ def set_hall(
 @connects_to_any_device
 def show(
     connection: ConnectionOptions,
-    frame: Annotated[str, typer.Argument(help="The frame, if the site has several halls.")] = "",
+    frame: Annotated[
+        str, typer.Argument(help="The frame, if the site has several floor plans.")
+    ] = "",
     json: Json = False,
 ) -> None:
-    """Print the site's hall as a file for `flockmq hall set`."""
+    """Print the site's floor plan as a file for `flockmq hall set`."""
     from flockmq_agent.optional.hall.cli.plan.hall import show as show_hall
 
     show_hall(connection.target(), frame, as_json=json)

@@ -32,7 +32,7 @@ DECIMALS: Final = 3
 
 def read_hall(file: Path) -> HallPlan:
     """Return the checked hall of a file. Raises ConfigError or SettingError."""
-    table = read_table(expanded(file), "the hall", "name the file with the hall")
+    table = read_table(expanded(file), "the floor plan", "specify the file with the floor plan")
     try:
         return checked_hall(hall_setting(read_plan(table).frame), _rounded(table))
     except SettingError as error:
@@ -51,7 +51,7 @@ def set_hall(
         west, south, east, north = bounds_of(plan.walls)
         walls = f"walls of {east - west:g} by {north - south:g} m"
     solids, zones = count_of(len(plan.solid or ()), "solid"), count_of(len(plan.zones), "zone")
-    print_line(f"the hall of the frame {plan.frame} has {walls}, {solids} and {zones}")
+    print_line(f"the floor plan of the frame {plan.frame} has {walls}, {solids} and {zones}")
     return done
 
 
@@ -61,9 +61,9 @@ def show(target: Target, frame: str, *, as_json: bool) -> None:
     values = [msgspec.json.decode(setting.value) for name, setting in settings if is_hall(name)]
     plans = {plan.frame: plan for plan in map(read_plan, filter(None, values))}
     if not plans:
-        raise SettingError("the site has no hall; give it one with `flockmq hall set FILE`")
+        raise SettingError("the site has no floor plan; give it one with `flockmq hall set FILE`")
     if frame not in plans and (frame or len(plans) > 1):
-        raise SettingError(f"name one of the frames that have a hall: {', '.join(plans)}")
+        raise SettingError(f"specify one of the frames that have a floor plan: {', '.join(plans)}")
     plan = plans[frame or next(iter(plans))]
     if as_json:
         print_json(plan)
