@@ -1,9 +1,11 @@
-"""Calls a rover's motors and sensors for its agent, so that slow or failing hardware does not delay a stop.
+"""Calls a rover's motors and sensors on behalf of its agent, so that slow or failing hardware does not delay a stop.
 
-flockmq supplies this module to agents on the laptop, in Compose and on boards. It imports only the standard library,
-since an agent's container has nothing else of flockmq. A file of this name in the swarm's folder takes its place.
+flockmq supplies this module to agents on your machine, in Compose and on boards. If the swarm folder contains its own
+rover_control.py, that file is used instead.
 
-Agents of earlier folders use it too, so its names and arguments stay. It must also work with a device of any release.
+The module imports only the standard library, because the rest of flockmq is not installed in an agent's container.
+Agents from earlier releases use it too, so its names and arguments must not change. It must also work with a device of
+any release.
 """
 
 from __future__ import annotations
@@ -29,17 +31,17 @@ from typing import Any, Final, NamedTuple
 __all__ = ["Control"]
 
 STOP_TOPIC: Final = "local/flockmq/stop"
-"""The device's reasons why the rover must stop, by cause."""
+"""The topic on which the device publishes its reasons to stop the rover, keyed by cause."""
 CHECK_S = 0.05
-"""The time between two checks for a reason to stop."""
+"""How often the motor thread checks whether the rover must stop."""
 ANSWER_S = 1
-"""How long `obey` waits for the retained reasons. Devices up to release 0.13.0 have none, and others answer at once."""
+"""How long `obey` waits for the retained reasons. Devices up to release 0.13.0 send none. Newer ones answer at once."""
 CATCH_S = 1
-"""How long a sensor's error may lie in a task that nobody has awaited. An estimate: two steps of an agent."""
+"""How long the agent has to catch a sensor error in a background task. This is about two of its steps."""
 END_S = 5
-"""How long an exiting agent waits for the motors."""
+"""How long an exiting agent waits for the motors to stop."""
 EXIT_S = 3
-"""How long it then waits for drivers to clean up, and for their threads."""
+"""How long it then waits for drivers to clean up and for their threads to finish."""
 SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGTSTP]  # the last is Ctrl-Z
 
 
@@ -54,7 +56,7 @@ class _Command(NamedTuple):
 
 @dataclass(eq=False)
 class _Read:
-    """A call of a sensor that waits for its turn, or has not returned yet."""
+    """A sensor read that is waiting for its turn or is still running."""
 
     method: object
     """The rover's method, or None for any other callable."""
@@ -70,14 +72,14 @@ class _Read:
 
 
 class Control:
-    """Gives the motors the newest command, and stops them if the next one, or a sensor's read, takes `timeout_s`.
+    """Sends the newest command to the motors, and stops them if the next command or a sensor read is overdue.
 
-    If the agent has a joystick, `drive` is ignored after each start and each connect, until `steer(None)` hands over.
-    An agent has a joystick from the start if its code uses `steer` and its rover has a method `stick`. Any other agent
-    declares one by calling `steer` with a command that stops the rover, before `run`.
+    If the agent has a joystick, `drive` is ignored until `steer(None)` hands over. This applies each time the agent
+    starts or reconnects. A joystick is detected if the agent's code uses `steer` and its rover has a `stick` method.
+    Otherwise, declare it before `run`, by calling `steer` with a command that stops the rover.
 
     Args:
-        rover: The hardware, with the methods `drive` and `stop`. One thread calls both.
+        rover: The hardware, with the methods `drive` and `stop`. Both are called from the same thread.
         timeout_s: How long a command stays valid, and how long a read may take.
     """
 
@@ -92,16 +94,18 @@ class Control:
         self._warnings: set[str] = set()
         self._stop_reasons: dict[str, object] = {}
         self._reads: tuple[_Read, ...] = ()
-        """Oldest first. Replaced as a whole, so that the motors' thread needs no lock to look at it."""
+        """Oldest first. Replaced as a whole, so that the motor thread can read it without a lock."""
         self._reads_change, self._may_read = threading.Condition(), True
         self._checked_at_s = time.monotonic()
 
     def drive(self, *command: Any, speed_mps: Any = None) -> None:
-        """Ask for a command, in place of any that waits for the motors. It is ignored until a joystick hands over.
+        """Send a command to the motors. It replaces any earlier command that is still waiting.
+
+        If the agent has a joystick, the command is ignored unless the joystick has handed over.
 
         Args:
-            command: Any values, such as a speed, or steering and throttle. The rover's `drive` gets them as they are.
-            speed_mps: The command's name in the folders of release 0.13.0.
+            command: Any values, such as a speed, or steering and throttle. They are passed to the rover's `drive`.
+            speed_mps: The command as a keyword argument, for agents written for release 0.13.0.
         """
         if self._awaits_joystick:
             self._warn("the model does not drive until the joystick hands over")
@@ -109,13 +113,13 @@ class Control:
             self._ask_for(_Command(command or (speed_mps,), at_s=time.monotonic()))
 
     def steer(self, stick: Any) -> None:
-        """Pass on a person's command, which overrules `drive`, and also moves a rover whose model is blind.
+        """Send a joystick command to the motors. It overrides `drive`, and works even if the model's camera has failed.
 
-        If these calls stop, so does the rover. It never goes back to `drive` by itself.
+        Call this repeatedly. If the calls stop, the rover stops too. The model never takes over by itself.
 
         Args:
-            stick: The value for the rover's `drive`, or a list, tuple or array of its arguments. None hands over: the
-                rover stops until the next `drive`.
+            stick: The value for the rover's `drive`, or a list, tuple or array of its arguments. None hands over to
+                the model, and the rover stops until the next `drive`.
         """
         comes_late = not self._has_joystick and bool(self._command.values)
         if stick is not None:
@@ -132,11 +136,11 @@ class Control:
         if comes_late:
             self._warn(
                 "the model was allowed to drive before the joystick had handed over; "
-                "call `control.steer` with a command that stops the rover before `control.run`"
+                "before `control.run`, call `control.steer` with a command that stops the rover"
             )
 
     def _warn(self, text: str) -> None:
-        """Print a text once per connection. The motors' thread never calls this, since the output may block."""
+        """Print a text once per connection. The motor thread never calls this, because the output may block."""
         if text not in self._warnings:
             self._warnings.add(text)
             print(text, flush=True)  # noqa: T201 - the agent's log is its output
@@ -146,14 +150,14 @@ class Control:
         self._has_news.set()
 
     def stop(self) -> None:
-        """Ask for a stop, which lasts until the next command."""
+        """Stop the rover until the next command."""
         self._ask_for(self._command._replace(is_withdrawn=True))
 
     async def obey(self, mqtt: Any) -> None:
-        """Let the device stop the rover, as for a blind camera or `flockmq swarm stop`. Call this after each connect.
+        """Let the device stop the rover, for example after a camera failure or `flockmq swarm stop`.
 
-        The device's reasons bypass `mqtt.messages`, so they wait for nothing that the agent has yet to read.
-        A joystick must hand over again, since nobody may have read it while the agent was disconnected.
+        Call this each time the agent connects. Stop requests bypass `mqtt.messages`, so unread messages do not delay
+        them. A joystick must hand over again, because the agent may not have read it while it was disconnected.
 
         Args:
             mqtt: The connected `aiomqtt.Client`.
@@ -177,24 +181,24 @@ class Control:
             self._set_stop_reasons({})
 
     def hangs(self) -> bool:
-        """Return whether a call of the motors or of a sensor is overdue."""
+        """Return whether a motor command or a sensor read has been running for longer than the timeout."""
         return time.monotonic() - min(self._checked_at_s, self._oldest_read_s()) > self._timeout_s
 
     async def read(self, sensor: Callable[[], Any]) -> Any:
         """Call a sensor in a daemon thread, so that a hanging read cannot keep the agent from exiting.
 
-        Only different methods of the rover are read at the same time; any other callable, such as a lambda, runs alone.
+        Only different methods of the rover are read at the same time. Any other callable, such as a lambda, runs alone.
         A `functools.partial` counts as the callable that it wraps.
 
-        The sensor's error is raised here. The agent exits if nobody catches it. That includes an error in a background
-        task, and one that comes after the caller has given up waiting.
+        If the sensor raises an exception, so does this method. The agent exits unless it catches the exception. That
+        also applies in a background task, and after the caller has stopped waiting.
         """
         answer: Future[tuple[Any, Exception | None]] = Future()
         read = _Read(_method_of(self.rover, sensor))
         if any(None in (other.method, read.method) for other in self._reads):
             self._warn(
-                "a read waits for another, since only the rover's own methods are read at the same time; "
-                "if the sensors are independent, give each a method of the rover"
+                "a sensor read is waiting for another, because only the rover's own methods are read at the same time; "
+                "if the sensors are independent, give each its own method in the rover's class"
             )
         threading.Thread(target=self._call, args=(sensor, read, answer), daemon=True).start()
         try:
@@ -210,7 +214,7 @@ class Control:
         raise error
 
     def run(self, agent: Callable[..., None], *arguments: object) -> None:
-        """Run the agent until it returns, a signal comes or any thread fails. Then stop the motors."""
+        """Run the agent until it returns, a signal arrives or any thread fails. Then stop the motors."""
         threading.excepthook = lambda failure: self._ends.append(failure.exc_value)
         has_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
         for number in SIGNALS + ([] if has_nohup else [signal.SIGHUP]):
@@ -232,12 +236,12 @@ class Control:
         for error in filter(None, self._ends):
             raise error
         if motors.is_alive():
-            sys.exit("a command to the motors hangs, so they may still run")
+            sys.exit("a motor command is hanging, so the motors may still be running")
 
     # Motors.
 
     def _run_motors(self) -> None:
-        """Give the motors one command after the other. However that ends, the last one is a stop."""
+        """Send commands to the motors, one at a time. The last command is always a stop, even after an error."""
         is_moving, told_reason = False, ""
         try:
             self.rover.stop()  # the previous agent may have been killed at full speed
@@ -249,19 +253,19 @@ class Control:
                 command = self._command
                 reason = self._why_device_stops(command)
                 if self._oldest_read_s() < too_old_s:
-                    reason = "a sensor's read hangs"
+                    reason = "a sensor read is hanging"
                 if (
                     not reason
                     and is_moving
                     and command.at_s < too_old_s
                     and not command.is_withdrawn
                 ):
-                    source = "the commands by hand" if command.is_by_hand else "the model's results"
-                    reason = f"{source} have ceased"
+                    source = "joystick commands" if command.is_by_hand else "inference results"
+                    reason = f"{source} are no longer arriving"
                 if reason and reason != told_reason:
                     self.rover.stop()
                     is_moving = False
-                    print(f"the rover stops, since {reason}", flush=True)  # noqa: T201 - the agent's log is its output
+                    print(f"the rover stops because {reason}", flush=True)  # noqa: T201 - the agent's log is its output
                 elif command.is_withdrawn:
                     if is_moving:
                         self.rover.stop()
@@ -274,7 +278,7 @@ class Control:
             self.rover.stop()
 
     def _why_device_stops(self, command: _Command) -> str:
-        """Return the device's reasons against a command. A person at the joystick needs no model."""
+        """Return the device's reasons to block a command. A problem with the model does not block the joystick."""
         return "; ".join(
             str(reason)
             for cause, reason in self._stop_reasons.items()
@@ -282,7 +286,7 @@ class Control:
         )
 
     def _set_stop_reasons(self, reasons: dict[str, object]) -> None:
-        """Take the device's reasons. A command from before their end is never carried out."""
+        """Store the device's reasons. A command that they have blocked is never carried out later."""
         if self._why_device_stops(self._command):
             self.stop()
         self._stop_reasons = reasons
@@ -294,7 +298,7 @@ class Control:
     def _call(
         self, sensor: Callable[[], Any], read: _Read, answer: Future[tuple[Any, Exception | None]]
     ) -> None:
-        """Call a sensor when its turn has come, unless the caller gives up or the agent exits before."""
+        """Call a sensor when its turn comes, unless the caller gives up or the agent exits first."""
         outcome: tuple[Any, Exception | None]
         try:
             with self._reads_change:
@@ -316,7 +320,7 @@ class Control:
     def _must_wait(self, read: _Read) -> bool:
         """Return whether a read is excluded by a running one, or by an earlier one that is next in line.
 
-        So a lambda that waits for a slow method does not hold up other methods, and they cannot overtake it for ever.
+        A lambda that is waiting for a slow method thus does not delay other methods, nor can they overtake it for ever.
         """
         next_in_line: list[_Read] = []
         for earlier in self._reads[: self._reads.index(read)]:
@@ -333,14 +337,14 @@ class Control:
             self._ends.append(error)
 
     def _end_if_uncaught(self, error: Exception, tasks: set[Any]) -> None:
-        """End the agent if the error has ended a task that nobody has awaited. asyncio would at most log that."""
+        """Make the agent exit if the error has crashed a task that nobody has awaited. asyncio would only log it."""
         # No public attribute says whether a task's exception has been retrieved.
         if any(task._log_traceback and task._exception is error for task in tasks):  # noqa: SLF001 - see above
             self._ends.append(error)
 
 
 def _decode_reasons(payload: bytes) -> dict[str, object]:
-    """Return the reasons of a message on STOP_TOPIC. One that is not understood stops the rover."""
+    """Return the reasons in a message on STOP_TOPIC. A message that cannot be decoded stops the rover."""
     with contextlib.suppress(ValueError):
         if isinstance(reasons := json.loads(payload or b"{}"), dict):
             return {cause: reason or cause for cause, reason in reasons.items()}

@@ -1,14 +1,14 @@
-# The agents' image in Compose. It has only packages, since Compose mounts this folder at /swarm.
+# The image for the agents in Compose. It only needs their packages, because Compose mounts this folder at /swarm.
 FROM python:3.11-slim-bookworm
 ENV PYTHONUNBUFFERED=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
 WORKDIR /swarm
 
-# An agent has these on a board, too.
+# These packages are also installed on a board.
 RUN pip install "aiomqtt>=2.5,<3" numpy
 
-# .dockerignore admits only what pip needs, so that an edit of the agent installs nothing again.
+# .dockerignore includes only what pip needs, so editing the agent does not reinstall the packages.
 COPY . .
 RUN pip install -r requirements.txt
 
-# As with Ctrl-C, so that the agent can stop its motors.
+# Send the same signal as Ctrl-C, so that the agent can stop its motors.
 STOPSIGNAL SIGINT

@@ -1,7 +1,12 @@
-"""A rover's agent. It reports what the rover sees, and drives at the speed that the model gives.
+"""A rover's agent. It reports what the rover sees, and drives at the speed that the model sets.
 
-`agent.py r1 1901` connects to the rover's device at that port, `agent.py r1` at the socket that Compose shares, and
-`agent.py` at port 1883. A board's motors and sensors are in real_hardware.py, and the pretended ones in hardware.py.
+The arguments say how to connect to the rover's device:
+
+    agent.py r1 1901    on port 1901, as in `flockmq swarm run`
+    agent.py r1         through a Unix socket, as in Compose
+    agent.py            on port 1883, as on a board
+
+The real motors and sensors are in real_hardware.py, and the simulated ones are in hardware.py.
 """
 
 import asyncio
@@ -23,17 +28,17 @@ if os.environ.get("FLOCKMQ_PRETEND") == "1" or not find_spec("real_hardware"):
 else:
     from real_hardware import Rover
 
-MODEL = "drive"  # the name in rover.toml
-STEP_S = 0.5  # the time between two reports
-RESULT_S = 1.5  # the rover stops if the model's next result, or a sensor's read, takes this long
+MODEL = "drive"  # the model's name in rover.toml
+STEP_S = 0.5  # seconds between reports
+RESULT_S = 1.5  # the rover stops if the next inference result or a sensor read takes this long
 DEVICE = "local/flockmq/device"
 REFUSED = "local/flockmq/refused"
-to_json = json.JSONEncoder(default=lambda value: value.tolist()).encode  # takes numpy's types too
+to_json = json.JSONEncoder(default=lambda value: value.tolist()).encode  # accepts numpy types too
 
 
 async def step(mqtt: aiomqtt.Client, control: Control, readings: str) -> None:
     """Tell the device that the agent is alive, and where the rover is."""
-    if not control.hangs():  # otherwise the heartbeats cease, so the fleet notices
+    if not control.hangs():  # missing heartbeats tell the fleet that the hardware is hanging
         await mqtt.publish("local/flockmq/agent/driver/heartbeat")
     await mqtt.publish(f"{readings}/pose", to_json(await control.read(control.rover.pose)))
 
@@ -44,20 +49,21 @@ async def report_rocks(mqtt: aiomqtt.Client, control: Control) -> None:
         rock = to_json({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 60, "shared": True})
         await mqtt.publish(f"local/flockmq/obstacle/{name}/report", rock)
         sighting = to_json({"amount": 1, "id": str(name)})  # a repeated id counts once
-        await mqtt.publish("local/flockmq/count/sightings/add", sighting)  # QoS 1 awaits the disk
+        # This uses QoS 0, because QoS 1 would wait until the device has written to disk.
+        await mqtt.publish("local/flockmq/count/sightings/add", sighting)
 
 
 async def repeat(report: Callable[..., Awaitable[None]], *arguments: object) -> None:
-    """Report at a steady rate. Each report has a loop of its own, so a slow sensor delays no other."""
+    """Report at a steady rate. Each report has its own loop, so a slow sensor does not delay the others."""
     while True:
         await report(*arguments)
         await asyncio.sleep(STEP_S)
 
 
 async def follow_model(mqtt: aiomqtt.Client, control: Control) -> None:
-    """Pass on each result as it arrives. The motors get only the newest one."""
+    """Pass each inference result to the motors. If they fall behind, they get only the newest one."""
     async for message in mqtt.messages:
-        if message.topic.matches(REFUSED):  # aiomqtt raises no error for a refused operation
+        if message.topic.matches(REFUSED):  # aiomqtt does not raise an error for a refusal
             print("refused:", message.payload.decode())
         elif not message.retain:  # a retained result may be old
             control.drive(json.loads(message.payload)["outputs"]["speed"][0][0])
@@ -66,7 +72,7 @@ async def follow_model(mqtt: aiomqtt.Client, control: Control) -> None:
 async def drive(control: Control, arguments: list[str]) -> None:
     """Ask the device for its name and site, and drive until the connection is lost."""
     async with client(*arguments) as mqtt:
-        await control.obey(mqtt)  # stand for a blind camera, and for `flockmq swarm stop`
+        await control.obey(mqtt)  # stop if a camera fails, or on `flockmq swarm stop`
         await mqtt.subscribe(DEVICE)
         device = json.loads((await anext(mqtt.messages)).payload)
         await mqtt.unsubscribe(DEVICE)
@@ -82,7 +88,7 @@ async def drive(control: Control, arguments: list[str]) -> None:
 
 
 def keep_driving(control: Control, arguments: list[str]) -> None:
-    """Drive, and connect again whenever the device has restarted."""
+    """Drive, and reconnect whenever the connection to the device is lost."""
     while True:
         try:
             asyncio.run(drive(control, arguments))
@@ -93,7 +99,7 @@ def keep_driving(control: Control, arguments: list[str]) -> None:
 
 
 def client(name: str = "", port: str = "") -> aiomqtt.Client:
-    """Return a client of the rover's own device."""
+    """Return an MQTT client for the rover's own device."""
     identifier = f"driver-{name}" if name else None
     if name and not port:
         return aiomqtt.Client(f"/run/amqtt/{name}", transport="unix", identifier=identifier)
@@ -104,11 +110,11 @@ def client(name: str = "", port: str = "") -> aiomqtt.Client:
 
 
 def main(arguments: list[str]) -> None:
-    """Start the hardware, and drive. However the agent ends, `control.run` stops the rover."""
+    """Start the hardware and drive. `control.run` stops the rover when the agent exits or crashes."""
     control = Control(Rover(arguments[0] if arguments else socket.gethostname()), RESULT_S)
     control.run(keep_driving, control, arguments)
 
 
 if __name__ == "__main__":
-    with contextlib.suppress(KeyboardInterrupt):  # Ctrl-C while the hardware starts
+    with contextlib.suppress(KeyboardInterrupt):  # Ctrl-C while the hardware is starting
         main(sys.argv[1:])

@@ -1,14 +1,14 @@
 # The rovers, each with a device and an agent. `docker compose up -d --build` builds the images and starts them.
-# `flockmq swarm run` also takes the rovers' names from this file.
+# `flockmq swarm run` also reads the names of the rovers from this file.
 #
 # Only one rover is in both networks, `west` and `east`, so disconnecting it partitions the swarm.
-# On this machine, rover N has its amqtt at port 1900 + N, and its page at port 8100 + N.
+# On your machine, rover N has its MQTT broker on port 1900 + N, and its dashboard on port 8100 + N.
 
 x-container: &container
   image: flockmq                # built by `identities`
   pull_policy: never
   volumes: [&folder ".:/swarm:ro", &sockets "sockets:/run/amqtt"]
-  environment: {FLOCKMQ_PRETEND: "1"}   # pretended motors, and films instead of cameras
+  environment: {FLOCKMQ_PRETEND: "1"}   # simulated motors, and videos instead of cameras
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
@@ -16,7 +16,7 @@ x-container: &container
   logging: {driver: json-file, options: {max-size: 5m, max-file: "2"}}
   restart: unless-stopped
 
-# A device: amqtt, the links, the reducer and the inference loop. Its command is its name, and the neighbours that it dials.
+# A device: amqtt, the links, the reducer and the inference loop. `command` lists its name, then the neighbours that it connects to.
 x-device: &device
   <<: *container
   working_dir: /tmp
@@ -34,9 +34,9 @@ x-device: &device
       for name; do printf "\n[[neighbour]]\nname = '%s'\nhost = '%s'\n" $$name $$name >> device.toml; done
       exec share-amqtt /run/amqtt/$$0 1883 flockmq run
   depends_on: {identities: {condition: service_completed_successfully}}
-  dns_opt: ["timeout:1", "attempts:1"]   # or looking up a rover that is out of reach takes ten seconds
+  dns_opt: ["timeout:1", "attempts:1"]   # otherwise, looking up an unreachable rover takes ten seconds
 
-# An agent reaches its device's amqtt through a Unix socket. Any image with an MQTT client will do, if it runs as this user.
+# An agent connects to its device through a Unix socket. Any image with an MQTT client works, as long as it runs as this user.
 x-agent: &agent
   <<: *container
   image: ${COMPOSE_PROJECT_NAME}-agent   # built by `agent-1`, with requirements.txt
@@ -60,7 +60,7 @@ services:
   agent-4: {<<: *agent, command: [r4]}
   agent-5: {<<: *agent, command: [r5]}
 
-  # Gives the agents the module rover_control of the devices' release. If that has none, the earlier copy stays.
+  # Copies rover_control.py from the device image for the agents. If that release does not include it, the previous copy is kept.
   supply:
     <<: *container
     user: root
@@ -71,8 +71,8 @@ services:
     healthcheck: {disable: true}
     restart: "no"
 
-  # Publishes the lowest version of each model that the rovers lack, signed by the operator.
-  # `docker compose run --rm model drive-2` publishes that version.
+  # Publishes the lowest version of each model that the rovers do not have yet, signed by the operator.
+  # `docker compose run --rm model drive-2` publishes a specific version.
   model:
     <<: *container
     networks: [west]
@@ -82,7 +82,7 @@ services:
     healthcheck: {disable: true}
     restart: on-failure
 
-  # `docker compose run --rm swarm stop` stops the rovers, and `go` in place of `stop` lets them go on.
+  # `docker compose run --rm swarm stop` stops the rovers. Replace `stop` with `go` to let them resume.
   swarm:
     <<: *container
     profiles: [by-hand]
@@ -93,7 +93,7 @@ services:
     healthcheck: {disable: true}
     restart: "no"
 
-  # Forwards ports of this machine's loopback to the rovers, whose own networks are closed.
+  # Forwards ports on 127.0.0.1 to the rovers, whose networks cannot be reached from outside.
   relay:
     <<: *container
     networks: [west, east, published]
@@ -109,7 +109,7 @@ services:
     depends_on: {identities: {condition: service_completed_successfully}}
     healthcheck: {disable: true}
 
-  # Creates the certificate authority and all certificates. Later starts renew those that are due.
+  # Creates the certificate authority and all certificates. On later starts, it renews those that are about to expire.
   identities:
     <<: *container
     build: ${FLOCKMQ_CLONE:?the image flockmq is built from source. Clone the repository of flockmq, and write its path into the file .env}
@@ -132,7 +132,7 @@ services:
 networks:
   west: {internal: true}
   east: {internal: true}
-  published: {}                 # only for `relay`, because Docker publishes no port of an internal network
+  published: {}                 # only for `relay`, because Docker does not publish ports on an internal network
 
 volumes:
   r1: {}
@@ -144,5 +144,5 @@ volumes:
   operator: {}
   relay: {}
   supplied: {}
-  sockets:                      # whoever mounts it is a local program of every rover
+  sockets:                      # any container that mounts this has local access to every device
     driver_opts: {type: tmpfs, device: tmpfs, o: "size=64k,uid=10001,mode=700"}

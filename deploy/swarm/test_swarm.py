@@ -1,4 +1,4 @@
-"""Tests the swarm with its real agent, settings and model. Run it with `pytest`."""
+"""Tests the swarm with its real agent, config file and model. Run it with `pytest`."""
 
 import asyncio
 import math

@@ -121,7 +121,7 @@ async def test_car_of_0_14_0_waits_for_a_hanging_joystick_after_a_restart(car, r
                 await agent.read("waiting for the device")
                 let_joystick_hang()
                 agent._device = await devices.enter_async_context(Device(settings))
-            await agent.drive_until([-0.5, 0.3], "a sensor's read hangs")
+            await agent.drive_until([-0.5, 0.3], "a sensor read is hanging")
             assert BY_PILOT not in agent.output
             (car / "stick.txt").unlink()
             (car / "stick.txt").touch()

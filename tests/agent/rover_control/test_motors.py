@@ -41,7 +41,7 @@ def test_motors_get_only_the_newest_command_and_only_once(control, motors):
 
 
 @pytest.mark.parametrize(
-    ("method", "source"), [("drive", "the model's results"), ("steer", "the commands by hand")]
+    ("method", "source"), [("drive", "inference results"), ("steer", "joystick commands")]
 )
 def test_rover_stops_before_its_command_times_out(control, motors, clock, capsys, method, source):
     getattr(control, method)(1)
@@ -50,7 +50,7 @@ def test_rover_stops_before_its_command_times_out(control, motors, clock, capsys
     assert motors.turn() == []
     clock.now_s += 0.02
     assert [motors.turn() for _ in range(3)] == [["stop"], [], []]
-    assert capsys.readouterr().out == f"the rover stops, since {source} have ceased\n"
+    assert capsys.readouterr().out == f"the rover stops because {source} are no longer arriving\n"
     getattr(control, method)(2)
     assert motors.turn() == [(2,)]
 
@@ -127,7 +127,7 @@ async def test_hanging_read_is_named_before_the_missing_commands(control, motors
     await until(lambda: control.rover.reads, "the read")
     clock.now_s += TIMEOUT_S
     assert motors.turn() == ["stop"]
-    assert capsys.readouterr().out == "the rover stops, since a sensor's read hangs\n"
+    assert capsys.readouterr().out == "the rover stops because a sensor read is hanging\n"
     control.rover.answer_all()
     await read
 
@@ -137,7 +137,7 @@ async def test_device_stops_the_rover_from_the_connect_on(control, motors, capsy
     for commands in ["stop"], []:
         control.drive(1)
         assert motors.turn() == commands
-    assert capsys.readouterr().out == "the rover stops, since it is dark\n"
+    assert capsys.readouterr().out == "the rover stops because it is dark\n"
     mqtt.receive(b"")
     control.drive(2)
     assert motors.turn() == [(2,)]

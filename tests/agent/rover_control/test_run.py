@@ -142,7 +142,7 @@ def test_hanging_command_is_reported_at_the_exit(run, control, rover, process, m
         await until(lambda: rover.reads, "the command")
 
     monkeypatch.setattr(rover_control, "END_S", 0)
-    with pytest.raises(SystemExit, match="may still run"):
+    with pytest.raises(SystemExit, match="may still be running"):
         run(story, returns=True)
     assert process.exit_codes == [(True, True)]
 

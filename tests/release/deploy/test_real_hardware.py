@@ -46,7 +46,7 @@ def test_board_pretends_until_it_has_real_hardware_and_never_falls_back(tmp_path
         board.join(tmp_path, "swarm", folder.name)
         output_of(network.on_laptop(PUBLISH), cwd=tmp_path)
         board.until_message("flock/v1/swarm/sensor/rover1/pose", lambda pose: pose["speed_mps"])
-        assert "this rover pretends" in board.shell(LOG)
+        assert "this rover simulates" in board.shell(LOG)
 
         add_real_hardware(folder)
         refusal = board.shell(UPDATE, fails=True)
@@ -58,11 +58,11 @@ def test_board_pretends_until_it_has_real_hardware_and_never_falls_back(tmp_path
         append(folder / "requirements-board.txt", REQUIREMENT)
         board.shell(UPDATE)
         until_motors_turn(board)
-        assert "pretends" not in board.shell(AGENT_LOG)
+        assert "simulates" not in board.shell(AGENT_LOG)
 
         board.shell("sudo touch /opt/flockmq-swarm/agent-folder/hang")
-        board.until_printed(LOG, "the rover stops, since a sensor's read hangs")
-        since_hang = "sudo journalctl -u flockmq-agent | sed -n '/read hangs/,$p'"
+        board.until_printed(LOG, "the rover stops because a sensor read is hanging")
+        since_hang = "sudo journalctl -u flockmq-agent | sed -n '/read is hanging/,$p'"
         board.until_printed(since_hang, "this is rover1")  # by `restart_after_s`
         until_motors_turn(board)
         assert "Traceback" not in board.shell(since_hang)

@@ -147,7 +147,7 @@ async def test_rover_stops_without_results_says_why_and_drives_on(folder, fleet)
     restore_timeout(folder)
     async with driving(folder, fleet) as agent:
         await agent.read("stop() ends")
-        await agent.read("the rover stops, since the model's results have ceased")
+        await agent.read("the rover stops because inference results are no longer arriving")
         await agent.drive_until(2, "drive(2) ends")
 
 
@@ -166,7 +166,7 @@ async def test_hanging_read_stops_rover_and_heartbeats_although_results_come(fol
     restore_timeout(folder)
     async with driving(folder, fleet) as agent:
         await hold(agent, folder, sensor)
-        await agent.drive_until(1, "the rover stops, since a sensor's read hangs")
+        await agent.drive_until(1, "the rover stops because a sensor read is hanging")
         commands = commands_of(agent)
         await until_agent_is("lost", fleet.device("r1"), agent)
         assert commands[-1] == "stop()" and commands_of(agent) == commands
@@ -191,7 +191,7 @@ async def test_device_stops_the_rover_at_once_and_also_after_a_restart_of_the_ag
 
     async with driving(folder, fleet) as agent:
         await give_reasons(b'{"model": "it is dark"}')
-        await agent.read("the rover stops, since it is dark")
+        await agent.read("the rover stops because it is dark")
         assert commands_of(agent)[-1] == "stop()"
     async with RunningAgent(folder, fleet.device("r1")) as agent:
         for _ in range(2):
@@ -213,7 +213,8 @@ async def test_agent_of_0_13_0_drives_with_its_own_copy_or_else_the_supplied_one
         (folder / "rover_control.py").unlink()
     append(folder / "hardware.py", "import rover_control\nprint(rover_control.__file__)")
     async with driving(folder, fleet) as agent:
-        await agent.read("the rover stops, since the model's results have ceased")
+        reason = "results have ceased" if keeps_its_copy else "results are no longer arriving"
+        await agent.read(reason)
         assert (f"{folder}/rover_control.py" in agent.output) == keeps_its_copy
 
 
@@ -227,7 +228,7 @@ async def test_hanging_command_ends_the_heartbeats_and_is_not_interrupted(folder
         agent.process.send_signal(signal.SIGINT)
         assert await agent.status() == 1
         last_words = agent.output.partition("drive is held")[2]
-        assert "a command to the motors hangs" in last_words and "stop()" not in last_words
+        assert "a motor command is hanging" in last_words and "stop()" not in last_words
 
 
 @slow

@@ -34,9 +34,9 @@ def place_of(rover):
     return rover.pose()["x_m"], rover.pose()["y_m"]
 
 
-def test_rover_says_that_it_pretends(drive, capsys):
+def test_rover_says_that_it_is_simulated(drive, capsys):
     Rover("r1")
-    assert "pretends" in capsys.readouterr().out
+    assert "simulates" in capsys.readouterr().out
 
 
 def test_rover_seldom_writes_and_stays_near_its_place_after_a_kill(drive, tmp_path):

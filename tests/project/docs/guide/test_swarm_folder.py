@@ -64,7 +64,7 @@ def test_new_swarm_runs_as_printed_without_optional_features(core_alone, my_swar
     run, *subscriptions = commands(PAGE, "Run it")
     assert run == f"flockmq swarm run {my_swarm.name}"
     with own_swarm(my_swarm) as swarm:
-        swarm.read("r5 | device: runs version 1 of drive", "r5 | this rover pretends")
+        swarm.read("r5 | device: runs version 1 of drive", "r5 | this rover simulates")
         for line in subscriptions:
             words = shlex.split(line.replace("1901", str(swarm.port)), comments=True)
             assert subprocess.check_output([*words, "-C", "1"], timeout=DEADLINE_S)
@@ -115,7 +115,7 @@ async def test_pages_motors_and_bumper_work_on_mock_pins(my_swarm):
                 "the bumper's rock",
             )
             await agent.read("pins [0.0, 0.0, 0.0, 0.0]")
-            assert "pretends" not in agent.output
+            assert "simulates" not in agent.output
 
 
 @pytest.mark.long
