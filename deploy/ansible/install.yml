@@ -1,4 +1,4 @@
-# Installs or upgrades flockmq on one device after the other, and stops at the first failure. docs/features/raspberry-pi.md
+# Installs or upgrades flockmq on one device at a time, and stops at the first failure. docs/features/raspberry-pi.md
 # describes the inventory and the variables.
 #
 #   ansible-playbook -i pis.ini deploy/ansible/install.yml -e flockmq_wheel=dist/FILE.whl [-e flockmq_swarm=FOLDER]
@@ -40,7 +40,7 @@
         msg: "flockmq_wheel is '{{ flockmq_wheel | default('') }}', which is not a wheel; add -e flockmq_wheel=dist/FILE.whl"
       when: wheel.stat.checksum is undefined or not wheel.stat.path.endswith('.whl')
 
-    - name: Read the swarm's folder
+    - name: Read the swarm folder
       ansible.builtin.shell:
         cmd: set -o pipefail; {{ pack_swarm }} | sha256sum | cut -c-64
         executable: bash
@@ -72,14 +72,14 @@
       check_mode: false
 
     # The installer replaces /opt/flockmq-swarm as a whole, so an update by hand removes this mark.
-    - name: Compare the swarm's folder with the installed one
+    - name: Compare the swarm folder with the installed one
       ansible.builtin.stat:
         path: /opt/flockmq-swarm/ansible-{{ swarm_checksum.stdout }}
       when: has_swarm | bool
       register: installed_swarm
       changed_when: not installed_swarm.stat.exists
 
-    - name: Install the wheel and the swarm's folder
+    - name: Install the wheel and the swarm folder
       when: (installed is changed or installed_swarm is changed) and not ansible_check_mode
       block:
         - name: Copy the installer and the wheel
@@ -89,7 +89,7 @@
             mode: "0700"
           loop: "{{ [playbook_dir ~ '/../pi/'] + ([wheel.stat.path] if installed is changed else []) }}"
 
-        - name: Copy the swarm's folder
+        - name: Copy the swarm folder
           when: has_swarm | bool
           block:
             - name: Create a temporary file
@@ -123,7 +123,7 @@
           async: 3600  # The installer goes on if SSH is interrupted. It takes some minutes.
           poll: 15
 
-        - name: Mark the swarm's folder as installed
+        - name: Mark the swarm folder as installed
           ansible.builtin.file: {path: "/opt/flockmq-swarm/ansible-{{ swarm_checksum.stdout }}", state: touch, mode: "0644"}
           when: has_swarm | bool
 
@@ -133,7 +133,7 @@
             state: absent
 
         # A device reports a missing link or pose only after 10 s, so an earlier check would pass.
-        - name: Let problems appear
+        - name: Wait for any problems to appear
           ansible.builtin.wait_for:
             timeout: "{{ flockmq_settle_s | default(30) }}"
           when: config.stat.exists
@@ -145,8 +145,8 @@
           changed_when: false
           tags: check
 
-    - name: Name a device that is in no fleet yet
+    - name: Report a device that has not joined a fleet yet
       ansible.builtin.debug:
         msg: "{{ inventory_hostname }} has no device.toml. Enrol it and start its service, as docs/features/raspberry-pi.md describes.
-          {{ 'Then run this playbook again for its agent.' if swarm else '' }}"
+          {{ 'Then run this playbook again to install its agent.' if swarm else '' }}"
       when: not config.stat.exists

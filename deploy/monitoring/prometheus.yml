@@ -1,6 +1,7 @@
-# Prometheus reads the metrics of the five devices of docker-compose.yml, with a certificate that may only read.
-# For a fleet of your own, run `flockmq fleet issue prometheus --role viewer`, and enter its files and your devices below.
-# At a device with [users], Prometheus can instead log in as a viewer, with `basic_auth`.
+# Prometheus scrapes the five devices in docker-compose.yml, using a read-only certificate.
+# For your own fleet, run `flockmq fleet issue prometheus --role viewer` and `flockmq fleet publish --via HOST`.
+# Then enter the identity's files and your devices below.
+# If a device has [users], Prometheus can instead log in as a viewer, with `basic_auth`.
 global:
   scrape_interval: 15s
 

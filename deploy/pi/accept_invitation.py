@@ -104,7 +104,7 @@ def main(code: str, at: str, path: str) -> None:
                 )
             time.sleep(1)
     if answer["refused"]:
-        sys.exit(f"flockmq: the authority refuses: {answer['refused']}")
+        sys.exit(f"flockmq: the authority refused the request: {answer['refused']}")
     try:
         save(Path(path), {"key": key, "answer": answer})
     except OSError as error:

@@ -14,7 +14,7 @@ from tests.support.program import started
 pytestmark = MARKS
 
 PAGE = "docs/guide/boards.md"
-INIT, ISSUE, COPY, INVITE, INSTALL = commands(PAGE, "Install the folder")
+INIT, ISSUE, COPY, INVITE, INSTALL, BACK_UP = commands(PAGE, "Install the folder")
 PUBLISH, STATUS = commands(PAGE, "Publish the models")
 SUBSCRIBE, _ = commands(PAGE, "Watch from the laptop")
 STOP, GO = commands(PAGE, "Stop all rovers")
@@ -51,7 +51,7 @@ def install(laptop, boards):
                 assert inviting.wait(DEADLINE_S) == 0
             board.shell("test ! -e /opt/flockmq")
         for board, installation in zip(boards, installations, strict=True):
-            assert "the device and the agent run" in installation.result()
+            assert "the device and the agent are running" in installation.result()
             assert board.shell("find . ! -user pi") == ""
 
 
@@ -122,6 +122,7 @@ def test_page_leads_to_two_driving_rovers(tmp_path):
         laptop = Laptop(network, tmp_path)
         laptop.shell(f"{INIT} && {ISSUE}")
         install(laptop, boards)
+        assert "published to the fleet" in laptop.shell(BACK_UP)
         laptop.shell(PUBLISH)
         until_driving(boards, "1")
         assert "scout" in laptop.shell(STATUS)

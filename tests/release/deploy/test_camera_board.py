@@ -79,5 +79,5 @@ def test_driving_rover_gets_a_camera_and_keeps_it(tmp_path, library):
         assert "runs the detector detect" in on_laptop(f"{STATUS} || true")
 
         edit(board.home / "my-swarm/rover.toml", 'detector = "detect"', 'detector = "detcet"')
-        assert "the update is undone" in board.shell(UPDATE, fails=True)
+        assert "the update was undone" in board.shell(UPDATE, fails=True)
         until_speed(board, lambda speed: speed > 0)

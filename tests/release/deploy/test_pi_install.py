@@ -89,12 +89,12 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
 
     machine.calls()
     own = "/opt/flockmq/share/flockmq/install"
-    assert "left: /var/lib/flockmq," in done(machine.shell(f"{own} --remove"))
+    assert "kept /var/lib/flockmq," in done(machine.shell(f"{own} --remove"))
     assert machine.calls()[0] == "systemctl disable --now flockmq.service"
     kept = machine.files() - before
     assert "0 /var/lib/flockmq/device.toml" in kept
     assert all("/var/lib/flockmq" in line for line in kept)
-    assert "left: /var/lib/flockmq," in done(machine.install("--remove", typed="n\n"))
+    assert "kept /var/lib/flockmq," in done(machine.install("--remove", typed="n\n"))
     assert machine.files() - before == kept
     assert "deleting /var/lib/flockmq" in done(machine.install("--remove", typed="y\n"))
     assert machine.files() == before
@@ -168,7 +168,7 @@ def test_previous_version_returns_if_the_new_one_does_not_start(machine, tmp_pat
     done(machine.install(make_wheel(tmp_path, "1")))
     machine.set_service("active")
     told = failed(machine.install(make_wheel(tmp_path, "2", refuses="run")))
-    assert "does not start, so the previous one runs again" in told
+    assert "does not start, so the previous one is running again" in told
     assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq"))
 
 
@@ -200,7 +200,7 @@ def test_command_of_another_installation_stays(machine, tmp_path):
     done(machine.shell("ln -s /nowhere/flockmq /usr/local/bin/flockmq"))
     before = machine.files()
     told = done(machine.install(make_wheel(tmp_path, "1")))
-    assert "left: /usr/local/bin/flockmq" in told
+    assert "kept /usr/local/bin/flockmq" in told
     assert "sudo /opt/flockmq/bin/flockmq fleet enroll" in told
     done(machine.install("--remove", "--yes"))
     assert machine.files() == before
@@ -309,7 +309,7 @@ def test_source_becomes_machine_code_where_that_is_possible(machine, tmp_path):
     plain, compiled = make_wheel(tmp_path, "1"), make_wheel(tmp_path, "2")
     source = make_source(tmp_path / "source", plain, compiled)
     told = done(install_source(machine, source, free_mb=849))
-    assert "installing plain Python: machine code takes 850 MB of free memory" in told
+    assert "installing plain Python: compiling needs 850 MB of free memory" in told
     assert "flockmq 1 doctor" in told
     assert GET_COMPILER not in machine.calls()
 

@@ -50,7 +50,7 @@ def test_board_pretends_until_it_has_real_hardware_and_never_falls_back(tmp_path
 
         add_real_hardware(folder)
         refusal = board.shell(UPDATE, fails=True)
-        assert "the update is undone" in refusal
+        assert "the update was undone" in refusal
         assert "BadPinFactory" in board.shell("sudo journalctl -u flockmq-agent"), refusal
 
         board.shell(MOCK_THE_PINS)

@@ -93,7 +93,7 @@ def test_device_runs_and_keeps_its_state_when_upgraded(container):
     told = container.run(INSTALL)
     assert "TFLite runtime: ai_edge_litert" in told
     assert "ONNX Runtime is installed" in told
-    assert "missing: an identity and device.toml" in told
+    assert "still needs an identity and device.toml" in told
     container.run(f"echo 'device = \"lot-1\"' >{STATE}/device.toml", "--user", "flockmq")
     container.start_device()
     container.run(f"{PROGRAM} pub --retain home/lamp on")

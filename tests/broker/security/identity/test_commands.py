@@ -38,6 +38,7 @@ def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
     for name in ("lot-1", "lot-2"):
         shown = output_of("ca", "issue", name, cwd=here)
         assert f"own.key in identity-{name}, valid for 3650 days\n" in shown
+        assert "`flockmq fleet publish --via HOST`" in shown
     output_of("ca", "issue", "desk", "--role", "viewer", cwd=here)
     with device(member_toml(here, "lot-1")) as (_, plain, secured):
         config = member_toml(here, "lot-2", ("lot-1", secured))

@@ -148,9 +148,11 @@ def look_inside(hall):
     for line in (*commands(OPERATE_HALL), *commands("docs/guide/map.md", "Read the map")):
         if line.startswith("mosquitto_sub"):
             assert hall.boards["r1"].shell(line.replace(" ", " -C 1 ", 1)), line
-    issue, status, watch = commands("docs/guide/security.md", "Admit a person or a program")
+    issue, back_up, status, watch = commands(
+        "docs/guide/security.md", "Admit a person or a program"
+    )
     hall.office.shell(issue)
-    for line in (status, f"{watch} -C 1"):
+    for line in (back_up, status, f"{watch} -C 1"):
         assert hall.office.shell(line.replace("192.0.2.7", "10.0.0.2")), line
 
 

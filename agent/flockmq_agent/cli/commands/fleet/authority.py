@@ -131,6 +131,10 @@ def issue(
             )
         authority.create_identity_folder(out, name, role, now_ms, hosts=hosts, days=days, site=site)
     print_line(f"{role} {name}: ca.pem, own.pem and own.key in {out}, valid for {days:g} days")
+    print_line(
+        "it works at once; when a device is running, back up the certificate in the fleet with "
+        "`flockmq fleet publish --via HOST`, so that you can revoke it even after restoring an older backup"
+    )
     warn_if_clock_unsynchronised()
 
 
