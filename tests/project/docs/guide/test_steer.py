@@ -63,7 +63,7 @@ def folder(tmp_path):
 
 
 def test_page_is_short():
-    assert len((ROOT / PAGE).read_text().split()) <= 1700
+    assert len((ROOT / PAGE).read_text().split()) <= 1600
 
 
 @pytest.mark.slow
