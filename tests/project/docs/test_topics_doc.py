@@ -62,7 +62,7 @@ def test_page_equals_the_table():
         "retained",
         "route",
         "priority",
-        "lifetime",
+        "TTL",
         "written by",
         "merged as",
     ]
@@ -113,6 +113,7 @@ def test_operations_have_the_payloads_methods_and_limits_that_the_page_names():
             read_operation("local/flockmq/" + re.sub(r"{\w+}", "a", topic), payload.encode())
         assert hasattr(Device, method)
         assert hasattr(Fleet, method)
+    text = section("topics.md", "Limits of operations")
     for limit in (
         "REPORTED_OBSTACLES",
         "COUNTERS_WRITTEN",
