@@ -55,7 +55,7 @@ class Machine:
 
     def __init__(self, folder):
         self.folder = folder
-        for name in (*FOLDERS, "work", "bin", "net", "etc/udev/rules.d"):
+        for name in (*FOLDERS, "work", "bin", "net", "packages", "etc/udev/rules.d"):
             (folder / name).mkdir(parents=True, exist_ok=True)
         self._calls = folder / "calls"
         self._fail = folder / "fail"
@@ -109,6 +109,7 @@ esac
             f"mount --bind {self.folder}/lib /var/lib",
             f"mount --bind {self.folder}/local /usr/local/bin",
             f"mount --bind {self.folder}/net /sys/class/net",
+            f"mount --bind {self.folder}/packages /usr/lib/python3/dist-packages",
             f"mount --bind {self.folder}/ensurepip $({FIND_STDLIB})/ensurepip",
         ]
         environment = os.environ | {
