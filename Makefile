@@ -32,30 +32,30 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install develop demo bench fuzz test test-quick test-slow test-demos test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels release clean
 
 help:
-	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C stops them"
-	@echo "make bench     runs every benchmark and updates the manual's figures; five need root, and four need recordings in DATA"
-	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
-	@echo "make test      lint, types and the tests that are quick"
-	@echo "make test-quick only those tests; TESTS may name folders"
-	@echo "make test-slow the slow tests"
-	@echo "make test-demos the tests of the real-time demos, one at a time"
-	@echo "make test-all  all of these"
-	@echo "make test-long the remaining seeds, rounds and cases, Python 3.13, and others' tools; before a release"
-	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
-	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
-	@echo "make sweep     simulated meshes, devices, lives and robots under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
-	@echo "make check     lint and types only"
-	@echo "make reference write docs/reference again after a change of keys, limits, metrics, options or the Python API"
-	@echo "make lock      write constraints.txt again after a change of dependencies; OPTIONS=--upgrade raises all versions"
-	@echo "make compiled  broker and mesh as machine code, into .compiled, for make bench; takes minutes"
-	@echo "make wheels    into dist, with machine code, for this machine's architecture and each Python from 3.11 to 3.14 here"
+	@echo "make demo      run five rovers on this machine, with a dashboard; Ctrl-C stops them"
+	@echo "make bench     run every benchmark and update the manual's figures; five need root, and four need recordings in DATA"
+	@echo "make fuzz      send 100,000 malformed MQTT packets, then fuzz the mesh with coverage guidance for FUZZ_SECONDS (300)"
+	@echo "make test      run the linters, the type checker and the quick tests"
+	@echo "make test-quick run only the quick tests; TESTS selects folders"
+	@echo "make test-slow run the slow tests"
+	@echo "make test-demos test the real-time demos, one at a time"
+	@echo "make test-all  run all of the tests above"
+	@echo "make test-long test the remaining seeds, rounds and test cases, Python 3.13, and third-party tools; run it before a release"
+	@echo "make coverage  write the line coverage of the quick tests to .coverage-report; no minimum is enforced"
+	@echo "make arm64     run a device on an emulated arm64 Debian; takes 90 seconds"
+	@echo "make sweep     simulate faults in meshes, devices, whole fleets and robots, with one seed after another, until Ctrl-C or SWEEP_SECONDS"
+	@echo "make check     run only the linters and the type checker"
+	@echo "make reference regenerate docs/reference after changing keys, limits, metrics, options or the Python API"
+	@echo "make lock      regenerate constraints.txt after changing dependencies; OPTIONS=--upgrade upgrades all packages"
+	@echo "make compiled  compile the broker and mesh into .compiled, for make bench; takes several minutes"
+	@echo "make wheels    build compiled wheels in dist, for this machine's architecture and each installed Python from 3.11 to 3.14"
 	@echo "make release   set the version, date the changelog, build the wheels, commit and tag; see CONTRIBUTING.md"
-	@echo "make install   prepare $(VENV) with what runs; make demo calls it"
-	@echo "make develop   the same with what tests and checks need; the others call it. EXTRAS=dev,camera adds OpenCV"
+	@echo "make install   install flockmq in $(VENV); make demo does this for you"
+	@echo "make develop   also install the test tools; the other targets do this for you. EXTRAS=dev,camera adds OpenCV"
 	@echo "make clean     remove $(VENV) and caches"
 
 install: $(INSTALLED)
-	@echo 'Now run `. $(BIN)/activate`, here and in each new terminal: then `flockmq` is found.'
+	@echo 'Now run `. $(BIN)/activate`, here and in each new terminal, so that your shell finds `flockmq`.'
 
 develop: $(DEVELOPED)
 
