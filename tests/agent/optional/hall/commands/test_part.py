@@ -122,7 +122,7 @@ async def test_version_whose_outputs_do_not_fit_fails_and_the_running_one_stays(
         assert model_state(robot)["version"] == "1"
         assert model_state(robot)["reason"] == (
             f'wrong shape: [[command]] {TOPIC}: the model has no output "speed" that is a single number; '
-            'these would fit: "steering" of shape [1, 1]; --ignore-readers overrides this'
+            'these would fit: "steering" of shape [1, 1]; --ignore-readers overrides this check'
         )
         async with controller(robot) as motor:
             await robot.publish(READING, {"m": 4})
