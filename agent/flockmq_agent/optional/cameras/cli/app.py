@@ -29,7 +29,7 @@ def detect(
     ] = None,
     json: Json = False,
 ) -> None:
-    """Show the objects that a configured camera would detect in a photo."""
+    """Show what a configured camera would detect in a photo."""
     from flockmq_agent.optional.cameras.cli.detect import detect as do_detect
 
     do_detect(photo, config, sensor, out, as_json=json)
@@ -44,7 +44,7 @@ def calibrate(
     connection: ConnectionOptions,
     save: Annotated[bool, typer.Option("--save", help="Save the result without asking.")] = False,
 ) -> None:
-    """Calibrate a camera automatically against the other observers.
+    """Calibrate a camera automatically against other observers.
 
     Walk a wide figure of eight through its view for 30 s, on ground that another observer covers. See
     docs/features/cameras.md.
