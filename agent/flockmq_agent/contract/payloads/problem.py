@@ -20,8 +20,6 @@ CATCH_UP: Final = "catch_up"
 READER: Final = "reader"
 """The kind of problem for a rule, command or input that a model does not serve. `about` begins with the model's name
 or `+`, and a slash."""
-NO_RESULTS: Final = "gives no results"
-"""The end of `what` in each problem that keeps a device's model from running."""
 FOR_S_MAX: Final = 10**10
 PROBLEMS_SENT_MAX: Final = 8
 """Maximum problems that a device publishes in its `Resources`. An estimate."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.contract.payloads.problem import BAD, FAILING, NO_RESULTS, NOTE
+from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.interfaces.sensor import BLIND, IMPAIRED, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -292,7 +292,7 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
         )  # fmt: skip
     elif report.worker.lacks_required:
         yield ProblemFinding(
-            "model", f"model {report.follows} {NO_RESULTS}", report.worker.problem,
+            "model", f"model {report.follows} gives no results", report.worker.problem,
             'check that sensor, and its entry in `requires` of [model], such as "{device}/front"; results resume '
             "automatically", about="results", after_s=REQUIRED_S,
         )  # fmt: skip
@@ -300,7 +300,7 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
         # Without readings, their sensor may just not have started yet.
         level = BAD if report.worker.unanswered > 1 or report.worker.is_misconfigured else NOTE
         yield ProblemFinding(
-            "model", f"model {report.follows} {NO_RESULTS}", report.worker.problem,
+            "model", f"model {report.follows} gives no results", report.worker.problem,
             "correct [model] in device.toml, or the readings that the model needs", level,
             about="results", after_s=0.0 if report.worker.is_misconfigured else NO_RESULT_S,
         )  # fmt: skip

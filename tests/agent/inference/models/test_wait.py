@@ -1,5 +1,7 @@
 """Waiting until devices run a version, until it is clear that they will not, or until the time is up."""
 
+import asyncio
+
 import msgspec
 import pytest
 
@@ -8,12 +10,15 @@ from flockmq_agent.cli.commands.model.rollout_view import RolloutView
 from flockmq_agent.cli.commands.model.wait import wait_for_version
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.messages import ModelStatus, Resources
-from flockmq_agent.contract.payloads.problem import NO_RESULTS, Problem
+from flockmq_agent.contract.payloads.problem import NOTE, Problem
 from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_broker.topics.contract import parse
+from tests.agent.inference.model_kinds import colour_means
 from tests.agent.inference.models.devices import one
 from tests.agent.inference.models.follow import TOPIC, UNMET_CASES, good, payload
+from tests.agent.inference.workbench import MODEL
+from tests.support.program import running
 
 STATUS = msgspec.json.encode(
     ModelStatus(
@@ -22,7 +27,8 @@ STATUS = msgspec.json.encode(
     )
 )  # fmt: skip
 """Published on a topic without a valid device."""
-DARK = Problem("sensor", f"the camera is dark, so the model {NO_RESULTS}")
+STARVED = Problem("model", "it gives no results", NOTE, about="results")
+OPTIONAL_CAMERA = Problem("sensor", "the camera is dark", NOTE, about="inputs.image")
 
 
 async def story(tmp_path, devices, wait_s, *, cases=()):
@@ -56,8 +62,12 @@ async def test_statuses_of_a_former_site_are_not_listed(tmp_path):
     ("state", "report", "reason"),
     [
         ("watched", {"stop": STOP_ON}, "the swarm is stopped"),
-        ("watched", {"stop": STOP_OFF, "problems": (DARK,)}, "on a, the camera is dark"),
-        ("watched", {"stop": STOP_OFF, "problems": (Problem("disk", "it is full"),)}, None),
+        ("watched", {"stop": STOP_OFF, "problems": (STARVED,)}, "on a, it gives no results"),
+        (
+            "watched",
+            {"stop": STOP_OFF, "problems": (Problem("disk", "it is full"), OPTIONAL_CAMERA)},
+            None,
+        ),
         ("active", {"stop": STOP_ON}, None),
     ],
 )
@@ -71,6 +81,19 @@ def test_cause_is_named_if_a_health_window_cannot_begin(state, report, reason):
         "flock/v1/home/resources/a", msgspec.json.encode(Resources(0, 0, 0, None, 1, **report))
     )
     assert [reason in delay for delay in rollout.delays().values()] == [True] * bool(reason)
+
+
+@pytest.mark.slow
+async def test_wait_names_a_missing_camera(workbench):
+    pytest.importorskip("cv2")
+    draft = workbench.version(colour_means([1, 4, 6, 3], [1, 2]), "--deviation 255")
+    async with workbench.device(MODEL + "inputs.input = { camera = 250 }") as pi:
+        await workbench.upload(draft, pi, "--health-window 1")
+        words = "model", "status", "m", "--port", pi.device.node.port, "--wait-for", 1
+        with running(*words, "--within", 60) as waiting:
+            line = await asyncio.to_thread(waiting.stdout.readline)
+    assert line.startswith("waiting: the health window begins")
+    assert "on pi, the camera of inputs.input is silent" in line
 
 
 @pytest.mark.slow

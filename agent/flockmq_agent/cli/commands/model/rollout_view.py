@@ -15,7 +15,7 @@ from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.local_topics import READERS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, Status, decode
-from flockmq_agent.contract.payloads.problem import NO_RESULTS, READER
+from flockmq_agent.contract.payloads.problem import NOTE, READER
 from flockmq_agent.contract.payloads.resources import STOP_OFF
 from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
@@ -29,6 +29,7 @@ from flockmq_broker.api.topics import classify, parse
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from flockmq_agent.contract.payloads.problem import Problem
     from flockmq_agent.inference.models.manifest import Manifest
 
 
@@ -44,6 +45,12 @@ def absence_in(payload: bytes) -> str:
     except PayloadInvalid:
         return ""
     return status.state if isinstance(status, Status) and status.state != "up" else ""
+
+
+def _prevents_results(problem: Problem) -> bool:
+    """Return whether a device's problem is that its model gives no results, or that an input has failed."""
+    has_failed_input = problem.about.startswith("inputs.") and problem.level != NOTE
+    return has_failed_input or (problem.kind, problem.about) == ("model", "results")
 
 
 class RolloutView:
@@ -142,10 +149,9 @@ class RolloutView:
                 why = "the swarm is stopped; run `flockmq swarm go` when it is safe to drive"
                 delays["stop"] = f"{WINDOW_WAITS}, and {why}"
                 continue
-            for problem in resources.problems:
-                if problem.what.endswith(NO_RESULTS):
-                    why = printable(f"{problem.what}: {problem.why}; {problem.do}")
-                    delays.setdefault(problem.what, f"{WINDOW_WAITS}; on {device}, {why}")
+            for problem in filter(_prevents_results, resources.problems):
+                why = printable(f"{problem.what}: {problem.why}; {problem.do}")
+                delays.setdefault(problem.what, f"{WINDOW_WAITS}; on {device}, {why}")
         return delays
 
     def check_manifest(self, digest: str) -> None:

@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import ConfigError, SensorError
-from flockmq_agent.contract.payloads.problem import NO_RESULTS, NOTE
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.recording import CameraState
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.inputs import (
@@ -149,7 +149,7 @@ class ModelPicturesPart(Part):
         elif self._is_required and self._size_for_version() and (what := self._describe_blind()):
             why, do = (fault.why, fault.do) if fault and not self._objects else ("", SEE_CAMERA)
             yield ProblemFinding(
-                "sensor", f"{what}, so the model {NO_RESULTS}", why, do, about=self._setting, after_s=BLIND_S
+                "sensor", f"{what}, so the model gives no results", why, do, about=self._setting, after_s=BLIND_S
             )  # fmt: skip
         elif self._capture is not None and fault is not None and fault is not SILENT:
             yield ProblemFinding(
