@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.sensor_options import read_options
-from flockmq_agent.core.config.tables.camera_keys import CameraKeys, Points, Side
+from flockmq_agent.core.config.tables.camera_keys import CameraKeys, FramesPerS, Points, Side
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
 from flockmq_agent.core.interfaces.images import Intrinsics  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.optional.cameras.geometry.point_checks import calibration_flaw, fatal_flaw
@@ -45,6 +45,14 @@ class Options(CameraKeys, frozen=True):
     one frame late. In a password, write `#`, `/` and `?` as `%23`, `%2F` and `%3F`. FFmpeg decodes inside the device's
     process, so use only cameras that you trust. `{device}` in a path stands for the device's id, unless a file has
     exactly that name."""
+    film: str = ""
+    """A video or photo that loops in place of the camera while the hardware is simulated (`FLOCKMQ_PRETEND=1`): in
+    `swarm run`, `LocalSwarm` and the swarm's Compose file. `{device}` stands for the device's id. `rotate` applies to
+    it too. A board never reads it. A phone's JPEG or video plays upright, as in a viewer. An HDR video takes a few
+    seconds to start, and looks pale with OpenCV 4.11."""
+    frames_per_s: FramesPerS = 5.0
+    """Maximum frames per second that the model processes. A camera that slows down to this rate does not count as too
+    slow."""
     model: str = ""
     """Path of a detection model. Leave it empty to use only `detector`."""
     format: Literal[

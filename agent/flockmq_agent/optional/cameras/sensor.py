@@ -89,7 +89,7 @@ def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
         SensorError: An option is invalid, OpenCV or picamera2 is not installed, or a file does not exist.
     """
     chosen = read_camera_options(options)
-    chosen = replace(chosen, source=checked_source(chosen.source, chosen, device))
+    chosen = replace(chosen, source=checked_source(chosen.source, chosen.film, chosen, device))
     kind = source_of(chosen.source).kind
     if chosen.pictures != "off":
         opener_for(SourceKind.FILE)  # OpenCV also encodes the images

@@ -46,7 +46,7 @@ def test_crop_refers_to_the_turned_image(bench, tmp_path, monkeypatch, where, de
 
 def test_resolution_is_for_the_usb_camera_and_not_for_its_film(tmp_path, monkeypatch):
     def resolution():
-        source = source_of(checked_source(0, keys, "r1"))
+        source = source_of(checked_source(0, keys.film, keys, "r1"))
         return camera_opener(lambda *_, **more: more, source, keys)(8, 6).get("resolution")
 
     (tmp_path / "r1.mp4").touch()

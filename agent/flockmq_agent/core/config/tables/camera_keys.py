@@ -7,24 +7,21 @@ from msgspec import Meta
 from flockmq_agent.core.config.tables.types import ConfigTable
 
 Side = Annotated[int, Meta(ge=32, le=4096)]
+FramesPerS = Annotated[float, Meta(gt=0, le=240)]
 Points = tuple[tuple[float, float], ...]
 
 
 class CameraKeys(ConfigTable, frozen=True, kw_only=True):
-    """The keys that say how a camera's frames are captured."""
+    """The keys that say how a camera's frames are captured.
 
-    film: str = ""
-    """A video or photo that loops in place of the camera while the hardware is simulated (`FLOCKMQ_PRETEND=1`): in
-    `swarm run`, `LocalSwarm` and the swarm's Compose file. `{device}` stands for the device's id. `rotate` applies to
-    it too. A board never reads it. A phone's JPEG or video plays upright, as in a viewer. An HDR video takes a few
-    seconds to start, and looks pale with OpenCV 4.11."""
+    Each subclass declares `frames_per_s` and `film` itself, because `CameraInput` was released with them as positional
+    fields, and an inherited field cannot follow a subclass's required one.
+    """
+
     resolution: tuple[Side, Side] | None = None
     """Width and height that a USB camera must deliver; default: its driver's choice, usually 640 x 480."""
     rotate: Literal[0, 90, 180, 270] = 0
     """Degrees by which frames are rotated clockwise. All points, regions and angles refer to the rotated image."""
-    frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
-    """Maximum frames per second that the model processes. A camera that slows down to this rate does not count as too
-    slow."""
     delay_ms: Annotated[int, Meta(ge=0, le=5_000)] = 0
     """The constant time from a frame's exposure to its arrival, which no timestamp shows."""
     masks: tuple[Points, ...] = ()

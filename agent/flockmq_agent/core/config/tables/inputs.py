@@ -7,7 +7,7 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
-from flockmq_agent.core.config.tables.camera_keys import CameraKeys
+from flockmq_agent.core.config.tables.camera_keys import CameraKeys, FramesPerS
 from flockmq_agent.core.config.tables.types import ConfigTable
 
 NEAREST_MAX: Final = 256
@@ -101,6 +101,10 @@ class CameraInput(CameraKeys, frozen=True):
     camera: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
     """A `source` as in `[sensor]`: a USB camera's number, `picamera` for a Pi's ribbon camera, an address or a file. A
     camera of this machine cannot also be used there."""
+    frames_per_s: FramesPerS = 5.0
+    """Maximum frames per second that the model gets, as in `[sensor]`."""
+    film: str = ""
+    """A video or photo that replaces the camera while the hardware is simulated, as in `[sensor]`."""
     crop: Crop | None = None
     """The part of the rotated image that the model gets, as for [`pictures`](#inputs-pictures)."""
     rest_ms: RestMs = 0

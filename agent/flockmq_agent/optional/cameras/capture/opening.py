@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from flockmq_agent.optional.cameras.capture.source import Source
 
 
-def checked_source(where: int | str, keys: CameraKeys, device: str) -> int | str:
+def checked_source(where: int | str, film: str, keys: CameraKeys, device: str) -> int | str:
     """Return what a device reads for a camera. Raises SensorError, also if the keys do not suit that source."""
-    where = own_source(where, keys.film, device)
-    plays_film = keys.film and is_pretending()
+    where = own_source(where, film, device)
+    plays_film = film and is_pretending()
     if keys.resolution and not plays_film and source_of(where).kind is not SourceKind.DEVICE:
         raise SensorError("resolution in [sensor] is only for USB cameras; remove it")
     return where

@@ -201,7 +201,7 @@ class ModelPicturesPart(Part):
     def _prepare_camera(self, camera: CameraInput, device: str) -> None:
         """Check a camera's keys, and import its library. Raises SensorError."""
         check_masks(camera)
-        self._source = source_of(checked_source(camera.camera, camera, device))
+        self._source = source_of(checked_source(camera.camera, camera.film, camera, device))
         self._open = camera_opener(
             opener_for(self._source.kind),
             self._source,
