@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_broker.mesh.forwarding.forwarder import COPIED_BYTES_MAX
-from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import BACKLOG_MS, MS
 from flockmq_broker.mesh.link.link_role import DETACHED, SPARE, UPLINK, WIRED, WIRELESS
 from flockmq_broker.mesh.link.peer import Peer
 from flockmq_broker.mesh.link.peer_mutes import mute_key
@@ -50,7 +50,7 @@ WAYS = [
 ]
 ROLES = [set(), {"lazy"}, {"spare"}, {"spare", "wireless"}, {"to a leaf"}]
 STATES = ["suspended", "muted", "redundant", "around leaves", "lossy", "late"]
-RARER_STATES = [{"lossy", "unpaced"}, {"lossy", "lossy sender"}]
+RARER_STATES = [{"lossy", each} for each in ("unpaced", "busy", "backlogged", "lossy sender")]
 
 
 def documented_rules():
@@ -72,7 +72,7 @@ def cases():
     ]
     for (bundle, fields), *others in itertools.product(BUNDLES, WAYS, ROLES, states + RARER_STATES):
         facts = bundle.union(*others)
-        if facts & {"late", "unpaced"}:
+        if facts & {"late", "unpaced", "busy", "backlogged"}:
             facts.add("slow")
         if "to a leaf" in facts and ("bookkeeping" in facts or {"timely", "muted"} <= facts):
             facts.add("delay-tolerant")
@@ -101,6 +101,11 @@ def link_with(facts, origin):
     peer.lateness.is_late, peer.window.is_paced = "late" in facts, "unpaced" not in facts
     peer.loss.update("lossy" in facts and "lossy sender" not in facts, NOW_NS)
     peer.shared_frame.release(NOW_NS)  # an idle link would not batch
+    if "busy" in facts:
+        peer.window.is_limiting, peer.window.sent_bytes = True, peer.window.size_bytes
+    if "backlogged" in facts:
+        peer.window.on_ping(NOW_NS)
+        peer.last_received_ns += 2 * BACKLOG_MS * MS
     if "muted" in facts:
         peer.mutes.keys.add(mute_key(origin, TOPIC_HASH))
     return peer
