@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_broker.mesh.forwarding.forwarder import COPIED_BYTES_MAX
-from flockmq_broker.mesh.limits import BACKLOG_MS, MS
+from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.link_role import DETACHED, SPARE, UPLINK, WIRED, WIRELESS
 from flockmq_broker.mesh.link.peer import Peer
 from flockmq_broker.mesh.link.peer_mutes import mute_key
@@ -105,7 +105,7 @@ def link_with(facts, origin):
         peer.window.is_limiting, peer.window.sent_bytes = True, peer.window.size_bytes
     if "backlogged" in facts:
         peer.window.on_ping(NOW_NS)
-        peer.last_received_ns += 2 * BACKLOG_MS * MS
+        peer.last_received_ns += 2_000 * MS  # the ping is overdue by more than a second
     if "muted" in facts:
         peer.mutes.keys.add(mute_key(origin, TOPIC_HASH))
     return peer
