@@ -59,7 +59,7 @@ class UsersWatcher:
         users = self._users
         self._applied_version = users.version
         if users.problem:
-            logger.error("changes of the users file are not applied: %s", users.problem)
+            logger.error("changes to the users file are not applied: %s", users.problem)
         logger.info("%d users may log in by password", len(users))
         self._recheck_rights()
         for session in list(self._sessions.values()):
