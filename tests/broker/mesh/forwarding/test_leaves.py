@@ -397,7 +397,7 @@ def test_planted_bug_is_found(name):
         )
 
 
-def test_spare_keeps_samples_and_other_values_for_a_handover_but_no_echo_for_the_backbone():
+def test_spare_keeps_samples_and_other_values_for_a_handover():
     def withheld(name, neighbour):
         role = network.devices[name].running._state.peers[neighbour].role
         return len(list(role.withheld.take("a", network.now_ns)))
@@ -408,4 +408,4 @@ def test_spare_keeps_samples_and_other_values_for_a_handover_but_no_echo_for_the
         network.publish("a", "t", b"1", lifetime_ms=2_500)
         network.run(5)
     assert uses(network) == {"a": "uplink", "b": "spare", "s": "spare"}
-    assert [withheld(*link) for link in ("br", "rs", "rb")] == [2, 2, 0]
+    assert [withheld(*link) for link in ("br", "rs", "rb")] == [2, 2, 2]
