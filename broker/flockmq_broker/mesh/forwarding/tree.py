@@ -36,7 +36,7 @@ from flockmq_broker.mesh.limits import (
     TREE_TRIAL_MS,
     WORK_GRAFT,
 )
-from flockmq_broker.mesh.link.link_role import ALL_LANES, SPARE, WIRELESS
+from flockmq_broker.mesh.link.link_role import ALL_LANES, SPARE
 from flockmq_broker.mesh.tables.log import EncodedBundle
 from flockmq_broker.mesh.wire.bundle import (
     INTEGER_MAX,
@@ -443,8 +443,6 @@ class BroadcastTrees:
             return
         self._make_eager(peer.name)
         _repeat_withheld(peer, None)
-        if peer.role.medium == WIRELESS:
-            self.push_to_all(peer.name)  # the leaf's tree may have hung on a device that has died
 
     def on_lateness(self, peer: Peer) -> None:
         """Let this device's tree form anew if a link has become late, since a lagging relay is a slow way."""
