@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clocks.ticks import nearest_tick_ns
 from flockmq_broker.mesh.forwarding import decision
+from flockmq_broker.mesh.forwarding.decision import ANNOUNCE, BATCH, COPY, HOLD_BACK, PUSH, SKIP
 from flockmq_broker.mesh.limits import (
     BACKLOG_MS,
     GRAFT_PRUNE_ORIGINS_MAX,
@@ -69,20 +70,20 @@ class Forwarder:
             if peer is sender or peer.hello is None:
                 continue
             action = decide(bundle, peer, name in lazy)
-            if action == decision.PUSH:
+            if action == PUSH:
                 peer.outbox.add(stored)
-            elif action == decision.SKIP:
+            elif action == SKIP:
                 continue
-            elif action == decision.ANNOUNCE:
+            elif action == ANNOUNCE:
                 announced.append(peer)
-            elif action == decision.BATCH:
+            elif action == BATCH:
                 if due_ns := peer.shared_frame.add(stored, now_ns):
                     state.wake_by(due_ns)
-            elif action == decision.COPY:
+            elif action == COPY:
                 self._copy_later(peer, stored, now_ns)
             else:
                 peer.role.withheld.add(stored, now_ns)
-                if action == decision.ANNOUNCE_AND_HOLD_BACK:
+                if action != HOLD_BACK:  # ANNOUNCE_AND_HOLD_BACK
                     announced.append(peer)
         if announced:
             self._announce_later(announced, bundle, now_ns)

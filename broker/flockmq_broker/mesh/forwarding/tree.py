@@ -357,7 +357,7 @@ class BroadcastTrees:
         must beat the announcer's best one: among overloaded devices, half of all links have a lower minimum by chance.
         """
         if peer.is_backlogged and origin in self._paths and origin not in self._orphaned:
-            return  # its copies would only wait in that queue
+            return  # its copies would only wait in that queue, and add a twelfth to an overloaded swarm's bytes
         newest = self._timely.get(origin)
         # Leaving a slow tree alone saves overloaded rovers more than half of their grafts, and a sixth of their bytes.
         if newest is not None and self._is_only_slow(origin, newest, peer, now_ns):

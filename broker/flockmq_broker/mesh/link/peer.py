@@ -518,11 +518,11 @@ class Peer:
     def is_due(self, now_ns: int) -> bool:
         """Return whether there is anything to send now, or whether a stalled neighbour must be polled."""
         announcements = self.announcements
-        return bool(
-            (self.outbox.count and not self.shared_frame.holds_all())
-            or any(self.frame_builder.queues)
+        if announcements.tree_changes or (self.outbox.count and not self.shared_frame.holds_all()):
+            return True
+        return (
+            any(self.frame_builder.queues)
             or self.progress.is_digest_due
-            or announcements.tree_changes
             or announcements.are_due
             or (announcements.due_ns is not None and announcements.due_ns <= now_ns)
             or self.suspended

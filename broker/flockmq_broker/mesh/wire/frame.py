@@ -100,11 +100,10 @@ def decode_frame(frame: bytes) -> list[tuple[int, bytes]]:
     Raises:
         InvalidFrameError: It is too long, truncated, damaged, or of another version.
     """
-    if len(frame) > FRAME_BYTES_MAX:
-        raise InvalidFrameError(
-            f"frame of {len(frame)} bytes is over the limit of {FRAME_BYTES_MAX}"
-        )
-    if len(frame) < HEAD_BYTES:
+    at, end = HEAD_BYTES, len(frame)
+    if end > FRAME_BYTES_MAX:
+        raise InvalidFrameError(f"frame of {end} bytes is over the limit of {FRAME_BYTES_MAX}")
+    if end < HEAD_BYTES:
         raise InvalidFrameError("frame truncated")
     version, checksum = _HEAD.unpack_from(frame)
     if version != VERSION:
@@ -112,7 +111,6 @@ def decode_frame(frame: bytes) -> list[tuple[int, bytes]]:
     if crc32(memoryview(frame)[HEAD_BYTES:]) != checksum:
         raise InvalidFrameError("frame checksum does not match")
     records: list[tuple[int, bytes]] = []
-    at, end = HEAD_BYTES, len(frame)
     while at < end:
         if at + RECORD_BYTES > end or len(records) >= RECORDS_MAX:
             raise InvalidFrameError("record truncated, or too many records")
