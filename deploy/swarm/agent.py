@@ -61,7 +61,7 @@ async def repeat(report: Callable[..., Awaitable[None]], *arguments: object) -> 
 
 
 async def follow_model(mqtt: aiomqtt.Client, control: Control) -> None:
-    """Pass each inference result to the motors. If they fall behind, they get only the newest one."""
+    """Pass each inference result to the motors. If the motors fall behind, they get only the newest result."""
     async for message in mqtt.messages:
         if message.topic.matches(REFUSED):  # aiomqtt does not raise an error for a refusal
             print("refused:", message.payload.decode())

@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 ROW = {"x": ((1, 4), "float32")}
 ASK = "[ask]\ndeadline_ms = 60000\n"
-NOT_SHARED = "helpers and fleet.infer do not run"
+NOT_SHARED = "the whole model cannot be offloaded"
 CLASSES = ("Speech", "Bell, chime", 'A "B" C', "Dog")
 TABLE = (
     "index,mid,display_name",

@@ -172,7 +172,7 @@ def test_compiled_file_labels_and_format_are_in_the_package(folder, monkeypatch)
     assert (draft.detection.format, draft.detection.labels) == ("ssd", ("person", "dog", "car"))
 
     append(folder / "rover.toml", 'format = "yolo"')
-    assert_one_line(run_cli("swarm", "publish", folder, "detect-1"), "alone into detect-1.toml")
+    assert_one_line(run_cli("swarm", "publish", folder, "detect-1"), "in detect-1.toml for this")
 
 
 @pytest.mark.slow

@@ -33,7 +33,7 @@ def demo(
         bool,
         typer.Option(
             "--headless",
-            help="Run as an automated check that exits when it is done, without the live table.",
+            help="Run as an automated check that exits when it is done. The city demo omits its live table.",
         ),
     ] = False,
     seconds: Annotated[

@@ -62,8 +62,8 @@ def record(
 ) -> None:
     """Save messages with their timing, for `replay` and `model try`.
 
-    The recorder warns about each gap, and reconnects if the connection breaks. Before it exits, it fetches its backlog
-    from the device. Press Ctrl-C a second time to skip that.
+    The recorder warns about each gap, and reconnects if the connection breaks. Before it exits, it fetches any
+    messages that are still queued for it on the device. Press Ctrl-C a second time to skip that.
     """
     from flockmq_agent.cli.commands.messages.record import record as do_record
     from flockmq_agent.contract.recording import PIXELS_MAX, PictureRequest

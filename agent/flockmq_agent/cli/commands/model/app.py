@@ -221,7 +221,8 @@ def try_recording(
         number_option(
             min=0,
             max=1e30,
-            help="Ignore differences up to this value; by default the tolerance of the packages' samples.",
+            help="With --against, ignore differences up to this value. "
+            "The default is the tolerance that the versions were packed with.",
         ),
     ] = None,
     out: Annotated[
@@ -251,16 +252,16 @@ def try_recording(
     deviation: Deviation = "",
     json: Json = False,
 ) -> None:
-    """Run a version on recordings, without a fleet.
+    """Run a model version on recordings, without a fleet.
 
     Each recording is replayed through the state, inputs and model of one device, as fast as this machine allows.
-    With --label, each matching output is scored by its mean absolute error. For comparison, the command also prints
-    the error of always predicting the labels' mean.
+    A run is one inference. With --label, each matching output is scored by its mean absolute error. For comparison,
+    the command also prints the error of always predicting the labels' mean.
 
-    Without a package, --out exports the inputs and labels for training. Images get the size, layout, channel order and
+    Without PACKAGE, --out exports the inputs and labels for training. Images get the size, layout, channel order and
     scaling of the version that ran during the first recording. If none ran, or with --size, --mean or --deviation, they
-    are rows of RGB pixels. In a .npz file, unscaled images are uint8. Writing that file temporarily needs twice its
-    size in disk space.
+    are RGB, with the shape (height, width, 3). In a .npz file, unscaled images are uint8. Writing that file temporarily
+    needs twice its size in disk space.
 
     The robot follows its recorded path, whatever the model outputs. Outputs are shown before a command's min and max
     are applied. Features written in Python are not supported. Sliding windows start empty in each recording.

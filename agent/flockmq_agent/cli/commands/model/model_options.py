@@ -224,7 +224,7 @@ def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
     if options.joined:
         yield f"stage {draft.stages[-1].name} takes {', '.join(options.joined)} from inputs in [share] of its device"
     if draft.why_not_shared:
-        yield f"helpers and fleet.infer do not run the whole model: {draft.why_not_shared}"
+        yield f"note: the whole model cannot be offloaded to other devices: {draft.why_not_shared}"
     outputs = options.describe_outputs(backend.outputs)
     for at, tensor in enumerate(outputs):
         if tensor.softmax:

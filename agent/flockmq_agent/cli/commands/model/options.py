@@ -117,7 +117,8 @@ IgnoreReaders = Annotated[
     bool,
     typer.Option(
         "--ignore-readers",
-        help="Let the version run even if it removes or renumbers an output or class that a rule, command or input "
-        "reads. Also let it drop an input that comes from the map, or any input if the model drives a command.",
+        help="Accept the version even if it removes or renumbers an output or class that is in use by a rule, "
+        "a robot command or a model input. Also accept it if it drops an input that comes from the map, "
+        "or drops any input of a model that controls a robot command.",
     ),
 ]

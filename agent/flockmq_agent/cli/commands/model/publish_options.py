@@ -38,7 +38,8 @@ ERROR_FACTOR = number_option(
     min=0,
     max=1e6,
     help="Maximum forecast error, as a multiple of the previous version's. Use 0 for no limit. "
-    "This check needs features with an outcome, and a health window of at least 480 s and 15 horizons.",
+    "This check needs Python features with an outcome() method. The health window must be at least 480 s, "
+    "and at least 15 times the forecast horizon.",
 )
 
 

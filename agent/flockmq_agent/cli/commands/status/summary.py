@@ -273,7 +273,7 @@ def _render_datagrams(report: DeviceReport, console: Console) -> None:
         )
     if report.sampled_topics:
         console.print(
-            f"topics that nothing on this device reads, so it receives only samples of them: {report.sampled_topics}"
+            f"topics received at a reduced rate, because nothing on this device reads them: {report.sampled_topics}"
         )
 
 
@@ -368,7 +368,7 @@ def _render_overrides(report: DeviceReport, console: Console) -> None:
     for name, keys in report.overrides.items():
         saved = f"the setting {name} for {', '.join(keys)}; otherwise " if keys else ""
         subject = name.removeprefix("flockmq-").replace("-", " ", 1)
-        console.print(escaped(f"in force for {subject}: {saved}{report.config_files}"))
+        console.print(escaped(f"{subject} is configured by: {saved}{report.config_files}"))
 
 
 def _render_hourly(hourly: HourlyStatus, console: Console) -> None:

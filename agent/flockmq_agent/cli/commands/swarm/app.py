@@ -111,13 +111,14 @@ def publish(
     NAME-VERSION_edgetpu.tflite is included if it exists. The model in [model] must pass the test cases in
     cases-VERSION.toml, or in cases.toml if there is no such file.
 
-    Write options of `flockmq model pack` as keys in NAME-VERSION.toml, such as mean = 0, deviation = 255 or
+    To use options of `flockmq model pack`, put them in NAME-VERSION.toml as keys, such as mean = 0, deviation = 255 or
     size = [160, 120]. A detector uses the format, labels and size of its camera, unless that file overrides them.
 
     A new detector is first compared with the current version on some frames of each rover's video. It is refused if it
     never finds a class that the current version finds in most frames of a video. A version that has run before is not
-    checked, and --ignore-readers turns the refusal into a warning. If the camera has no key `kinds` and the detector
-    finds a new class in that video, the missing class counts as renamed. Bounding boxes are not compared.
+    checked, and --ignore-readers turns the refusal into a warning. If the camera has no `kinds` key and the detector
+    finds a new class in that video instead, flockmq assumes that the class has been renamed. Bounding boxes are not
+    compared.
 
     The options are the same as for `flockmq model publish`. `flockmq swarm run` prints the options that connect to its
     swarm.

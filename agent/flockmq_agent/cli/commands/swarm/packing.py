@@ -91,8 +91,8 @@ def pack_with(
         problem = as_keys(str(error))
         if options.format and re.search(r"\b(format|labels|size)\b", problem):
             problem += (
-                f"; write format, labels and size into the camera's table in {SETTINGS}, "
-                f"or for this version alone into {version.options_file.name}"
+                f"; you can set format, labels and size in the camera's section of {SETTINGS}, "
+                f"or in {version.options_file.name} for this version only"
             )
         elif problem != str(error):
             problem += f"; these options are keys of {version.options_file.name}"

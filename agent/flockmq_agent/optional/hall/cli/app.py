@@ -29,7 +29,7 @@ def stops(
     ] = None,
     json: Json = False,
 ) -> None:
-    """Show why a robot has stopped or fallen back.
+    """Show why a robot has stopped or used its fallback value.
 
     Ask any device of its site. The robot keeps its records across a restart only with [history].
 
@@ -52,7 +52,7 @@ def release(
         ),
     ] = False,
 ) -> None:
-    """Release a held robot, once you have checked its path.
+    """Let a blocked robot resume, once you have checked its path.
 
     The robot forgets the lost objects and failed cameras within 5 m, or within the range of its inputs up to 10 m, and
     says what it has kept. It still stops for whatever is detected. Ask any device of its site, as an operator.
