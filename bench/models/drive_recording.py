@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 import math
-import zlib
 from base64 import b64encode
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq_agent.inference.engine.tensors.picture_files import PNG_RGB, png_file
+from tools.png import encode_png
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -41,9 +40,7 @@ def write_drive(path: Path, frames: int) -> None:
 
 
 def _png(random: np.random.Generator) -> str:
-    rows = random.integers(0, 256, (HEIGHT, 1 + 3 * WIDTH), np.uint8)
-    rows[:, 0] = 0  # the filter of each row
-    return b64encode(png_file(WIDTH, HEIGHT, PNG_RGB, zlib.compress(rows.tobytes(), 0))).decode()
+    return b64encode(encode_png(random.integers(0, 256, (HEIGHT, WIDTH, 3), np.uint8))).decode()
 
 
 def _line(at_ms: int, topic: str, payload: str) -> str:
