@@ -1,1 +1,1 @@
-"""Decides which neighbours get a bundle: by broadcast trees (start with `tree.py`), or by unicast."""
+"""Decides which neighbours get a bundle: by broadcast trees (`tree.py`, `decision.py`), or by unicast."""
