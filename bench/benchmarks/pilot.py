@@ -32,7 +32,6 @@ from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.common.tcp_proxy import TcpProxy
 from bench.models.pilot_file import pilot_file
-from flockmq_agent.contract.recording import PICTURE_TOPIC, REQUEST_S
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -40,6 +39,9 @@ if TYPE_CHECKING:
 
 __all__ = ["run"]
 
+PICTURE_TOPIC: Final = "local/flockmq/picture"
+REQUEST_S: Final = 3.0
+"""These two repeat `contract/recording.py`, which the releases that `--against` measures may lack."""
 FRAMES_PER_S: Final = 20
 TURNS: Final = 10
 WARM_UP_FRAMES: Final = 5
