@@ -287,7 +287,8 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.follows and report.follows not in report.models:
         yield ProblemFinding(
             "model", f"model {report.follows}: no version is published", "",
-            "create one with `flockmq model pack`, then use `flockmq model publish`", NOTE,
+            "publish one with `flockmq swarm publish`; without a swarm folder, use `flockmq model pack` and then "
+            "`flockmq model publish`", NOTE,
             about=report.follows, after_s=ALONE_S,
         )  # fmt: skip
     elif report.worker.lacks_required:

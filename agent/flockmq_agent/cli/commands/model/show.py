@@ -96,7 +96,9 @@ def list_models(target: Target, *, as_json: bool = False) -> None:
             ", ".join(f"{kind} {size:,} bytes" for kind, size in model.files.items()),
             ", ".join(model.stages),
         )
-    _print_table(table, "no models; publish one with `flockmq model publish`")
+    _print_table(
+        table, "no models; publish one with `flockmq swarm publish` or `flockmq model publish`"
+    )
 
 
 def _read_model(topic: str, payload: bytes, target: Target) -> PublishedModel:

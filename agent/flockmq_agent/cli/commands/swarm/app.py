@@ -115,10 +115,10 @@ def publish(
     size = [160, 120]. A detector uses the format, labels and size of its camera, unless that file overrides them.
 
     A new detector is first compared with the current version on some frames of each rover's video. It is refused if it
-    never finds a class that the current version finds in most frames of a video. A version that has run before is not
-    checked, and --ignore-readers turns the refusal into a warning. If the camera has no `kinds` key and the detector
-    finds a new class in that video instead, flockmq assumes that the class has been renamed. Bounding boxes are not
-    compared.
+    never finds a class that the current version finds in most frames of a video. To get a warning instead, add
+    --ignore-readers. The comparison ignores bounding boxes, and is skipped for a version that has run before. If the
+    camera has no `kinds` key and the detector finds a new class in place of the missing one, flockmq assumes that the
+    class has been renamed.
 
     The options are the same as for `flockmq model publish`. `flockmq swarm run` prints the options that connect to its
     swarm.
