@@ -12,8 +12,6 @@ from tests.agent.optional.sites.fleets import obstacle, site
 from tests.broker.optional.bridge.brokers import Habits, HostedBroker
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.virtual_time
-
 
 @asynccontextmanager
 async def gateway_of(directory, name, broker):
@@ -26,6 +24,7 @@ async def gateway_of(directory, name, broker):
 
 @pytest.mark.slow
 async def test_gateway_sends_more_as_soon_as_its_buffer_has_drained(tmp_path, monkeypatch):
+    """Runs on real time, since a small send buffer drains at the pace of the kernel's delayed ACKs."""
     async with (
         HostedBroker(Habits(mqtt5=False)) as broker,
         gateway_of(tmp_path, "north", broker) as (north, connection),
@@ -56,6 +55,7 @@ async def test_gateway_sends_more_as_soon_as_its_buffer_has_drained(tmp_path, mo
         assert any(refilled)
 
 
+@pytest.mark.virtual_time
 async def test_gateway_stops_reading_during_a_flood_and_then_continues(tmp_path):
     async with (
         HostedBroker(Habits(mqtt5=False)) as broker,

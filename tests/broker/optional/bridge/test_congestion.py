@@ -1,4 +1,7 @@
-"""Bridges and hubs stop sending while a broker does not read, and continue when it does."""
+"""Bridges and hubs stop sending while a broker does not read, and continue when it does.
+
+These tests run on real time, since a small send buffer drains at the pace of the kernel's delayed ACKs.
+"""
 
 import socket
 from contextlib import AsyncExitStack
@@ -13,7 +16,7 @@ from tests.broker.node.fleet import Listener, established, start
 from tests.broker.optional.bridge.brokers import FaultyHub, Habits, HostedBroker
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = pytest.mark.slow
 
 PAYLOADS = [b"%20000d" % number for number in range(40)]
 """Together more than the buffers of a connection take."""
@@ -33,7 +36,6 @@ async def publish_while_nothing_is_read(node, client, connections):
         writer.transport.resume_reading()
 
 
-@pytest.mark.slow
 async def test_bridge_continues_when_the_broker_reads_again(tmp_path):
     async with HostedBroker(Habits()) as broker, AsyncExitStack() as stack:
         address = BrokerAddress("127.0.0.1", broker.port)
