@@ -117,8 +117,8 @@ class Forwarder:
                     peer.push_if_missing(stored)
 
     def _copy_later(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
-        """Queue an update in place of its announcement. Here too the smaller id sends first."""
-        due_ns = now_ns + COPY_DELAY_MS * MS * (1 if self._state.device < peer.name else 2)
+        """Queue an update in place of its announcement."""
+        due_ns = now_ns + COPY_DELAY_MS * MS
         peer.announcements.copies.add(stored, now_ns)
         if peer.announcements.queue(stored.stream, stored.header, stored.hops, now_ns, due_ns):
             self._state.wake_by(due_ns)

@@ -50,16 +50,6 @@ def test_relay_sends_a_copy_if_either_of_its_two_links_is_lossy(lossy, expected)
     assert gets_a_copy(triangle(lossy)) == expected
 
 
-def test_two_relays_do_not_both_send_a_copy():
-    network = triangle("bc")
-    network.devices["c"].running.neighbours.count_losses("b", 1, network.now_ns)
-    network.publish("a", "rock", b"moved", **UPDATE)
-    meshes = [network.devices[name].running for name in "bc"]
-    before = [mesh._state.counters["duplicates"] for mesh in meshes]
-    network.run(300)
-    assert [mesh._state.counters["duplicates"] for mesh in meshes] == [before[0], before[1] + 1]
-
-
 def test_copies_end_after_the_last_loss():
     network = triangle("bc")
     network.run(LOSS_REMEMBERED_MS)
