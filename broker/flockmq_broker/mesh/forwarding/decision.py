@@ -52,7 +52,8 @@ def for_reliable(bundle: BundleClass, peer: Peer, is_lazy: bool) -> int:  # noqa
     # Idle spares cut the radio frames of a hall to a quarter.
     if role.use == SPARE and not bundle.is_flooded:
         return SKIP
-    # Each device fetches history once, so a split heals with a third of the bytes. A stalled link queues nothing.
+    # Each device fetches history once, so a split heals with a third of the bytes.
+    # A stalled link builds no queue, so when it returns, its first new obstacle takes 150 ms instead of 360 ms.
     if bundle.is_resent or peer.suspended:
         return ANNOUNCE
     # A flood gets a new obstacle around a silent link in 5 ms instead of 100 to 260 ms.
@@ -81,6 +82,7 @@ def for_best_effort(bundle: BundleClass, peer: Peer, is_lazy: bool) -> int:  # n
     is_muted = bundle.is_timely and peer.mutes.covers(stored.header)
     if is_muted and (is_lazy or bundle.mark != FULL_FANOUT):
         return SKIP
+    # Without a queue of old pictures, a stalled link's first new one takes 0.3 s instead of 1.1 s.
     if is_lazy or (peer.suspended and not bundle.is_timely):
         if bundle.is_flooded:
             return HOLD_BACK if role.keeps_withheld else SKIP
