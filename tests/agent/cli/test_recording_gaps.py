@@ -181,6 +181,19 @@ def test_late_messages_keep_their_time_and_frames_their_place_among_the_labels()
     assert link.due() == [("left", 100), (PICTURE_TOPIC, 150), ("right", 200), ("overtakes", 300)]
 
 
+@pytest.mark.parametrize("delay_ms", [2_500, 5_000])
+def test_frames_of_a_camera_with_a_long_delay_keep_their_place_among_the_labels(delay_ms):
+    link, lines = Link(), []
+    for at_ms in range(500, 20_000, 500):
+        link.arrive(at_ms, "stick", at_ms)
+        link.arrive(at_ms, PICTURE_TOPIC, at_ms - delay_ms, at_ms)
+        link.tick(at_ms, at_ms)
+        lines += link.due()
+    times_ms = [at_ms for _, at_ms in lines]
+    assert times_ms == sorted(times_ms)
+    assert (PICTURE_TOPIC, 10_000) in lines
+
+
 def test_dropped_messages_are_marked_up_to_the_end_of_the_recording():
     link = Link()
     link.arrive(100, "before", 100)

@@ -28,7 +28,10 @@ if TYPE_CHECKING:
     import aiomqtt
 
 FRAME_DELAY_US: Final = 1_000_000
-"""How long after it was taken a frame may be sent, and still get its own time rather than that of the last line."""
+"""How much later than its camera's earlier frames a frame may be sent, and still get the time at which it was taken.
+Otherwise it gets that of the last line."""
+FRAME_DELAY_US_MAX: Final = 7_000_000
+"""The longest that messages wait for frames: a camera's `delay_ms` can be 5 s, and its stream can lag as well."""
 HANDSHAKE_US: Final = 5_000_000
 """How long a message at QoS 2 may lag behind a later one at QoS 1: a round trip on a congested link. An estimate."""
 HELD_BYTES_MAX: Final = 64 * MIB
@@ -99,6 +102,9 @@ class Timeline:
         else:  # retained values have no timestamp, and follow the first tick
             is_of_camera = line.topic in {PICTURE_TOPIC, JPEG_TOPIC, CAMERA_TOPIC}
             taken_us = _take_timestamp(line) if is_of_camera else None
+            if taken_us and routed_us and line.topic != CAMERA_TOPIC:
+                delay_us = min(routed_us - taken_us + FRAME_DELAY_US, FRAME_DELAY_US_MAX)
+                self._delay_us = max(self._delay_us, delay_us)
             self._hold(taken_us or self._newest_us[line.qos], line)
 
     def due(self, end_ms: int, *, is_last: bool = False) -> Iterator[MessageLine]:
