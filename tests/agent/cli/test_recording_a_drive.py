@@ -41,7 +41,7 @@ class Camera:
         return self
 
     def grab(self):
-        time.sleep(0.05)
+        time.sleep(0.05)  # a real camera blocks until its next frame
         return self.fault != "silent"
 
     def picture(self):

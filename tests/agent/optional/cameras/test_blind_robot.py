@@ -52,7 +52,7 @@ def lens(monkeypatch):
     lens, noise = SimpleNamespace(state=""), np.random.default_rng(0)
 
     def look():
-        time.sleep(1.1 if lens.state == "too slow" else 0.05)
+        time.sleep(1.1 if lens.state == "too slow" else 0.05)  # the interval between frames
         if lens.state == "silent":
             return SourceLost("it is unplugged")
         grain = noise.integers(0, 4, (64, 64, 3), np.uint8) * (lens.state != "frozen")
