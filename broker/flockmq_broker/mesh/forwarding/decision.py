@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.link.link_role import SPARE, UPLINK
+from flockmq_broker.mesh.link.link_role import SPARE, UPLINK, WIRELESS
 from flockmq_broker.mesh.link.shared_frames import may_share_frame
 from flockmq_broker.mesh.wire.bundle import RELIABLE, URGENT_PRIORITY
 from flockmq_broker.mesh.wire.fanout import FULL_FANOUT, mark_of
@@ -77,7 +77,7 @@ def for_best_effort(bundle: BundleClass, peer: Peer, is_lazy: bool) -> int:  # n
     elif role.use == SPARE:
         # Nobody would repair these bundles. Holding them back keeps a failover from losing any.
         is_unwanted = bundle.mark != FULL_FANOUT and peer.mutes.covers(stored.header)
-        return SKIP if is_unwanted else HOLD_BACK
+        return SKIP if is_unwanted or _is_echo(bundle.sender, peer) else HOLD_BACK
     # Mutes halve the traffic of nine rovers.
     is_muted = bundle.is_timely and peer.mutes.covers(stored.header)
     if is_muted and (is_lazy or bundle.mark != FULL_FANOUT):
@@ -108,3 +108,11 @@ def _needs_copy(bundle: BundleClass, peer: Peer) -> bool:
     # Copies would add 40 % to the traffic of lagging rovers.
     is_slow = peer.is_backlogged or peer.lateness.is_late or peer.window.is_busy()
     return peer.window.is_paced and not is_slow
+
+
+def _is_echo(sender: Peer | None, spare: Peer) -> bool:
+    """Return whether a wireless device would only send a bundle from its uplink back into the wired network.
+
+    Holding such bundles back would displace the device's own, which a failover would then lose.
+    """
+    return sender is not None and sender.role.sent.use == UPLINK and spare.role.medium != WIRELESS

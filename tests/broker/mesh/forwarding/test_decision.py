@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from flockmq_broker.mesh.forwarding.forwarder import COPIED_BYTES_MAX
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.link.link_role import DETACHED, SPARE, UPLINK
+from flockmq_broker.mesh.link.link_role import DETACHED, SPARE, UPLINK, WIRED, WIRELESS
 from flockmq_broker.mesh.link.peer import Peer
 from flockmq_broker.mesh.link.peer_mutes import mute_key
 from flockmq_broker.mesh.state_machine import Mesh
@@ -41,8 +41,14 @@ BUNDLES = [
     ({"best-effort", "flooded"}, {"lane": 2}),
     ({"best-effort", "flooded", "timely"}, {"lane": 2, "lifetime_ms": 499}),
 ]  # fmt: skip
-WAYS = [{"own"}, {"own", "large fleet"}, set(), {"large fleet", "relayed in a large fleet"}]
-ROLES = [set(), {"lazy"}, {"spare"}, {"to a leaf"}]
+WAYS = [
+    {"own"},
+    {"own", "large fleet"},
+    set(),
+    {"large fleet", "relayed in a large fleet"},
+    {"from the uplink"},
+]
+ROLES = [set(), {"lazy"}, {"spare"}, {"spare", "wireless"}, {"to a leaf"}]
 STATES = ["suspended", "muted", "redundant", "around leaves", "lossy", "late"]
 RARER_STATES = [{"lossy", each} for each in ("unpaced", "busy", "backlogged", "lossy sender")]
 
@@ -87,6 +93,7 @@ def link_with(facts, origin):
     peer.hello, peer.suspended = object(), "suspended" in facts
     peer.role.use = SPARE if "spare" in facts else UPLINK * ("to a leaf" in facts)
     peer.role.received = replace(DETACHED, use=UPLINK * ("to a leaf" in facts))
+    peer.role.medium = WIRELESS if "wireless" in facts else WIRED
     peer.role.is_redundant, peer.role.keeps_withheld = (
         "redundant" in facts,
         "around leaves" in facts,
@@ -109,6 +116,7 @@ def observed_action(mesh, facts, fields):
     origin, sender = "a", None
     if "own" not in facts:
         origin, sender = "z", Peer("c", NOW_NS, 0)
+        sender.role.sent = replace(DETACHED, use=UPLINK * ("from the uplink" in facts))
         sender.loss.update("lossy sender" in facts, NOW_NS)
     peer = mesh._state.peers["b"] = link_with(facts, origin)
     mesh.fleet_size.update(20 if "large fleet" in facts else 2)

@@ -1,5 +1,7 @@
 """A wireless device uses one uplink wherever the mesh stays connected without it, and values reach it once."""
 
+from random import Random
+
 import msgspec
 import pytest
 
@@ -157,6 +159,18 @@ def test_messages_that_a_dead_uplink_has_swallowed_arrive_once(qos):
         network.publish(name, "t", name.encode(), qos=qos)
     network.run(500)
     assert sorted(network.payloads("b")) == sorted(network.payloads("r")) == [b"b", b"r"]
+
+
+def test_pictures_from_a_failing_uplink_do_not_displace_the_leafs_own_message():
+    network = hall()
+    network.block("a", "b", blocked=True)
+    network.publish("r", "t", b"r")
+    for topic in "vwxyz":
+        network.publish("a", topic, Random(topic).randbytes(40_000))
+        network.run(30)
+    network.kill("a", silent=True)
+    network.run(600)
+    assert b"r" in network.payloads("b")
 
 
 def publish_across_a_hang(network, origin, victim):
@@ -397,7 +411,7 @@ def test_planted_bug_is_found(name):
         )
 
 
-def test_spare_keeps_samples_and_other_values_for_a_handover():
+def test_spare_keeps_samples_and_other_values_for_a_handover_but_no_echo_for_the_backbone():
     def withheld(name, neighbour):
         role = network.devices[name].running._state.peers[neighbour].role
         return len(list(role.withheld.take("a", network.now_ns)))
@@ -408,4 +422,4 @@ def test_spare_keeps_samples_and_other_values_for_a_handover():
         network.publish("a", "t", b"1", lifetime_ms=2_500)
         network.run(5)
     assert uses(network) == {"a": "uplink", "b": "spare", "s": "spare"}
-    assert [withheld(*link) for link in ("br", "rs", "rb")] == [2, 2, 2]
+    assert [withheld(*link) for link in ("br", "rs", "rb")] == [2, 2, 0]
