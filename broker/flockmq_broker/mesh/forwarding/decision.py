@@ -31,9 +31,9 @@ SKIP: Final = 6
 class BundleClass:
     """What the decision needs to know about a bundle. `sender` is None at its origin."""
 
-    may_copy = False
+    is_small_update = False
     """Whether it is an update, and its origin has lately sent few."""
-    avoids_late_links = False
+    is_relayed_in_large_fleet = False
     """Whether it is a flood that this device relays in a large fleet."""
 
     def __init__(self, stored: EncodedBundle, sender: Peer | None, now_ns: int) -> None:
@@ -57,9 +57,9 @@ def for_reliable(bundle: BundleClass, peer: Peer, is_lazy: bool) -> int:  # noqa
     if bundle.is_resent or peer.suspended:
         return ANNOUNCE
     # A flood gets a new obstacle around a silent link in 5 ms instead of 100 to 260 ms.
-    if is_lazy and not (bundle.is_flooded and floods_over(bundle, peer)):
+    if is_lazy and not (bundle.is_flooded and _floods_over(bundle, peer)):
         # At 10 % loss, copies cut the 99th percentile of a move from 450 to 140 ms.
-        if bundle.may_copy and _needs_copy(bundle, peer):
+        if bundle.is_small_update and _needs_copy(bundle, peer):
             return COPY
         # Links that others make redundant (`detours.py`) save nine rovers a seventh of their frames.
         return SKIP if role.is_redundant else ANNOUNCE
@@ -91,10 +91,17 @@ def for_best_effort(bundle: BundleClass, peer: Peer, is_lazy: bool) -> int:  # n
     return BATCH if may_share_frame(stored, role, is_muted=is_muted) else PUSH
 
 
-def floods_over(bundle: BundleClass, peer: Peer) -> bool:
+def for_updates_before(flood: BundleClass, peer: Peer, is_lazy: bool) -> int:  # noqa: FBT001 - like the others
+    """Return what a link gets of the recent updates that a flood takes along. Eager links have had them."""
+    # Streams are delivered in order, so a new obstacle would otherwise wait 50 to 90 ms for a move on a silent link.
+    may_lack = peer.role.use == SPARE or (is_lazy and _floods_over(flood, peer))
+    return PUSH if may_lack and not peer.suspended else SKIP
+
+
+def _floods_over(bundle: BundleClass, peer: Peer) -> bool:
     """Return whether a flood takes a lazy link."""
     # Sparing late links saves lagging rovers 40 % of their traffic, and up to half of their delay.
-    return not (bundle.avoids_late_links and peer.lateness.is_late)
+    return not (bundle.is_relayed_in_large_fleet and peer.lateness.is_late)
 
 
 def _needs_copy(bundle: BundleClass, peer: Peer) -> bool:

@@ -16,7 +16,6 @@ from flockmq_broker.mesh.limits import (
     IHAVE_TELEMETRY_DELAY_MS,
     MS,
 )
-from flockmq_broker.mesh.link.link_role import SPARE
 from flockmq_broker.mesh.tables.recent_bundles import RecentBundles
 from flockmq_broker.mesh.wire.bundle import RELIABLE, TELEMETRY_PRIORITY
 from flockmq_broker.mesh.wire.control import GraftPrune, IHave
@@ -56,11 +55,11 @@ class Forwarder:
         state, origin = self._state, stored.header.origin
         bundle = decision.BundleClass(stored, sender, now_ns)
         if bundle.is_flooded:
-            bundle.avoids_late_links = state.fleet_size.is_large and origin != state.device
+            bundle.is_relayed_in_large_fleet = state.fleet_size.is_large and origin != state.device
             if origin in self._updates:
                 self._push_updates(bundle, now_ns)
         elif bundle.mark == UPDATE and bundle.is_reliable:
-            bundle.may_copy = self._note_update(stored, now_ns) <= COPIED_BYTES_MAX
+            bundle.is_small_update = self._note_update(stored, now_ns) <= COPIED_BYTES_MAX
         if bundle.is_timely:
             self._tree.note_timely(stored.header, bundle.mark, now_ns)
         decide = decision.for_reliable if bundle.is_reliable else decision.for_best_effort
@@ -101,18 +100,13 @@ class Forwarder:
         return self._updates[origin].size_bytes or stored.weight_bytes  # 0 if it was too large
 
     def _push_updates(self, flood: decision.BundleClass, now_ns: int) -> None:
-        """Push an origin's recent updates ahead of its flooded bundle, over the links outside its tree.
-
-        Streams are delivered in order, so a new obstacle would otherwise wait 50 to 90 ms for a move on a silent link.
-        """
+        """Push an origin's recent updates ahead of its flooded bundle."""
         origin = flood.stored.header.origin
-        updates, lazy = (
-            self._updates.pop(origin).take(None, now_ns),
-            self._tree.lazy.get(origin, ()),
-        )
+        updates = self._updates.pop(origin).take(None, now_ns)
+        lazy = self._tree.lazy.get(origin, ())
         for name, peer in self._state.peers.items():
-            lacks = peer.role.use == SPARE or (name in lazy and decision.floods_over(flood, peer))
-            if lacks and peer is not flood.sender:
+            action = decision.for_updates_before(flood, peer, name in lazy)
+            if action == PUSH and peer is not flood.sender:
                 for stored in updates:
                     peer.push_if_missing(stored)
 

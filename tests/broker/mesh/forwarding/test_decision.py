@@ -33,6 +33,8 @@ BUNDLES = [
     ({"reliable", "limited", "small update"}, {"lane": 3, "mark": UPDATE}),
     ({"reliable", "limited"}, {"lane": 3, "mark": UPDATE, "size_bytes": COPIED_BYTES_MAX}),
     ({"reliable", "limited", "small update", "resent"}, {"lane": 3, "mark": UPDATE, "hops": RESENT}),
+    ({"update before a flood"}, {"lane": 3}),
+    ({"update before a flood"}, {"lane": 2}),
     ({"best-effort"}, {"lane": 4}),
     ({"best-effort", "resent"}, {"lane": 4, "hops": RESENT}),
     ({"best-effort", "limited"}, {"lane": 4, "mark": LIMITED_FANOUT}),
@@ -80,9 +82,9 @@ def cases():
             yield facts, fields
 
 
-def bundle_of(origin, lane, hops=1, mark=0, lifetime_ms=60_000, size_bytes=10):
+def bundle_of(origin, lane, *, sequence=2, hops=1, mark=0, lifetime_ms=60_000, size_bytes=10):
     header = Header(
-        origin=origin, lane=lane, incarnation=1, sequence=1, clock=1 << 16 | mark,
+        origin=origin, lane=lane, incarnation=1, sequence=sequence, clock=1 << 16 | mark,
         lifetime_ms=lifetime_ms, messages=1, body_bytes=size_bytes, topics=(TOPIC_HASH,),
     )  # fmt: skip
     return EncodedBundle(header, b"head", bytes(size_bytes), None, hops)
@@ -118,11 +120,18 @@ def observed_action(mesh, facts, fields):
         origin, sender = "z", Peer("c", NOW_NS, 0)
         sender.role.sent = replace(DETACHED, use=UPLINK * ("from the uplink" in facts))
         sender.loss.update("lossy sender" in facts, NOW_NS)
+    mesh._state.peers.clear()
+    mesh._forwarder.forget_origin(origin)
+    update = bundle_of(origin, lane=3, sequence=1, mark=UPDATE)
+    if "update before a flood" in facts:
+        mesh._forwarder.forward(update, NOW_NS, sender)
     peer = mesh._state.peers["b"] = link_with(facts, origin)
     mesh.fleet_size.update(20 if "large fleet" in facts else 2)
     mesh._tree.lazy[origin] = {"b"} if "lazy" in facts else set()
-    mesh._forwarder.forget_origin(origin)
     mesh._forwarder.forward(bundle_of(origin, **fields), NOW_NS, sender)
+    if "update before a flood" in facts:
+        is_pushed = peer.outbox.has_reliable((update.stream, update.position, ""))
+        return "push" if is_pushed else "skip"
     is_copied, is_batched = peer.announcements.copies.size_bytes, peer.shared_frame.due_ns
     seen = {
         "push": peer.outbox.count and not is_batched,
