@@ -10,6 +10,8 @@ from flockmq_broker.mesh.limits import MS
 from sim.overload import Load, LoadedSwarm
 from tests.broker.mesh.slow_links import Radio
 
+STARVED = Load(latency_ms=(2, 40), pause_ms=(100, 600))
+
 
 def total(swarm, counter):
     return sum(
@@ -19,12 +21,26 @@ def total(swarm, counter):
 
 @pytest.mark.long
 def test_cpu_starved_rovers_send_less_than_50_percent_more():
-    quick, starved = (LoadedSwarm(10, load, 1) for load in (Load(), Load((2, 40), (100, 600))))
+    quick, starved = (LoadedSwarm(10, load, 1) for load in (Load(), STARVED))
     quick.run(4_000)
     starved.run(10_000)
     assert starved.measure_kb_s(5_000) < 1.5 * quick.measure_kb_s(2_000)
-    # On real processes, each graft costs CPU time and so causes more. Allow two for each rover in each other's tree.
-    assert total(starved, "grafts") < 2 * 10 * 9
+
+
+@pytest.mark.long
+@pytest.mark.interpreted
+def test_waiting_for_queues_saves_starved_rovers_a_quarter_of_their_grafts(monkeypatch):
+    """On real processes, each graft costs CPU time and so causes more. Their number varies fourfold with the seed."""
+
+    def grafts(seed):
+        swarm = LoadedSwarm(10, STARVED, seed)
+        swarm.run(15_000)
+        return total(swarm, "grafts")
+
+    seeds = range(1, 9)
+    patient = sum(map(grafts, seeds))
+    monkeypatch.setattr(tree, "QUEUEING_FACTOR", 0)
+    assert patient < 0.75 * sum(map(grafts, seeds))
 
 
 @pytest.mark.slow
