@@ -141,16 +141,11 @@ class BroadcastTrees:
             self._set_eager(origin, peer)
 
     def on_duplicate(self, peer: Peer, header: Header) -> None:
-        """Make a neighbour that pushed a duplicate lazy.
-
-        If this device pushed the bundle to it as well, the neighbour sees a duplicate too, and no PRUNE is needed.
-        That saves 5 to 8 % of the frames while trees form.
-        """
+        """Make a neighbour that pushed a duplicate lazy, and send it a PRUNE."""
         if header.origin == self._state.device and header.position > self.position(header.stream):
             self._name_search.suspect_duplicate_name()
         if self._shapes_tree(header):
-            was_lazy = peer.name in self.lazy.get(header.origin, _NO_PEERS)
-            self._set_lazy(header.origin, peer, notify=was_lazy)
+            self._set_lazy(header.origin, peer, notify=True)
 
     def on_announcement(self, peer: Peer, announcements: IHave, now_ns: int) -> None:
         """Process the announcements of a neighbour.

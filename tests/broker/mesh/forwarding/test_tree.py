@@ -198,6 +198,17 @@ def test_neighbour_that_sends_too_many_grafts_is_disconnected():
     assert "b" not in mesh._state.peers or mesh._state.peers["b"].closing
 
 
+def test_first_duplicate_is_answered_with_a_prune():
+    network = Network("abc", [("a", "b"), ("b", "c"), ("a", "c")], latency_ms=(1, 1))
+    network.run(3_000)
+    for device in network.devices.values():
+        device.running._tree.push_to_all("a")
+    prunes = counted(network, "prunes")
+    network.publish("a", "t", b"1", **RELIABLE)
+    network.run(200)
+    assert counted(network, "prunes") - prunes == 2  # b and c have pushed it to each other
+
+
 def test_pruning_unknown_origins_takes_no_memory():
     network = Network("ab", [("a", "b")])
     network.run(1_000)
