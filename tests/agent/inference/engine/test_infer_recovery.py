@@ -94,6 +94,19 @@ async def test_stuck_worker_is_replaced():
         assert client.statistics().worker_pid != stuck
 
 
+async def test_running_inference_does_not_count_as_failed():
+    async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
+        await load(client)
+        worker, has_begun = client.statistics().worker_pid, asyncio.Event()
+        os.kill(worker, signal.SIGSTOP)
+        running = asyncio.create_task(client.infer_filled(lambda _: has_begun.set()))
+        await has_begun.wait()
+        failed = client.statistics().inferences_failed
+        os.kill(worker, signal.SIGCONT)
+        await running
+        assert failed == 0
+
+
 async def test_worker_stuck_on_a_new_model_is_replaced_with_the_previous_model():
     async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
         await load(client)
