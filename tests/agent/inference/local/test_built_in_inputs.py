@@ -95,6 +95,16 @@ async def test_change_of_a_fleet_value_runs_the_model():
             assert await rig.results() == expected
 
 
+async def test_mismatch_names_each_of_several_inputs_with_its_shape():
+    image, speed = (
+        model(shape, tensor={"name": name}).inputs[0]
+        for name, shape in (("image", (1, 4, 3)), ("speed", (1,)))
+    )
+    pilot = model((13,))._replace(inputs=(image, speed), is_single_tensor=False)
+    described = Rig(running=None).follower.describe_mismatch(pilot)
+    assert described.startswith("it takes image (1, 4, 3), speed (1,): ")
+
+
 async def test_version_is_checked_by_its_input_names_until_values_have_arrived():
     renamed, longer = model(tensor={"name": "renamed"}), model((1, 2))
     assert "closest key, inputs.x" in Rig(running=None).follower.describe_mismatch(renamed)
