@@ -39,6 +39,7 @@ def test_waiting_for_queues_saves_starved_rovers_a_quarter_of_their_grafts(monke
 
     seeds = range(1, 9)
     patient = sum(map(grafts, seeds))
+    assert patient / len(seeds) < 3 * 10 * 9  # three for each rover in each other's tree
     monkeypatch.setattr(tree, "QUEUEING_FACTOR", 0)
     assert patient < 0.75 * sum(map(grafts, seeds))
 

@@ -156,6 +156,7 @@ def test_one_slow_rover_does_not_delay_the_others(slow):
         delays_ms.append(short.p99_ms())
     # The slow rover's own delay varies threefold with the seed.
     assert median(delays_ms) < 1_000
+    assert max(delays_ms) < 1_500  # as when all nine are this slow
 
 
 @pytest.mark.slow
