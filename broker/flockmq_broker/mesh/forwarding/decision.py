@@ -73,7 +73,7 @@ def for_best_effort(bundle: BundleClass, peer: Peer, is_lazy: bool) -> int:  # n
     """Return what a link gets of a best-effort bundle."""
     role, stored = peer.role, bundle.stored
     if bundle.is_flooded:
-        is_lazy = False
+        is_lazy = False  # or a silent link of the tree would lose it, since nobody repairs it
     elif role.use == SPARE:
         # Nobody would repair these bundles. Holding them back keeps a failover from losing any.
         is_unwanted = bundle.mark != FULL_FANOUT and peer.mutes.covers(stored.header)

@@ -448,6 +448,6 @@ class BroadcastTrees:
             self.push_to_all(self._state.device)
 
     def push_to_all(self, origin: str) -> None:
-        """Make all neighbours eager for an origin, until duplicates prune them again."""
+        """Make all neighbours eager for an origin until they are pruned, to bypass a relay that lags or may fail."""
         for name in sorted(self.lazy.pop(origin, _NO_PEERS)):
             _repeat_withheld(self._state.peers[name], origin)
