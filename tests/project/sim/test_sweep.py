@@ -20,7 +20,7 @@ SELDOM = {
     "incarnation_raised": Options(11, faults="restart"),
     "restamped": Options(1, nodes=2, faults="clock,partition,restart"),
     "spares_used": Options(0, faults="leaves,restart,partition"),  # one seed in eight has it
-    "suspended": Options(6, faults="clog,burst"),
+    "suspended": Options(5, nodes=3, seconds=12, faults="tight,clog,burst"),
 }
 """What does not happen in every twenty seeds, with options under which it does. The search begins at their seed, the
 first with which it happened when this was written."""
