@@ -39,10 +39,13 @@ async def publish_while_nothing_is_read(node, client, connections):
 async def test_bridge_continues_when_the_broker_reads_again(tmp_path):
     async with HostedBroker(Habits()) as broker, AsyncExitStack() as stack:
         address = BrokerAddress("127.0.0.1", broker.port)
-        bridge = BridgeAt("plant", "home", address, (), (Filter("t", 1),))
+        bridge = BridgeAt("plant", "home", address, (), (Filter("t", 1), Filter("first", 1)))
         node = await start("a", tmp_path, bridges=[bridge])
         stack.push_async_callback(node.stop)
         await until(lambda: node.statistics().bridges[0].state == "active", "the bridge")
+        # An active bridge sends nothing until the broker has answered its first ping.
+        await node.publish("first", b"1", qos=1)
+        await until(lambda: broker.payloads("first"), "a first message")
         await publish_while_nothing_is_read(node, node._bridges[0]._client, broker._connections)
         await until(lambda: broker.payloads("t") == PAYLOADS, "all messages")
 
