@@ -196,8 +196,8 @@ async def test_device_stops_the_rover_at_once_and_also_after_a_restart_of_the_ag
     async with RunningAgent(folder, fleet.device("r1")) as agent:
         for _ in range(2):
             await agent.drive_until(2, "pose() ends")
-        await give_reasons(b"{}")
         assert set(commands_of(agent)) == {"stop()"}
+        await give_reasons(b"{}")
         await agent.drive_until(3, "drive(3) ends")
 
 
