@@ -85,6 +85,10 @@ class HonestDevice:
     def mesh(self):
         return self.node.statistics().mesh
 
+    def refusals(self, origin):
+        """Count the refused messages. At the origin's neighbour, each repair adds its retained values again."""
+        return self.mesh.refused_messages.get(origin, 0)
+
     def bad_frames(self, name):
         return next(peer.bad_frames for peer in self.mesh.peers if peer.name == name)
 
@@ -208,15 +212,12 @@ async def test_messages_in_the_name_of_another_device_are_refused(tmp_path, stre
             await until(lambda d=device: len(d.listener.payloads(OWN)) == 3, "the allowed messages")
             assert device.listener.payloads(OWN) == [b"1", b"3", b"4"]
             assert device.listener.payloads(OF_B) == []
-            await until(
-                lambda d=device: d.mesh.refused_messages.get("x") == 4, "the refused messages"
-            )
+            await until(lambda d=device: d.refusals("x") >= 4, "the refused messages")
             assert device.node.retained_value(COUNT_OF_B) == b"5"
             assert device.node.retained_value(STATUS_OF_B) == status("up", "b")
-            assert (
-                "may not write to the topic\n   x (4), most recently: flock/v1/town/"
-                in status_text(device)
-            )
+            line = f"x ({device.refusals('x')}), most recently: flock/v1/town/"
+            assert f"may not write to the topic\n   {line}" in status_text(device)
+        assert c.refusals("x") == 4
         await x.run("publish", [(STATUS_OF_B, status("lost", "x").decode())])
         for device in (b, c):
             await until(
@@ -256,11 +257,10 @@ async def test_only_operators_can_publish_model_versions(tmp_path):
         await x.publish("after", b"all messages")
         for device in (b, c):
             await until(lambda d=device: d.listener.payloads("after"), "the last message")
-            await until(
-                lambda d=device: d.mesh.refused_messages.get("x") == 2, "the refused versions"
-            )
+            await until(lambda d=device: d.refusals("x") >= 2, "the refused versions")
             assert [m.payload for m in device.listener.received if m.topic == MODEL] == [signed]
             assert device.node.retained_value(MODEL) == signed
+        assert c.refusals("x") == 2
 
 
 # A dishonest relay.
