@@ -54,9 +54,9 @@ def short_intervals(monkeypatch):
 
 
 @contextlib.asynccontextmanager
-async def bridged(directory, port):
+async def bridged(directory, port, **address):
     memory = directory / "bridge.json"
-    at = BridgeAt("plant", "home", BrokerAddress("127.0.0.1", port), BOTH, OUT, memory)
+    at = BridgeAt("plant", "home", BrokerAddress("127.0.0.1", port, **address), BOTH, OUT, memory)
     node = await start("a", directory, bridges=[at])
     try:
         await until(lambda: node.statistics().bridges[0].state == "active", "the bridge")
@@ -196,13 +196,12 @@ async def test_both_sides_agree_after_connections_that_were_lost_silently(
 ):
     """The broker sends its value into the lost connection, and nats-server repeats it during a later round."""
     monkeypatch.setattr(mqtt_client, "PING_S", 0.2)
-    monkeypatch.setattr(mqtt_client.Timers, "timeout_s", 0.6)
-    monkeypatch.setattr(mqtt_client.Timers, "connect_s", 5)
+    impatient = mqtt_client.Timers(timeout_s=0.6, grown_timeout_s=5)
 
     async with (
         foreign(kind, tmp_path, ack_wait_s=2) as broker,
         Cable(broker) as cable,
-        bridged(tmp_path, cable.port) as node,
+        bridged(tmp_path, cable.port, timers=impatient) as node,
     ):
         wanted = {}
         for number in range(int(os.environ.get("BRIDGE_ROUNDS", "3"))):
