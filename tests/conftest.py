@@ -7,6 +7,7 @@ import logging
 import math
 import os
 import signal
+import sys
 import tempfile
 from collections import defaultdict
 from pathlib import Path
@@ -153,6 +154,14 @@ def log_levels():
     for logger, level in levels.items():
         if logger.level != level:  # setting a level visits all loggers
             logger.setLevel(level)
+
+
+@pytest.fixture(autouse=True)
+def import_path():
+    """Take back the folders that loading a config adds, or a later test imports a swarm's agent.py as `agent`."""
+    folders = [*sys.path]
+    yield
+    sys.path[:] = folders
 
 
 @pytest.fixture

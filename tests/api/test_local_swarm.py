@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import sys
 import tomllib
 
 import pytest
@@ -16,8 +15,7 @@ RESULT = "flock/v1/farm/inference/r1/drive"
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+def folder(tmp_path):
     create_swarm(tmp_path, "farm", 2)
     return tmp_path
 

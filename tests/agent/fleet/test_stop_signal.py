@@ -1,7 +1,6 @@
 """A device retains the reasons for which its robot must stand."""
 
 import json
-import sys
 
 import pytest
 
@@ -12,8 +11,7 @@ from flockmq_agent.device import Device
 
 
 @pytest.mark.virtual_time
-async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])
+async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path):
     (tmp_path / "rover.toml").write_text("[broker]\nport = 0\n")
     config = load({"device": "r1", "swarm": str(tmp_path), "state": str(tmp_path / "state")})
     async with Device(config) as device:

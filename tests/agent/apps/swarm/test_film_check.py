@@ -32,8 +32,7 @@ PERSON = yard((2, 1, RED))
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+def folder(tmp_path):
     create_swarm(folder := tmp_path / "farm", "farm", 2)
     append(folder / "rover.toml", CAMERA)
     (folder / "labels.txt").write_text("person\ncar\n")

@@ -27,8 +27,7 @@ CAMERA = '[[sensor]]\nname = "front"\nsource = 0\ndetector = "detect"\n'
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+def folder(tmp_path):
     create_swarm(tmp_path / "my [first] farm", "farm", 1)
     return tmp_path / "my [first] farm"
 

@@ -1,7 +1,6 @@
 """What a version's file, such as `drive-1.toml`, says about how the version is packed."""
 
 import inspect
-import sys
 
 import numpy as np
 import pytest
@@ -23,8 +22,7 @@ FIRST, LAST = (1, 3, 6, 8), (1, 6, 8, 3)
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+def folder(tmp_path):
     create_swarm(tmp_path / "farm", "farm", 1)
     return tmp_path / "farm"
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import sys
 
 import pytest
 
@@ -23,8 +22,7 @@ CAMERA = '[[sensor]]\nname = "front"\nsource = 0\ndetector = "detect"\nlabels = 
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+def folder(tmp_path):
     create_swarm(folder := tmp_path / "farm", "farm", 1)
     append(folder / "rover.toml", CAMERA)
     (folder / "labels.txt").write_text("person\ncar\n")

@@ -32,8 +32,7 @@ slow = pytest.mark.slow
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+def folder(tmp_path):
     create_swarm(tmp_path / "my orchard", "orchard", 1)
     return tmp_path / "my orchard"
 

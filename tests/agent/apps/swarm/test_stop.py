@@ -3,7 +3,6 @@
 import asyncio
 import json
 import shlex
-import sys
 import time
 
 import aiomqtt
@@ -28,8 +27,7 @@ STOPPED = {"operator": "an operator has stopped the swarm"}
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
+def folder(tmp_path):
     (tmp_path / "rover.toml").touch()
     return tmp_path
 

@@ -11,8 +11,7 @@ from flockmq_agent.core.interfaces.features import Features
 from flockmq_agent.core.interfaces.sensor import Sensor
 
 
-def test_module_beside_device_toml_is_found(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])
+def test_module_beside_device_toml_is_found(tmp_path):
     (tmp_path / "my_lot_sensor.py").write_text(
         "class Lot:\n"
         "    ttl_ms = 1\n"

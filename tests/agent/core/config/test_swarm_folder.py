@@ -11,9 +11,8 @@ from tests.support.paths import ROOT
 
 
 @pytest.fixture
-def board(tmp_path, monkeypatch):
+def board(tmp_path):
     """Load the device.toml of a newly enrolled board, with a rover.toml and further lines of its own."""
-    monkeypatch.setattr(sys, "path", [*sys.path])
     path = tmp_path / "device.toml"
     write_config("scout", "farm", [], tmp_path / "identity", path)
     (tmp_path / "swarm").mkdir()

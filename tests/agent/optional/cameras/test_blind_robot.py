@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import sys
 import time
 from contextlib import asynccontextmanager
 from itertools import count
@@ -40,8 +39,7 @@ def summing(inputs):
 
 
 @pytest.fixture
-def workbench(tmp_path, call, monkeypatch):
-    monkeypatch.setattr(sys, "path", [*sys.path])
+def workbench(tmp_path, call):
     (tmp_path / "rover.toml").touch()
     return Workbench(tmp_path, call)
 

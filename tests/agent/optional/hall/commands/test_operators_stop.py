@@ -1,7 +1,6 @@
 """An operator's stop holds the commands of a swarm's rover, also those that need no model."""
 
 import asyncio
-import sys
 
 import pytest
 
@@ -13,7 +12,7 @@ from tests.agent.optional.hall.commands.robots import curve_settings
 
 
 @pytest.mark.virtual_time
-async def test_command_is_at_its_safest_value_and_not_at_its_fallback(tmp_path, monkeypatch):
+async def test_command_is_at_its_safest_value_and_not_at_its_fallback(tmp_path):
     async def speed_after(stop):
         access = NodeAccess(robot.node, None, robot._parts.require(SettingsPart).current)
         await publish_setting(access, SettingChange("flockmq-stop", stop))
@@ -22,7 +21,6 @@ async def test_command_is_at_its_safest_value_and_not_at_its_fallback(tmp_path, 
             await asyncio.sleep(0.2)
         return robot.report()["commands"][0]["value"]
 
-    monkeypatch.setattr(sys, "path", [*sys.path])  # reading the settings adds the folder
     (tmp_path / "rover.toml").touch()
     async with LocalFleet() as fleet:
         robot = await fleet.add_device(curve_settings() | {"swarm": str(tmp_path)})
