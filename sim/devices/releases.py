@@ -35,6 +35,7 @@ COMMITS: Final = {
     "0.12.0": "723fd3a9",
     "0.13.0": "a4f980e1",
     "0.14.0": "a07f397a",
+    "0.15.0": "49851433",
 }
 EARLIER: Final = "0.2.0", "0.3.0", "0.4.0"
 """The releases whose nodes the fault `upgrade` runs. Release 0.1.0 has amqtt's broker open its sockets."""
