@@ -1,2 +1,0 @@
-# For type checkers only; at run time flockmq/earlier_names.py makes this name an alias.
-from flockmq_agent.contract.messages import *  # noqa: F403 - an alias has all names
