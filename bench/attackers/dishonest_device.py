@@ -141,7 +141,7 @@ class DishonestDevice(NodeRole):
                 pass
             receive(name, data)
 
-        links._receive = record  # type: ignore[assignment]  # sees the frames before the mesh does
+        links._receive = record  # type: ignore[method-assign,assignment]  # sees the frames before the mesh does
 
     def _misuse_bundles(self) -> None:
         """Replay, alter and forge in turn, each in its own frame."""

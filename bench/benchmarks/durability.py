@@ -26,7 +26,7 @@ from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.systems.publisher_and_reducer import BATCH, WINDOW
 from bench.wear.rows import WORKLOADS, measure
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
@@ -60,7 +60,7 @@ class StoringDevice(NodeRole):
         relay_log_on_disk: bool = False,
     ) -> int:
         """Start; return the port."""
-        self.node = Node(
+        self.node = BrokerNode(
             device,
             Store(Path(state), relay_log_on_disk=relay_log_on_disk),
             port=0,

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.common.role import BenchRole
-from flockmq_broker.node.node import Node
+from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import TlsAt, Trust
 from flockmq_broker.server.links.link import Neighbour
@@ -20,7 +20,7 @@ __all__ = ["NodeRole"]
 class NodeRole(BenchRole):
     """Runs a node with the defaults of `flockmq run`, on a free port."""
 
-    node: Node
+    node: BrokerNode
     trust: Trust | None = None
 
     async def start_node(
@@ -37,7 +37,7 @@ class NodeRole(BenchRole):
             self.trust = Trust(Path(identity), system_moment)
             seals = self.trust.seals(TagStrength(tags)) if tags is not None else None
             tls = TlsAt(self.trust, "127.0.0.1", 0, seals)
-        self.node = Node(
+        self.node = BrokerNode(
             device,
             Store(Path(state)),
             port=0,

@@ -23,7 +23,7 @@ from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_agent.inference.models.transfer.delta_fetcher import DeltaFetcher
 from flockmq_agent.inference.models.transfer.transfers import Transfers
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class FetchingDevice(NodeRole):
         self._count = 0
         self._arrived = 0
         self.node.subscribe(self._record_chunks)
-        self._calls = Calls(self.node, SITE)
+        self._calls = RpcEndpoint(self.node, SITE)
         self._store = ContentStore(directory / "models")
         self._transfers = Transfers(self.node, self._calls, self._store, SITE)
         self._fetcher = DeltaFetcher(self._transfers, self._store)

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
     from bench.rovers.row import Row
     from flockmq_broker.api.topics import Delivered
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
 
 __all__ = ["measure"]
 
@@ -211,7 +211,7 @@ class _Swarm:
                 node.client_publish(each.topic, each.payload, each.qos, retained=False)
 
 
-def _receive(node: Node, peer: str, radio: Radio, back: Radio, frame: bytes) -> None:
+def _receive(node: BrokerNode, peer: str, radio: Radio, back: Radio, frame: bytes) -> None:
     """Give a node a frame, and the count of its link's lost packets."""
     neighbours = node._mesh.neighbours  # noqa: SLF001 - it would ask the kernel
     neighbours.count_losses(peer, radio.resent + back.resent, time.monotonic_ns())

@@ -25,7 +25,7 @@ from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
 from flockmq_broker.services.datagrams.sockets import DatagramSocket
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from bench.warehouse.clock import HallLoop
     from bench.warehouse.hall import Hall
     from flockmq_broker.mesh.link.datagram_channel import Datagram
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
 
 MODEL_S: Final = 60
 """The others start at this time, by which the measured device's model must run."""
@@ -64,7 +64,7 @@ class Fleet:
         self._disk, self._memory = disk, memory
         self.has_model = measured == ROBOT and not hall.has_shelves
         self._graph = Graph(hall, has_probe=self.has_model)
-        self._nodes: dict[str, Node] = {}
+        self._nodes: dict[str, BrokerNode] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self.eyes: dict[str, Eyes] = {}
         self.stand_ins: dict[str, StandIn] = {}
@@ -187,14 +187,16 @@ class Fleet:
 
     def _answer_for_stand_ins(self) -> None:
         """Answer the question where a device offers its datagrams, since the backbone routes no calls."""
-        call: Any = Calls.call
+        call: Any = RpcEndpoint.call
 
-        async def answer(calls: Calls, to: str, service: str, *rest: Any, **options: Any) -> Any:
+        async def answer(
+            calls: RpcEndpoint, to: str, service: str, *rest: Any, **options: Any
+        ) -> Any:
             if service != SERVICE:
                 return await call(calls, to, service, *rest, **options)
             return msgspec.json.encode(DatagramOffer(["127.0.0.1"], self._nodes[to].link_port))
 
-        patch.object(Calls, "call", answer).start()
+        patch.object(RpcEndpoint, "call", answer).start()
 
     def _watch_datagrams(self) -> None:
         send = DatagramSocket.send

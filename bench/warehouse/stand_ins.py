@@ -50,7 +50,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.api.node import DatagramClient, DatagramServer, Store
-from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.services.rpc.calls import RpcEndpoint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -114,7 +114,7 @@ class StandIn:
         name, tls = loaded.device, identity_from(loaded)
         assert tls is not None
         self.tls, self.node = tls, make_node(loaded, Store(Path(loaded.state)), tls, None)
-        self._calls = Calls(self.node, loaded.site)
+        self._calls = RpcEndpoint(self.node, loaded.site)
         self._name, self._hall, self._topics = name, hall, Topics.of(name)
         self._random, self._scans_per_s = random.Random(name), SCANS_PER_S
         self._objects: dict[str, _Followed] = {}
@@ -134,7 +134,7 @@ class StandIn:
         self.node.sample(self._topics.report, SAMPLE_MS)
         if is_robot(self._name):
             # The benchmark also runs on earlier releases, whose nodes have no `leased_topics`.
-            self.node.own_topic(self._topics.command, is_exclusive=True)
+            self.node.leased_topics.own(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
                 self.node.sample(topic, SAMPLE_MS)
         if HAS_LEAVES:
@@ -161,7 +161,7 @@ class StandIn:
     async def add_interest(self, origin: str) -> None:
         """Fetch an origin's track reports as datagrams, until cancelled."""
         # Earlier releases know `interests` only by this name.
-        self.node.wishes.add(origin, Topics.of(origin).report, FOR_EVER_NS)
+        self.node.interests.add(origin, Topics.of(origin).report, FOR_EVER_NS)
         await DatagramClient(self.node, self._calls, self.tls).run()
 
     async def observe(self, began_ns: int, *, is_read: bool) -> None:
@@ -267,7 +267,7 @@ class StandIn:
 
     def _decide(self, at_s: float) -> None:
         speed = round(self._random.random(), 7)
-        self.node.publish_leased(self._topics.command, str(speed).encode(), LEASE_MS, b"0")
+        self.node.leased_topics.publish(self._topics.command, str(speed).encode(), LEASE_MS, b"0")
         result = Inference(
             name="speed",
             version="1",

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bench.warehouse.packets import PacketLog
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.node.node import BrokerNode
     from flockmq_broker.security.trust import Trust
 
 
@@ -42,12 +42,12 @@ class DelayedPipe:
         return False
 
 
-def frames_to(node: Node, peer: str, pipe: DelayedPipe) -> Callable[[bytes], None]:
+def frames_to(node: BrokerNode, peer: str, pipe: DelayedPipe) -> Callable[[bytes], None]:
     """Return the function that gives a node a frame on its link to `peer`."""
     return partial(node.links.link_frame, peer, pipe)
 
 
-def link_in_memory(one: Node, other: Node, delay_s: float) -> None:
+def link_in_memory(one: BrokerNode, other: BrokerNode, delay_s: float) -> None:
     """Link two nodes."""
     near, far = DelayedPipe(delay_s), DelayedPipe(delay_s)
     near.receive = frames_to(other, one.device, far)
@@ -61,7 +61,9 @@ class TlsWire:
 
     own_ports: frozenset[int] = frozenset()
 
-    def __init__(self, neighbour: Node, device: Node, delay_s: float, log: PacketLog) -> None:
+    def __init__(
+        self, neighbour: BrokerNode, device: BrokerNode, delay_s: float, log: PacketLog
+    ) -> None:
         self._neighbour, self._device, self._log = neighbour, device, log
         self._in, self._out = DelayedPipe(delay_s), DelayedPipe(delay_s)
         self._out.receive = frames_to(neighbour, device.device, self._in)

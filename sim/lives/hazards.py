@@ -21,7 +21,7 @@ from sim.randomness import stream
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_agent.world.reducer import IncomingMessage
+    from flockmq_broker.api.topics import Delivered
     from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
     from sim.lives.board import Board, Image
 
@@ -209,7 +209,7 @@ class Hazard(StateStep):
         world = board.device.world
         apply = world.apply_batch
 
-        def apply_others(messages: Iterable[IncomingMessage], now_ns: int) -> list[Outcome]:
+        def apply_others(messages: Iterable[Delivered], now_ns: int) -> list[Outcome]:
             return [
                 Outcome.IGNORED if each.topic in dropped else apply([each], now_ns)[0]
                 for each in messages

@@ -31,7 +31,6 @@ from flockmq_broker.mesh.limits import CLOCK_SAVED_MS
 from flockmq_broker.mesh.link.map_exchange import MapExchange
 from flockmq_broker.mesh.link.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.retained.early_writes import EarlyWrites
-from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained_map.read_back import ReadBack
@@ -48,7 +47,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.fleet.readings.replica import Reading
     from flockmq_agent.world.crdt.contributions import Contribution
-    from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry
 
 __all__ = ["PLANTS"]
 
@@ -62,15 +60,6 @@ def _evicts_without_trace(original: Any) -> Any:
         keeps, self._keeps_compacted = self._keeps_compacted, False
         original(self)
         self._keeps_compacted = keeps
-
-    return bug
-
-
-def _sends_like_any_value(_: Any) -> Any:
-    def bug(
-        _: OldValues, exchange: MapExchange, topic: str, entry: RetainedEntry, _ns: int
-    ) -> None:
-        exchange.offer(topic, entry.clock)
 
     return bug
 
@@ -146,10 +135,6 @@ PLANTS: Final = {
     "evicted-not-compacted": PlantedBug(
         "a tombstone that is evicted from a full map is forgotten",
         "evict", RetainedMap, "_evict", _evicts_without_trace, seed=4,
-    ),
-    "no-old-values": PlantedBug(
-        "a value that an earlier release has dropped for its age gets no new stamp",
-        "veterans", OldValues, "on_lacking", _sends_like_any_value,
     ),
     "no-read-back": PlantedBug(
         "a device does not ask new neighbours for its own earlier values",

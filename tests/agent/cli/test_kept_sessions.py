@@ -33,7 +33,7 @@ async def test_messages_from_the_absence_are_printed_once(target, capsys, mqtt5)
         async def printed(count):
             wanted = MessageSelection([topic], messages_max=count, seconds=DEADLINE_S)
             session = CommandSession(topic, NEVER_S)
-            await sub(place, wanted, OutputForm.PAYLOAD, stops_if_refused=True, session=session)
+            await sub(place, wanted, OutputForm.PAYLOAD, session=session)
             return capsys.readouterr().out.split()
 
         assert await printed(0) == []

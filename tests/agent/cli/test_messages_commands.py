@@ -38,7 +38,7 @@ def publish(target, topic, payload, qos=1, *, retained=True):
 def shown(target, capsys, wanted):
     """Return the messages that `flockmq sub --json` prints, without their time."""
     capsys.readouterr()
-    asyncio.run(sub(target, wanted, OutputForm.JSON, stops_if_refused=True))
+    asyncio.run(sub(target, wanted, OutputForm.JSON))
     messages = map(json.loads, capsys.readouterr().out.splitlines())
     return [{key: each[key] for key in each if key != "at_ms"} for each in messages]
 
@@ -89,9 +89,9 @@ def test_binary_file_survives(target, tmp_path, capsysbinary):
     (tmp_path / "file").write_bytes(BINARY)
     output_of("pub", "-p", target.port, "a/file", "--file", tmp_path / "file", "-r")
     wanted = MessageSelection(["a/file"], messages_max=1)
-    asyncio.run(sub(target, wanted, OutputForm.PAYLOAD, stops_if_refused=True))
+    asyncio.run(sub(target, wanted, OutputForm.PAYLOAD))
     assert capsysbinary.readouterr().out == BINARY + b"\n"
-    asyncio.run(sub(target, wanted, OutputForm.BYTES, stops_if_refused=True))
+    asyncio.run(sub(target, wanted, OutputForm.BYTES))
     assert capsysbinary.readouterr().out == BINARY
     (message,) = shown(target, capsysbinary, wanted)
     assert (message["encoding"], message["payload"]) == ("base64", "/wANCv4=")
@@ -138,9 +138,7 @@ def test_retained_values_are_deleted_and_filtered(target, capsys):
 
     async def story():
         wanted = MessageSelection(["a/kept/#", "a/new"], messages_max=1, retained=False)
-        subscriber = asyncio.create_task(
-            sub(target, wanted, OutputForm.TEXT, stops_if_refused=True)
-        )
+        subscriber = asyncio.create_task(sub(target, wanted, OutputForm.TEXT))
         while not subscriber.done():
             await pub(target, "a/new", b"y", 1, retained=False)
         await subscriber
@@ -178,9 +176,7 @@ def test_new_messages_keep_their_retained_flag(target, capsys):
     wanted = MessageSelection(["a/flag"], messages_max=2, retained=True, as_published=True)
 
     async def story():
-        subscriber = asyncio.create_task(
-            sub(target, wanted, OutputForm.PAYLOAD, stops_if_refused=False)
-        )
+        subscriber = asyncio.create_task(sub(target, wanted, OutputForm.PAYLOAD))
         while capsys.readouterr().out != "old\n":
             await asyncio.sleep(0.01)
         await pub(target, "a/flag", b"new", 1, retained=True)
@@ -247,7 +243,7 @@ def test_refused_filter_ends_sub_but_not_watch(target, capsys):
     publish(target, "a/fine", b"x")
     wanted = MessageSelection([TOO_DEEP, "a/fine"], messages_max=1)
     with pytest.raises(NotAcceptedError, match="refuses to subscribe to a/a/"):
-        asyncio.run(sub(target, wanted, OutputForm.TEXT, stops_if_refused=True))
+        asyncio.run(sub(target, wanted, OutputForm.TEXT))
     assert " a/fine " in output_of("watch", *wanted.topic_filters, "-p", target.port, "-C", "1")
 
 

@@ -30,7 +30,7 @@ def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
         seals.add_certificate(ssl.PEM_cert_to_DER_cert(pem.decode()))
 
     def states():
-        world.hide_revoked(seals.revoked_devices())
+        world.revocation.set_revoked(seals.revoked_devices())
         return world.snapshot().states(time.monotonic_ns())
 
     for name in ("b", "c"):

@@ -145,7 +145,7 @@ async def test_replica_keeps_removals_of_one_turn_and_leaves_out_what_it_has_not
     device.deliver(device.published[0])
     add_now(device, "second")
     await asyncio.sleep(0)
-    assert device.world.task_set("patrol").value == {"open", "first", "second"}
+    assert device.world.store.merges["task"].joined("patrol").value == {"open", "first", "second"}
     assert set(device.newest.elements) == {"first", "second"}
     device.deliver(deletion(device.published[-1], at=10**6))
     add_now(device, "third")
@@ -166,7 +166,7 @@ async def test_device_can_remove_its_own_element_however_many_the_others_have_ad
     await asyncio.sleep(0)
     assert not device.problems
     expected = (theirs.value | {"y", "z"}) - {"done", "b0", "b1"}
-    assert device.world.task_set("patrol").value == expected
+    assert device.world.store.merges["task"].joined("patrol").value == expected
     assert set(device.newest.elements) == {"y", "z"}, "later additions of b are left to b"
 
 
@@ -196,7 +196,10 @@ async def test_displaced_replica_is_restored_as_soon_as_the_mesh_has_room(is_ful
         assert len(device.published) == (1 if is_full else 2)
         device.is_full = False
         await asyncio.sleep(3)
-    assert (device.world.task_set("patrol").value, len(device.published)) == ({"old", "new"}, 2)
+    assert (device.world.store.merges["task"].joined("patrol").value, len(device.published)) == (
+        {"old", "new"},
+        2,
+    )
     assert not device.world.merge_of(Sets).displaced
 
 

@@ -79,7 +79,7 @@ async def test_pose_and_report_in_degrees_give_the_distance_and_the_bearing():
         pose = {"lat": 53.5401, "lon": 9.98, "compass_deg": 0}
         await device.publish("flock/v1/home/sensor/a/pose", pose)
         assert await places(fleet, "a") == [0]
-        assert device.world.own_pose.pose == pytest.approx((0, 11.13, 1.5708), abs=0.01)
+        assert device.world.floor_state.own_pose.pose == pytest.approx((0, 11.13, 1.5708), abs=0.01)
         assert (await merged(fleet, "a", "obstacles"))[0]["y_m"] == pytest.approx(22.26, abs=0.01)
 
 

@@ -186,13 +186,13 @@ def test_task_sets_are_joined_over_devices(subject):
     mine = OrSet().add("j-1:1", "sweep").add("j-1:1", "watch")
     subject.apply(tasks("j-1", mine), 1)
     assert subject.snapshot().tasks == {"patrol": {"sweep", "watch"}}
-    theirs = subject.task_set("patrol").remove("sweep").add("j-2:1", "charge")
+    theirs = subject.store.merges["task"].joined("patrol").remove("sweep").add("j-2:1", "charge")
     subject.apply(tasks("j-2", theirs), 1)
     assert subject.snapshot().tasks == {"patrol": {"watch", "charge"}}
     subject.apply(deletion(tasks("j-2", theirs), at=1), 1)
     assert subject.snapshot().tasks == {"patrol": {"sweep", "watch"}}
     assert task_set_of(to_task_set(theirs)) == theirs
-    assert subject.task_set("other") == OrSet()
+    assert subject.store.merges["task"].joined("other") == OrSet()
 
 
 def test_task_set_can_change_whatever_the_number_of_restarts(subject):
@@ -201,7 +201,7 @@ def test_task_set_can_change_whatever_the_number_of_restarts(subject):
     subject.apply(tasks("j-2", first), 1)  # it does not notice yet that the task is removed
     for incarnation in (REPLICAS_MAX, REPLICAS_MAX + 1):
         own = f"j-1:{incarnation}"
-        changed = subject.task_set("patrol").remove("sweep").add(own, "watch")
+        changed = subject.store.merges["task"].joined("patrol").remove("sweep").add(own, "watch")
         subject.apply(tasks("j-1", changed, at=incarnation), 1)
         assert subject.snapshot().tasks == {"patrol": {"watch"}}
     assert len(changed.context) == REPLICAS_MAX
@@ -247,7 +247,7 @@ def test_newest_reading_is_shown_at_any_age_and_a_result_only_within_its_lifetim
     assert not list(subject.newest(result.topic, 10**9))
     for other in (beat.topic, "flock/v1/+/sensor/#", "local/x"):
         assert not list(subject.newest(other, 0))
-    subject.remove_device("pump")
+    subject.revocation.hide_device("pump")
     assert not list(subject.newest(of_pump.topic, 0))
 
 
@@ -461,9 +461,9 @@ def test_result_of_a_model_is_its_newest_one(subject):
 
 def test_deletion_of_a_reading_reaches_another_site():
     world, topic = World("home", "office"), "flock/v1/north/sensor/cellar/door"
-    world.apply_remote_reading(topic, b'{"open": true}', 1)
+    world.remote_readings.apply(topic, b'{"open": true}', 1)
     assert world.reading("north/cellar", "door")
-    world.apply_remote_reading(topic, b"", 2)
+    world.remote_readings.apply(topic, b"", 2)
     assert not world.snapshot().all_readings
 
 
@@ -481,13 +481,13 @@ def test_digest_depends_on_each_topic_and_payload():
 def test_tombstone_has_its_clock_until_it_is_forgotten_for_a_lower_rank(subject):
     topic = model(1).topic
     for _ in range(2):
-        subject.forget_deleted(topic)
+        subject.store.remove_tombstone(topic)
         assert subject.deleted_clock(topic) is None
         subject.apply(model(3), 1)
     assert subject.statistics().outcomes["model"] == {Outcome.APPLIED: 1, Outcome.STALE: 1}
     subject.apply(deletion(model(3), at=9), 1)
     assert subject.deleted_clock(topic) == clock(9)
-    subject.forget_deleted(topic)
+    subject.store.remove_tombstone(topic)
     assert (subject.deleted_clock(topic), subject.apply(model(1), 1)) == (None, Outcome.APPLIED)
 
 
@@ -533,7 +533,7 @@ def test_events_are_passed_on_until_they_expire_and_include_removals(subject):
 
 def test_withheld_label_is_restored_only_in_the_own_result_that_it_belongs_to(subject):
     for at, (at_ms, expected) in enumerate([(WALL_MS, "cat"), (WALL_MS - 1, "")]):
-        subject.own_labels["forecaster"] = at_ms, "cat"
+        subject.store.handlers.withheld_labels["forecaster"] = at_ms, "cat"
         subject.apply_batch([inference("j-1", at), inference("j-2", at)], 1)
         labels = [subject.result(each, "forecaster").message.label for each in ("j-1", "j-2")]
         assert labels == [expected, ""]
@@ -567,11 +567,12 @@ def test_evicted_track_report_leaves_the_floor(monkeypatch):
 
 
 def test_deleted_landmark_and_layout_leave_the_floor(subject):
-    subject.own_pose = own = OwnPose("hall", S, (1, 0, 0))
+    own = OwnPose("hall", S, (1, 0, 0))
+    subject.floor_state.set_own_pose(own)
     kept = [landmark(), layout()]
     assert subject.apply_batch([*kept, landmark("pallet")], S)[-1] is Outcome.INVALID
     floor = subject.floor("hall")
-    assert (list(floor.landmarks), list(floor.zones), subject.own_pose) == (
+    assert (list(floor.landmarks), list(floor.zones), subject.floor_state.own_pose) == (
         ["7-k3x9"],
         ["press"],
         own,

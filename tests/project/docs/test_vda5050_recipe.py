@@ -63,11 +63,14 @@ async def test_vehicle_has_a_pose_while_it_is_localised_on_this_floor_and_connec
             ):
                 await set_faults(position=position)
                 await until(
-                    lambda why=why: why in agv.world.own_pose.problem, "the end of the pose"
+                    lambda why=why: why in agv.world.floor_state.own_pose.problem,
+                    "the end of the pose",
                 )
                 await set_faults(position={})
-                await until(lambda: not agv.world.own_pose.problem, "the pose")
-        await until(lambda: "offline" in agv.world.own_pose.problem, "the vehicle's will")
+                await until(lambda: not agv.world.floor_state.own_pose.problem, "the pose")
+        await until(
+            lambda: "offline" in agv.world.floor_state.own_pose.problem, "the vehicle's will"
+        )
 
 
 async def resume_and_order(device):
@@ -95,7 +98,10 @@ async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free()
 
     async def camera(device):
         while await works.wait():
-            people = [thing("person", agv.world.own_pose.pose[0] + each, 1) for each in ahead_m]
+            people = [
+                thing("person", agv.world.floor_state.own_pose.pose[0] + each, 1)
+                for each in ahead_m
+            ]
             await send(device, {"objects": people, "covers": HALL})
 
     async def resumptions():

@@ -22,9 +22,9 @@ def test_device_misses_its_neighbours_until_the_last_is_retired():
     world.apply_batch([status("b"), status("c")], 0)
     problems = DeviceProblems(world, count(0, 60 * S).__next__)
     lasting(problems, links=[{"name": name, "established": True} for name in "bc"])
-    world.remove_device("b")
+    world.revocation.hide_device("b")
     assert "alone" in [problem.kind for problem in lasting(problems)]
-    world.remove_device("c")
+    world.revocation.hide_device("c")
     assert lasting(problems) == ()
 
 
@@ -35,7 +35,7 @@ def test_dead_neighbour_that_is_retired_is_missed_only_if_it_is_configured(sourc
     problems = DeviceProblems(world, count(0, 60 * S).__next__)
     report = {"known": {"b": {"from": source}}, "dial_failures": {"b": "refused"}}
     assert lasting(problems, **report)
-    world.remove_device("b")
+    world.revocation.hide_device("b")
     assert bool(lasting(problems, **report)) is is_missed
     world.apply_batch([status("b", incarnation=2)], 0)  # a new board has taken the name
     assert "alone" in [problem.kind for problem in lasting(problems, **report)]

@@ -24,7 +24,7 @@ async def test_missing_zones_are_named_until_they_are_back():
         a = await fleet.add_device({"device": "a"})
         b = await fleet.add_device({"device": "b", "floor": ZONES})
         await asyncio.sleep(5)
-        a.world.remove_influence({"b"})
+        a.world.revocation.hide_influence({"b"})
         await asyncio.sleep(20)
         assert not reasons(b)
         await asyncio.sleep(100)

@@ -82,12 +82,12 @@ def test_moving_robot_wants_observers_further_away_whichever_way_it_drives(headi
         hall(),
         OwnPose("hall", NOW_NS - 10**9, (*from_pose((0, 0, heading), -2, 0), heading)),
     )
-    world.own_pose = OwnPose("hall", NOW_NS, (0, 0, heading))
+    world.floor_state.set_own_pose(OwnPose("hall", NOW_NS, (0, 0, heading)))
     assert "tracks/soon/door" not in wanted(world, watched={"range_m": 1})
     for step in range(1, 6):
         place = from_pose((0, 0, heading), 0.4 * step - 2, 0)
         own = own.followed_by(own.at_ns + 2 * 10**8, (*place, heading))
-    world.own_pose = own
+    world.floor_state.set_own_pose(own)
     assert "tracks/soon/door" in wanted(world, watched={"range_m": 1})
 
 

@@ -402,7 +402,7 @@ async def test_learner_gets_each_input_and_labels_the_result(may_publish):
         await rig.send(4)
     assert started.is_set() and inputs == [{"x": [4]}]
     assert rig.published[0].get("label") == ("cat" if may_publish else None)
-    assert rig.world.own_labels == ({} if may_publish else {"m": (5, "cat")})
+    assert rig.world.store.handlers.withheld_labels == ({} if may_publish else {"m": (5, "cat")})
     assert rig.own.report()["learning"] == "one lesson"
 
 

@@ -74,7 +74,7 @@ def test_floor_without_scans_is_not_surveyed(monkeypatch):
 
 def test_own_pose_is_used_before_it_is_reported():
     world = world_of(pose(0, 0), scan(thing(1, 4, 0)))
-    world.own_pose = OwnPose("hall", START_NS, (1, 0, 0))
+    world.floor_state.set_own_pose(OwnPose("hall", START_NS, (1, 0, 0)))
     assert values({"nearest": 1, "of": "x"}, world) == [3]
 
 
@@ -153,7 +153,7 @@ def test_grid_is_a_view_from_above_with_the_device_facing_up():
 def test_grid_of_a_pose_with_an_ambiguous_age_is_free_only_where_both_readings_agree():
     world = world_of(scan(thing(1, 0.5, 0), covers=Coverage(((-2, -9), (3, -9), (3, 9), (-2, 9)))))
     own = OwnPose("hall", START_NS - 2 * S, (-2, 0, 0)).followed_by(START_NS - S, (-1, 0, 0))
-    world.own_pose = own.followed_by(START_NS, (0, 0, 0))._replace(ambiguous_ns=S)
+    world.floor_state.set_own_pose(own.followed_by(START_NS, (0, 0, 0))._replace(ambiguous_ns=S))
     assert values({"grid": [6, 1], "cell_m": 1}, world) == [-1, 0, 1, 1, 0, -1]
 
 
@@ -328,13 +328,13 @@ def test_oblong_grid_has_the_objects_and_the_coverage_of_its_kinds(detected, fre
 def test_grid_is_as_old_as_its_pose_and_the_circle_around_it(fresh_m, oldest):
     fresh = Coverage(((-9, -9), (fresh_m, -9), (fresh_m, 9), (-9, 9)))
     world = world_of(pose(0, 0), scan(covers=fresh), scan(device="slow", delay_ms=300))
-    world.own_pose = OwnPose("hall", START_NS - S // 10, (0, 0, 0))
+    world.floor_state.set_own_pose(OwnPose("hall", START_NS - S // 10, (0, 0, 0)))
     assert fields_at({"grid": [6, 8], "cell_m": 0.5}, world).floor.oldest()[1] == oldest
 
 
 def test_refused_pose_ends_the_inputs_although_its_report_lives():
     world = world_of(pose(0, 0), scan())
-    world.own_pose = OwnPose("hall", START_NS, (0, 0, 0), problem="it is in degrees")
+    world.floor_state.set_own_pose(OwnPose("hall", START_NS, (0, 0, 0), problem="it is in degrees"))
     with pytest.raises(InputRefused, match="it is in degrees"):
         values({"nearest": 1}, world)
 
@@ -342,7 +342,7 @@ def test_refused_pose_ends_the_inputs_although_its_report_lives():
 def test_robot_does_not_count_itself_in_a_zone_or_as_the_nearest():
     world = world_of(layout(), scan(thing(1, 4, 2, kind="robot")))
     world.floor_state.set_own_body("robot", 0.4)
-    world.own_pose = OwnPose("hall", START_NS, (4, 2, 0))
+    world.floor_state.set_own_pose(OwnPose("hall", START_NS, (4, 2, 0)))
     assert values([f"{ZONE}.count", f"{NEAREST}.bearing_rad"], world) == [0, 0]
 
 

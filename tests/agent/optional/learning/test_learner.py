@@ -242,7 +242,7 @@ async def test_lessons_that_do_not_fit_change_nothing(tmp_path):
         await each.node.publish(topic, json.dumps({"space": space, "labels": many}))
         await until(lambda: "lesson" in each.world.statistics().last_invalid, "a refusal")
         assert labels(each)["drill"]["devices"] == []
-        each.world.remove_device("b")  # as when its certificate is revoked
+        each.world.revocation.hide_device("b")  # as when its certificate is revoked
         each._learner.wake()
         await until(lambda: [*each._learner.report()["ignored"]] == ["c"], "that it is gone")
 

@@ -268,11 +268,13 @@ async def test_message_that_is_no_pose_ends_the_pose_at_once(content):
         robot = await fleet.add_device({"device": "robot", "sensor": sensor, "floor": floor})
         await robot.publish("in", json.dumps(POSE | {"frame": "hall"}))
         await asyncio.sleep(0.1)
-        assert not robot.world.own_pose.problem
+        assert not robot.world.floor_state.own_pose.problem
         await robot.publish("in", content if isinstance(content, bytes) else json.dumps(content))
         await asyncio.sleep(0.1)
-        assert robot.world.own_pose.problem
-        assert robot.report()["sensor"]["last_problem"].startswith(robot.world.own_pose.problem)
+        assert robot.world.floor_state.own_pose.problem
+        assert robot.report()["sensor"]["last_problem"].startswith(
+            robot.world.floor_state.own_pose.problem
+        )
 
 
 @pytest.mark.slow

@@ -69,7 +69,7 @@ async def test_vehicle_that_loads_another_map_leaves_the_floor_at_once():
             await asyncio.sleep(0.01)
             await send(robot, [thing(kind, 2, 0, frame="self")])
         assert (places(robot), robot.world.floor("map").poses) == ([("person", 3, 2)], {})
-        assert robot.world.own_pose.expires_ns < time.monotonic_ns()
+        assert robot.world.floor_state.own_pose.expires_ns < time.monotonic_ns()
         await until(lambda: "the pose is in the frame 'level-2'" in problems(robot))
 
 

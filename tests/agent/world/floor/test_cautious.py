@@ -83,7 +83,7 @@ def test_track_is_the_own_body_only_where_no_second_robot_fits(sensor, owner, x,
     own = report("reader", track(body_id("reader"), 5, 7, "robot"), sensor=POSE_REPORT)
     world = world_of(own, report("b", track(body_id(owner), x, 7, "robot"), sensor=sensor))
     world.floor_state.set_own_body("robot", 0.4)
-    world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
+    world.floor_state.set_own_pose(OwnPose(FRAME, NOW_NS, (5, 7, 0)))
     assert (
         places(world.floor(FRAME).without_body(world.floor(FRAME).cautious)) == [{(x, 7)}] * count
     )
@@ -106,7 +106,7 @@ def test_landmark_counts_without_an_observer():
 def test_own_body_hides_no_person(body):
     world = world_of(report("a", SEEN, track("2-a", 9, 9)))
     world.floor_state.set_own_body(body, 0.4)
-    world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
+    world.floor_state.set_own_pose(OwnPose(FRAME, NOW_NS, (5, 7, 0)))
     assert len(world.floor(FRAME).without_body(world.floor(FRAME).cautious)) == 2
 
 
@@ -120,5 +120,5 @@ def test_shifted_track_keeps_both_places_although_another_observer_has_no_shift(
 def test_place_below_the_own_body_is_not_free_ground_on_its_floor_only():
     world = world_of()
     world.floor_state.set_own_body("robot", 0.5)
-    world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
+    world.floor_state.set_own_pose(OwnPose(FRAME, NOW_NS, (5, 7, 0)))
     assert [world.floor_state.depth_m(each, (5.25, 7)) for each in (FRAME, "yard")] == [0.25, 0]

@@ -116,10 +116,10 @@ def test_last_report_of_a_distant_observer_is_lost_if_the_robot_has_come_near():
     world, covers = world_of(), Coverage(square(100, 0, 5))
     world.floor_state.needs.add(Need("", Sector(), frozenset()))
     lost = world.floor_state.remember_lost((), NOW_NS)
-    world.own_pose = OwnPose(FRAME, NOW_NS, (0, 0, 0))
+    world.floor_state.set_own_pose(OwnPose(FRAME, NOW_NS, (0, 0, 0)))
     world.apply(report("a", covers=covers), NOW_NS)
     world.apply(report("a", track("1-a", 100, 0), covers=covers, at=1), NOW_NS)
-    world.own_pose = OwnPose(FRAME, NOW_NS, (99, 0, 0))
+    world.floor_state.set_own_pose(OwnPose(FRAME, NOW_NS, (99, 0, 0)))
     world.expire_until(NOW_NS + 3 * S)
 
     assert [each.track.object for each in lost.failed()] == ["1-a"]

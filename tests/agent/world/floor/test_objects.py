@@ -134,7 +134,7 @@ def test_nearest_objects_come_first_and_may_be_limited_to_kinds():
 def test_removed_device_leaves_no_objects_and_no_zones():
     zone = (0, 0), (1, 0), (1, 1)
     world = world_of(report("a", track("1-a", 0, 0)), obstacle("a", 3, 4), layout("a", press=zone))
-    world.remove_influence({"a"})
+    world.revocation.hide_influence({"a"})
     assert not world.floors()
 
 

@@ -48,7 +48,7 @@ def shown(world, device):
 
 def test_removed_device_leaves_every_view(world):
     assert shown(world, "j-2") == ALL
-    world.remove_device("j-2")
+    world.revocation.hide_device("j-2")
     assert (shown(world, "j-2"), shown(world, "j-3")) == (set(), ALL)
     assert world.apply(measurement("j-2", x=1), S) is Outcome.APPLIED
 
@@ -62,16 +62,16 @@ def test_deleted_status_removes_what_is_not_retained_except_own_readings(world):
 
 
 def test_revoked_device_loses_its_influence_at_once_and_the_rest_when_it_is_lost(world):
-    world.hide_revoked(REVOKED)
+    world.revocation.set_revoked(REVOKED)
     assert shown(world, "j-2") == ALL - INFLUENCE
     world.apply(status("j-2", "lost", at=1, by="j-3"), S)
-    world.hide_revoked(REVOKED)
+    world.revocation.set_revoked(REVOKED)
     assert (shown(world, "j-2"), shown(world, "j-3")) == (set(), ALL)
 
 
 def test_links_of_a_revoked_device_without_a_status_are_hidden(world):
     world.apply(link("j-4", "j-1", "up"), S)
-    world.hide_revoked(frozenset({"j-4", "j-5"}))
+    world.revocation.set_revoked(frozenset({"j-4", "j-5"}))
     assert shown(world, "j-4") == set()
 
 
@@ -80,7 +80,7 @@ def test_obstacles_of_a_revoked_device_are_neither_passed_on_nor_compared():
     other.apply(obstacle("j-3"), S)
     world = World(SITE, "j-1")
     world.apply_batch([obstacle("j-2"), obstacle("j-3")], S)
-    world.hide_revoked(REVOKED)
+    world.revocation.set_revoked(REVOKED)
     world._routes.clear()  # as when many topics have passed
     assert list(world.obstacle_events(S)) == [(obstacle("j-3").topic, obstacle("j-3").payload)]
     assert world.digest(clock()) == other.digest(clock())
@@ -92,8 +92,8 @@ def test_new_certificate_shows_retained_values_again_and_obstacles_unless_signed
     world.apply_batch([status(each, "down", at=1) for each in ("j-2", "j-3")], S)
     world.apply(count("j-2", {"1": (7, 0)}), S)
     before = world.snapshot()
-    world.hide_revoked(REVOKED | {"j-3"}, are_events_signed=are_signed)
-    world.hide_revoked(frozenset({"j-3"}), are_events_signed=are_signed)
+    world.revocation.set_revoked(REVOKED | {"j-3"}, are_events_signed=are_signed)
+    world.revocation.set_revoked(frozenset({"j-3"}), are_events_signed=are_signed)
     expected = {"status", *INFLUENCE} - ({"obstacles"} if are_signed else set())
     assert (shown(world, "j-2"), shown(world, "j-3")) == (expected, set())
     key = "j-2", "o-1"
@@ -106,6 +106,6 @@ def test_obstacle_that_returns_keeps_its_age(monkeypatch):
     world, ages = World(SITE, "j-1"), []
     monkeypatch.setattr(world.floor_state, "set_obstacle", lambda *given: ages.append(given[2]))
     world.apply(obstacle("j-2", at=clock(5)), S)
-    world.hide_revoked(REVOKED)
-    world.hide_revoked(frozenset())
+    world.revocation.set_revoked(REVOKED)
+    world.revocation.set_revoked(frozenset())
     assert ages == [at_ns(clock(5))] * 2

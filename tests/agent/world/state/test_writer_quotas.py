@@ -194,7 +194,7 @@ def test_tombstones_are_evicted_first_and_active_alerts_last(room_for_eight):
 def test_readings_of_another_site_have_a_quota_which_deletions_free(room_for_eight):
     def send(numbers, payload=b'{"x": 1}'):
         for each in numbers:
-            room_for_eight.apply_remote_reading(f"flock/v1/north/sensor/a/n-{each}", payload, 1)
+            room_for_eight.remote_readings.apply(f"flock/v1/north/sensor/a/n-{each}", payload, 1)
         return [int(name[2:]) for _, name in room_for_eight.snapshot().all_readings]
 
     send(range(8))
@@ -228,8 +228,8 @@ def test_costs_stay_as_they_are_so_that_all_devices_evict_alike(kind, payload, e
 
 def test_obstacles_of_a_revoked_key_leave_the_quota_to_its_successor(room_for_eight):
     for first in 0, 8:
-        room_for_eight.hide_revoked(frozenset({"j-2"}), are_events_signed=True)
-        room_for_eight.hide_revoked(frozenset())
+        room_for_eight.revocation.set_revoked(frozenset({"j-2"}), are_events_signed=True)
+        room_for_eight.revocation.set_revoked(frozenset())
         room_for_eight.apply_batch([SMALL["obstacle"](n, n) for n in range(first, first + 8)], 1)
     assert (len(room_for_eight.snapshot().obstacles), room_for_eight.statistics().left_out) == (
         8,
@@ -241,5 +241,5 @@ def test_forgotten_deletions_take_nothing_from_the_quota(room_for_eight):
     for number in range(10):
         message = FLOODS["model"](number)
         room_for_eight.apply_batch([message, deletion(message, at=1)], 1)
-        room_for_eight.forget_deleted(message.topic)
+        room_for_eight.store.remove_tombstone(message.topic)
     assert room_for_eight.statistics().left_out == {}

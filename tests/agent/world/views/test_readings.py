@@ -88,7 +88,7 @@ def test_deleted_reading_is_remembered_and_one_that_was_removed_is_not(subject):
     assert subject.apply_batch([deletion(pose, at=1), pose], 2) == [Outcome.DELETED, Outcome.STALE]
     assert readings.is_deleted("j-2", "pose") and not subject.snapshot().all_readings
     assert readings.registers("j-2")["pose"].payload == b""
-    subject.remove_readings("j-2", ["pose"])
+    subject.store.remove_readings("j-2", ["pose"])
     assert not readings.is_deleted("j-2", "pose") and not readings.registers("j-2")
     assert subject.apply(pose, 3) is Outcome.APPLIED
 
@@ -96,7 +96,7 @@ def test_deleted_reading_is_remembered_and_one_that_was_removed_is_not(subject):
 def test_only_readings_that_a_device_has_published_itself_count_as_its_own(subject):
     subject.apply_batch([measurement(name=name, x=1) for name in "abc"], 1)
     subject.apply(replace(measurement(name="b", at=1, x=2), origin="j-3"), 2)
-    subject.remove_readings("j-2", ["c"])
+    subject.store.remove_readings("j-2", ["c"])
     assert list(subject.readings.registers("j-2")) == ["a"]
     assert subject.readings.names("j-2") == ["a", "b"]
 
@@ -106,9 +106,9 @@ def test_verification_lasts_while_a_device_has_readings(subject):
     subject.apply_batch([measurement(name=name, x=1) for name in "ab"], 1)
     for device in ("j-2", "j-3"):
         readings.verify(device, 5)
-    subject.remove_readings("j-2", ["a"])
+    subject.store.remove_readings("j-2", ["a"])
     assert (readings.verified_ns("j-2"), readings.verified_ns("j-3")) == (5, None)
-    subject.remove_readings("j-2", ["b"])
+    subject.store.remove_readings("j-2", ["b"])
     assert readings.verified_ns("j-2") is None
 
 
@@ -117,8 +117,8 @@ def test_names_that_fill_the_quota_are_described_and_evict_also_at_another_site(
 ):
     monkeypatch.setattr(view, "READINGS_PER_DEVICE_MAX", 3)
     for number in range(4):
-        assert ("phone" in subject.crowd()) == (number == 3)
+        assert ("phone" in subject.store.readings.dominant_prefix(subject.device)) == (number == 3)
         subject.apply(measurement("j-1", f"phone-{number}", number, x=1), number)
-        subject.apply_remote_reading(f"flock/v1/north/sensor/a/n-{number}", b'{"x": 1}', number)
+        subject.remote_readings.apply(f"flock/v1/north/sensor/a/n-{number}", b'{"x": 1}', number)
     assert (len(subject.snapshot().all_readings), subject.statistics().fresh_topics) == (6, 3)
     assert subject.reading("north/a", "n-3") == ({"x": 1}, 3, 0)

@@ -67,7 +67,6 @@ async def sub(
     selection: MessageSelection,
     form: OutputForm,
     *,
-    stops_if_refused: bool,
     session: CommandSession = CLEAN_SESSION,
 ) -> bool:
     """Print messages as they arrive. Return False if the time limit expired before the message count was reached.
@@ -76,19 +75,16 @@ async def sub(
         target: The device.
         selection: The messages to print, and when to stop.
         form: The output format.
-        stops_if_refused: Raise NotAcceptedError if the broker refuses a filter. If False, keep waiting, as `flockmq
-            watch` does.
         session: The session on the broker.
 
     Raises:
         NoDevice: No broker answers.
         NotAcceptedError: The broker refuses a filter, or does not support MQTT 5 where an option requires it.
     """
-    mqtt5 = stops_if_refused or form is OutputForm.JSON or session.is_persistent
     mqtt5_for = "--retain-as-published" if selection.as_published else ""
     async with AsyncExitStack() as stack:
         client = await stack.enter_async_context(
-            listen(target, mqtt5=mqtt5, mqtt5_for=mqtt5_for, session=session)
+            listen(target, mqtt5=True, mqtt5_for=mqtt5_for, session=session)
         )
         deletes = None
         if selection.deletes:
@@ -98,7 +94,7 @@ async def sub(
         refused = selection.topic_filters and await client.subscribe_all(
             selection.topic_filters, selection.qos, as_published=selection.as_published
         )
-        if refused and stops_if_refused:
+        if refused:
             reason = f"; it says {client.suback_reason!r}" if client.suback_reason else ""
             raise NotAcceptedError(
                 f"the broker on {target} refuses to subscribe to {refused}{reason}"

@@ -82,9 +82,12 @@ class Drive:
         for _ in range(round(seconds * 10)):
             await asyncio.sleep(0.1)
             if self.pose:
-                before, now_ns = self.suspects_jumps and self.world.own_pose, time.monotonic_ns()
+                before, now_ns = (
+                    self.suspects_jumps and self.world.floor_state.own_pose,
+                    time.monotonic_ns(),
+                )
                 jump = before.jump_to(now_ns, self.pose) if before else None
-                self.world.own_pose = OwnPose("hall", now_ns, self.pose, jump=jump)
+                self.world.floor_state.set_own_pose(OwnPose("hall", now_ns, self.pose, jump=jump))
                 self.hear(pose(*self.pose))
             for name, (tracks, fields) in self.scans.items():
                 device, _, sensor = name.partition("/")

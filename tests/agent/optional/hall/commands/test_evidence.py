@@ -276,8 +276,8 @@ async def test_command_is_repeated_with_the_rest_of_its_lease_and_ends_with_the_
 @pytest.mark.parametrize("problem", [None, "the pose is refused"])
 async def test_result_without_floor_inputs_needs_the_pose(problem):
     drive = Drive()
-    drive.world.own_pose = problem and OwnPose(
-        "hall", time.monotonic_ns(), (0, 0, 0), problem=problem
+    drive.world.floor_state.set_own_pose(
+        problem and OwnPose("hall", time.monotonic_ns(), (0, 0, 0), problem=problem)
     )
     drive.give(FULL)
     assert drive.sent[-1][0] == CRAWL
