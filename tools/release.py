@@ -1,7 +1,7 @@
 """Releases the current version, and begins the next one: `make release`.
 
 The release gets a commit, a tag such as `v0.9.0`, and wheels in `dist/`. A second commit begins the next version, and
-records the release's commit for the upgrade page and tests. Nothing is pushed. If the wheels cannot be built,
+lets the upgrade page and the tests start from the release. Nothing is pushed. If the wheels cannot be built,
 the repository stays as it was.
 """
 
@@ -14,7 +14,7 @@ from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from tools.upgrade_notes import faults_of, title_for
+from tools.upgrade_notes import faults_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -27,7 +27,11 @@ _UPGRADING: Final = "docs/upgrading.md"
 _RELEASES: Final = "sim/devices/releases.py"
 _NUMBER: Final = r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)"
 _UNRELEASED: Final = "## Unreleased\n"
-_NO_CHANGES: Final = "\nDevices keep their configuration and state.\n\n"
+_DETAILS: Final = r"^(?:### From |## Before you go back|## Fleets with several releases).*\n\n"
+"""The headings of the upgrade page's sections in which all but the opening paragraph is about one release."""
+_FIXED: Final = (
+    "- They have the problems that [the changelog](../CHANGELOG.md) lists as fixed since then.\n\n"
+)
 
 
 class ReleaseError(Exception):
@@ -62,7 +66,7 @@ def release(root: Path, build: Sequence[str], today: date) -> str:
     finally:
         _git(root, "checkout", "--", _VERSION, _CHANGELOG)  # undoes what was not committed
     _git(root, "tag", "--annotate", f"v{version}", "--message", f"flockmq {version}")
-    _begin(root, following, after=version)
+    _begin(root, following, after=version, before=last[1])
     return version
 
 
@@ -70,18 +74,16 @@ def _order(version: str) -> list[int]:
     return [int(each) for each in version.split(".")]
 
 
-def _begin(root: Path, version: str, *, after: str) -> None:
-    """Commit the start of `version`; the last commit is the release `after`."""
+def _begin(root: Path, version: str, *, after: str, before: str) -> None:
+    """Commit the start of `version`. The last commit is the release `after`, which has followed `before`."""
     commit = _git(root, "rev-parse", "--short=8", "HEAD")
     _replace(root / _VERSION, f'Final = "{after}"', f'Final = "{version}.dev"')
     _replace(root / _RELEASES, '",\n}\n', f'",\n    "{after}": "{commit}",\n}}\n')
     _replace(root / _CHANGELOG, f"## {after}\n", f"{_UNRELEASED}\n## {after}\n")
     page = root / _UPGRADING
-    _replace(page, "### From ", f"{title_for(after)}{_NO_CHANGES}### From ")
-    heading = "`flockmq --version` says |\n|---|---|---|\n"
-    _replace(page, heading, f"{heading}| {after} | `{commit}` | {after} |\n")
-    text = re.sub(r"\| go back to [\d.]+ \|", f"| go back to {after} |", page.read_text())
-    page.write_text(re.sub(r"(?<=\| `git checkout )\w+", commit, text))
+    text = re.sub(rf"(?m)({_DETAILS}(?:.+\n)+\n)(?:(?!#).*\n)*", r"\1", page.read_text())
+    text = text.replace("## Older releases", f"{_FIXED}## Older releases").replace(before, after)
+    page.write_text(re.sub(r"(git checkout|git show) [0-9a-f]{8}", rf"\1 {commit}", text))
     _git(root, "commit", "--all", "--message", f"Begin {version}")
 
 

@@ -57,9 +57,11 @@ def test_release_is_built_dated_and_tagged_and_the_next_version_begins(repositor
     commit = git(repository, "rev-parse", "--short=8", f"v{RELEASE}^{{commit}}")
     assert runpy.run_path(repository / "sim/devices/releases.py")["COMMITS"][RELEASE] == commit
     page = (repository / "docs/upgrading.md").read_text()
-    assert f"| {RELEASE} | `{commit}` | {RELEASE} |" in page
+    assert f"git show {commit}:docs/upgrading.md" in page
     assert f"`git checkout {commit} && pip install .`" in page
-    assert page.index(title_for(RELEASE)) < page.index(title_for(LAST))
+    assert f"{title_for(RELEASE)}\nDevices keep their configuration and state.\n\n## " in page
+    assert LAST not in page
+    assert page.count("\n- ") == 1, "the restrictions of the release before are gone"
     assert not git(repository, "status", "--porcelain")
     assert release(repository, ["true"], TODAY) not in {RELEASE, VERSION}
 
