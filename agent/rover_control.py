@@ -4,8 +4,7 @@ flockmq supplies this module to agents on your machine, in Compose and on boards
 rover_control.py, that file is used instead.
 
 The module imports only the standard library, because the rest of flockmq is not installed in an agent's container.
-Agents from earlier releases use it too, so its names and arguments must not change. It must also work with a device of
-any release.
+Agents from earlier releases use it too, so its names and arguments must not change.
 """
 
 from __future__ import annotations
@@ -32,10 +31,14 @@ __all__ = ["Control"]
 
 STOP_TOPIC: Final = "local/flockmq/stop"
 """The topic on which the device publishes its reasons to stop the rover, keyed by cause."""
+MOTORS_TOPIC: Final = "local/flockmq/motors"
+"""The topic on which the agent reports that the motors have stopped for an operator, and whether a joystick waits."""
+AUTOPILOT_CAUSES: Final = "model", "start"
+"""The causes that block only the model's commands. The joystick still works."""
 CHECK_S = 0.05
 """How often the motor thread checks whether the rover must stop."""
 ANSWER_S = 1
-"""How long `obey` waits for the retained reasons. Devices up to release 0.13.0 send none. Newer ones answer at once."""
+"""How long `obey` waits for the retained reasons. A device answers at once, unless it is still starting."""
 CATCH_S = 1
 """How long the agent has to catch a sensor error in a background task. This is about two of its steps."""
 END_S = 5
@@ -93,6 +96,9 @@ class Control:
         self._awaits_joystick, self._is_steered = self._has_joystick, False
         self._warnings: set[str] = set()
         self._stop_reasons: dict[str, object] = {}
+        self._send_report: Callable[[str], None] = lambda _: None
+        self._reported: tuple[object, bool] = None, False
+        """The reasons that were answered last, and whether the joystick was awaited then."""
         self._reads: tuple[_Read, ...] = ()
         """Oldest first. Replaced as a whole, so that the motor thread can read it without a lock."""
         self._reads_change, self._may_read = threading.Condition(), True
@@ -157,7 +163,8 @@ class Control:
         """Let the device stop the rover, for example after a camera failure or `flockmq swarm stop`.
 
         Call this each time the agent connects. Stop requests bypass `mqtt.messages`, so unread messages do not delay
-        them. A joystick must hand over again, because the agent may not have read it while it was disconnected.
+        them. Once the rover's `stop` has returned, the device is told so, and `flockmq swarm stop` lists the rover as
+        stopped. A joystick must hand over again, because the agent may not have read it while it was disconnected.
 
         Args:
             mqtt: The connected `aiomqtt.Client`.
@@ -167,6 +174,11 @@ class Control:
             self._set_stop_reasons(_decode_reasons(message.payload))
             has_answered.set()
 
+        def send_report(report: str) -> None:
+            with contextlib.suppress(RuntimeError):  # the connection's event loop has ended
+                loop.call_soon_threadsafe(mqtt._client.publish, MOTORS_TOPIC, report)  # noqa: SLF001 - aiomqtt's needs a task
+
+        loop, self._send_report = asyncio.get_running_loop(), send_report
         self._warnings.clear()
         if self._has_joystick:
             self._awaits_joystick = True
@@ -178,7 +190,7 @@ class Control:
             async with asyncio.timeout(ANSWER_S):
                 await has_answered.wait()
         if not has_answered.is_set():
-            self._set_stop_reasons({})
+            self._set_stop_reasons({"unknown": "its device has not said yet whether it may move"})
 
     def hangs(self) -> bool:
         """Return whether a motor command or a sensor read has been running for longer than the timeout."""
@@ -250,8 +262,8 @@ class Control:
                     self._has_news.clear()
                 self._checked_at_s = time.monotonic()
                 too_old_s = self._checked_at_s + CHECK_S - self._timeout_s  # by the next check
-                command = self._command
-                reason = self._why_device_stops(command)
+                command, device_reasons = self._command, self._stop_reasons
+                reason = _why_blocked(command, device_reasons)
                 if self._oldest_read_s() < too_old_s:
                     reason = "a sensor read is hanging"
                 if (
@@ -274,23 +286,24 @@ class Control:
                     self.rover.drive(*command.values)
                     is_moving = True
                 told_reason = reason
+                self._report(device_reasons)
         finally:
             self.rover.stop()
 
-    def _why_device_stops(self, command: _Command) -> str:
-        """Return the device's reasons to block a command. A problem with the model does not block the joystick."""
-        return "; ".join(
-            str(reason)
-            for cause, reason in self._stop_reasons.items()
-            if not (command.is_by_hand and cause == "model")
-        )
+    def _report(self, reasons: dict[str, object]) -> None:
+        """Answer the reasons that the motors have just followed. Each message of the device gets its own answer."""
+        answered, awaited_joystick = self._reported
+        if reasons is not answered or self._awaits_joystick != awaited_joystick:
+            self._reported = reasons, (awaits_joystick := self._awaits_joystick)
+            report = {"stopped": "operator" in reasons, "awaits_joystick": awaits_joystick}
+            self._send_report(json.dumps(report))
 
     def _set_stop_reasons(self, reasons: dict[str, object]) -> None:
         """Store the device's reasons. A command that they have blocked is never carried out later."""
-        if self._why_device_stops(self._command):
+        if _why_blocked(self._command, self._stop_reasons):
             self.stop()
         self._stop_reasons = reasons
-        if self._why_device_stops(self._command):
+        if _why_blocked(self._command, self._stop_reasons):
             self.stop()
 
     # Sensors.
@@ -341,6 +354,15 @@ class Control:
         # No public attribute says whether a task's exception has been retrieved.
         if any(task._log_traceback and task._exception is error for task in tasks):  # noqa: SLF001 - see above
             self._ends.append(error)
+
+
+def _why_blocked(command: _Command, reasons: dict[str, object]) -> str:
+    """Return those of the device's reasons that block a command."""
+    return "; ".join(
+        str(reason)
+        for cause, reason in reasons.items()
+        if not (command.is_by_hand and cause in AUTOPILOT_CAUSES)
+    )
 
 
 def _decode_reasons(payload: bytes) -> dict[str, object]:

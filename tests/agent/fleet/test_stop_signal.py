@@ -8,6 +8,7 @@ from flockmq_agent.contract.local_topics import STOP_TOPIC
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.stop_signal.permit import STOPPED
 
 
 @pytest.mark.virtual_time
@@ -23,7 +24,7 @@ async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path):
             return json.loads(device.node.retained_entry(STOP_TOPIC).payload)
 
         assert await signal_after() == {}
-        both = {"model": "it is dark", "operator": "lunch"}
+        both = {"model": "it is dark", "operator": STOPPED}
         assert await signal_after(*both.items()) == both
-        assert await signal_after(("model", "")) == {"operator": "lunch"}
+        assert await signal_after(("model", "")) == {"operator": STOPPED}
         assert await signal_after(("operator", "")) == {}

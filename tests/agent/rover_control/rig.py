@@ -1,6 +1,7 @@
 """A `Control` whose motor loop and clock advance only when the test says so."""
 
 import asyncio
+import json
 import queue
 import threading
 from types import SimpleNamespace
@@ -80,6 +81,16 @@ class Client:
 
     def __init__(self, retained):
         self._client, self._retained = self, retained
+        self._reports = []
+
+    def publish(self, _topic, payload):
+        self._reports.append(json.loads(payload))
+
+    async def reports(self):
+        """Return what the agent has reported since the last call."""
+        await asyncio.sleep(0)
+        reports, self._reports = self._reports, []
+        return reports
 
     def message_callback_add(self, _topic, callback):
         self._callback = callback

@@ -184,10 +184,34 @@ async def test_reason_that_is_not_understood_stops_the_rover(control, motors, pa
     assert motors.turn() == ["stop"]
 
 
-async def test_rover_resumes_once_its_device_has_gone_back_to_0_13_0(control, motors, monkeypatch):
-    await control.obey(Client(b'{"model": "it is dark"}'))
-    assert motors.turn() == ["stop"]
+async def test_rover_stays_stopped_until_a_slow_device_has_answered(control, motors, monkeypatch):
     monkeypatch.setattr(rover_control, "ANSWER_S", 0)
-    await control.obey(Client(None))
+    await control.obey(mqtt := Client(None))
+    control.steer([1])
+    assert motors.turn() == ["stop"]
+    mqtt.receive(b"{}")
+    control.steer([2])
+    assert motors.turn() == [(2,)]
+
+
+async def test_joystick_works_while_a_booted_rover_waits_for_its_fleet(control, motors):
+    await control.obey(Client(b'{"start": "it does not know yet"}'))
     control.drive(1)
-    assert motors.turn() == [(1,)]
+    assert motors.turn() == ["stop"]
+    control.steer([2])
+    assert motors.turn() == [(2,)]
+
+
+async def test_operators_stop_is_acknowledged_only_after_the_motors_have_stopped(control, motors):
+    async def acknowledgements():
+        return [report["stopped"] for report in await mqtt.reports()]
+
+    await control.obey(mqtt := Client(b'{"model": "it is dark"}'))
+    assert (motors.turn(), await acknowledgements()) == (["stop"], [False])
+    for _ in range(2):  # a device that has restarted needs the answer again
+        mqtt.receive(b'{"operator": "an operator says so"}')
+        assert await acknowledgements() == []
+        motors.turn()
+        assert await acknowledgements() == [True]
+    motors.turn()
+    assert await acknowledgements() == []

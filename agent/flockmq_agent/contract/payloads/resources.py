@@ -27,17 +27,19 @@ from flockmq_agent.contract.payloads.base import (
     Version,
 )
 from flockmq_agent.contract.payloads.command import COMMANDS_MAX, CommandStatus
-from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
+from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem, Short, Text
 from flockmq_agent.contract.typed_names import TypedName
 
 MODEL_NAME_CHARACTERS_MAX: Final = 64
 """Maximum length of a model's name, or of its file's. The names of Coral's detector files have about 50."""
+STOP_REASONS_MAX: Final = 8
+"""Maximum reasons for which one robot may not move: twice the present number of causes."""
 STOP_OFF: Final = "off"
 """`stop` of a rover that no operator has stopped."""
 STOP_ON: Final = "on"
-"""`stop` of a rover that an operator has stopped."""
+"""`stop` of a rover that an operator has stopped, once its agent has reported that the motors have stopped."""
 STOP_UNHEARD: Final = "unheard"
-"""Like `STOP_ON`, but no connected agent subscribes to the stop signal by its name."""
+"""Like `STOP_ON`, but the agent has not reported that."""
 
 
 class ModelUse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -160,3 +162,7 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     unnamed one. Its scans and readings then do not satisfy `requires`."""
     stop: Annotated[str, Meta(max_length=16)] = ""
     """The state of the operator's stop, such as `STOP_ON`; empty unless the device runs a swarm's folder."""
+    stop_reasons: Annotated[dict[Short, Text], Meta(max_length=STOP_REASONS_MAX)] = msgspec.field(
+        default_factory=dict
+    )
+    """Why the device's robot may not move, by cause; empty if it may, and up to release 0.15.0."""

@@ -1,69 +1,132 @@
-"""The part that collects the reasons for which a robot must stop, and retains them on `local/flockmq/stop`.
+"""The part that tells a device's `Permit` what is known, and retains its reasons on `local/flockmq/stop`.
 
-Without this signal, an agent could only wait until the model's next result is overdue. A rover also tells the fleet
-whether an operator's stop is in force, by which `flockmq swarm stop` knows that it has arrived.
+Without this signal, an agent could only wait until the model's next result is overdue. The agent answers on
+`local/flockmq/motors`, and the device passes that on to the fleet, by which `flockmq swarm stop` knows that the motors
+have stopped.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, STOP_TOPIC
-from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.local_topics import (
+    MODEL_CAUSE,
+    MOTORS_TOPIC,
+    OPERATOR_CAUSE,
+    STOP_TOPIC,
+)
+from flockmq_agent.contract.payloads.problem import NOTE, TEXT_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON, STOP_UNHEARD
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ResourcesChangedEvent, StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.fleet.stop_signal.permit import STOPPED, Permit
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq_agent.contract.messages import Resources
-    from flockmq_agent.core.parts.base import Listeners
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_broker.api.topics import Delivered
+
+logger = get_logger(__name__)
+
+ANNOUNCE_S: Final = 0.2
+"""How long changes are collected before the fleet is told. A healthy agent's answer then goes in the same message."""
+
+
+class _Motors(msgspec.Struct):
+    """An agent's message on MOTORS_TOPIC."""
+
+    stopped: bool
+    awaits_joystick: bool = False
 
 
 class StopSignalPart(Part):
-    """The stop signal of a device with a swarm's folder or a model."""
+    """The stop signal of a device."""
 
     def __init__(self, context: PartContext) -> None:
         self._local_device = context.local_device
         self._emit = context.parts.emit
         self._is_rover = bool(context.config.swarm)
-        self._reasons: dict[str, str] = {}
-        self._is_started = False
-        """False while a stored stop is restored, when other parts cannot report their resources yet."""
+        self._is_robot = self._is_rover or bool(context.config.command)
+        self._permit = Permit("")
+        self._signal: dict[str, str] | None = None
+        self._motors_have_stopped = False
+        self._announced = self._state()
+        self._changed = asyncio.Event()
 
     def listens(self) -> Listeners:
-        return {StopEvent: self._on_stop}
+        return {StopEvent: self._on_stop, "local": self._on_local}
 
     async def start(self) -> None:
-        self._is_started = True
-        self._local_device.publish_local(STOP_TOPIC, self._reasons)
+        self._signal = None
+        self._publish()
+
+    def runs(self) -> PartTasks:
+        return {"stop signal": self._announce} if self._is_robot else {}
+
+    def report(self, report: dict[str, Any]) -> None:
+        if self._is_robot:
+            report["stop_reasons"] = self._permit.reasons
 
     def resources(self, resources: Resources) -> Resources:
-        if not self._is_rover:
+        if not self._is_robot:
             return resources
-        state = STOP_OFF
-        if OPERATOR_CAUSE in self._reasons:
-            is_heard = self._local_device.node.has_exact_subscriber(STOP_TOPIC)
-            state = STOP_ON if is_heard else STOP_UNHEARD
-        return msgspec.structs.replace(resources, stop=state)
+        stop, reasons = self._announced = self._state()
+        return msgspec.structs.replace(resources, stop=stop, stop_reasons=reasons)
 
     def problems(self) -> Iterator[ProblemFinding]:
-        if why := self._reasons.get(OPERATOR_CAUSE):
+        if self._permit.operators == STOPPED:
             yield ProblemFinding(
-                "stop", "the rover is stopped", why, "run `flockmq swarm go` to resume", NOTE
+                "stop", "the rover is stopped", STOPPED, "run `flockmq swarm go` to resume", NOTE
             )
 
+    def _state(self) -> tuple[str, dict[str, str]]:
+        """Return `stop` and `stop_reasons` of the device's resources."""
+        stop = STOP_OFF if self._is_rover else ""
+        if self._permit.operators == STOPPED:
+            stop = STOP_ON if self._motors_have_stopped else STOP_UNHEARD
+        reasons = self._permit.reasons.items()
+        return stop, {cause: why[:TEXT_CHARACTERS_MAX] for cause, why in reasons}
+
     def _on_stop(self, stop: StopEvent) -> None:
-        if stop.why != self._reasons.get(stop.cause, ""):
-            reasons = self._reasons | {stop.cause: stop.why}
-            self._reasons = {cause: why for cause, why in reasons.items() if why}
-            self._local_device.publish_local(STOP_TOPIC, self._reasons)
-            if stop.cause == OPERATOR_CAUSE and self._is_started:
+        if stop.cause == MODEL_CAUSE:
+            self._permit.sensors = stop.why
+        elif stop.cause == OPERATOR_CAUSE:
+            self._permit.follow_stops(is_stopped=bool(stop.why), is_current=True)
+        self._publish()
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.topic != MOTORS_TOPIC:
+            return
+        try:
+            motors = msgspec.json.decode(message.payload, type=_Motors)
+        except (ValueError, RecursionError) as error:
+            logger.warning("%s: %s is ignored: %s", self._local_device.device, MOTORS_TOPIC, error)
+            return
+        self._motors_have_stopped = motors.stopped
+        self._permit.awaits_joystick = motors.awaits_joystick
+        self._publish()
+
+    def _publish(self) -> None:
+        self._motors_have_stopped &= self._permit.operators == STOPPED
+        if (signal := self._permit.signal) != self._signal:
+            self._signal = signal
+            self._local_device.publish_local(STOP_TOPIC, signal)
+        self._changed.set()
+
+    async def _announce(self) -> None:
+        while True:
+            await self._changed.wait()
+            await asyncio.sleep(ANNOUNCE_S)
+            self._changed.clear()
+            if self._state() != self._announced:
                 self._emit(ResourcesChangedEvent())
