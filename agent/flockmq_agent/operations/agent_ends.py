@@ -6,6 +6,7 @@ each *end*: the connection that has carried the heartbeats closes, and no goodby
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from itertools import pairwise
 from typing import Final
@@ -29,11 +30,30 @@ class AgentEnds:
         self._ends_s: deque[float] = deque(maxlen=CRASHES_MIN)
         self._returned_s: float | None = None
         """When the first heartbeat after the last end came."""
+        self._first_s = math.inf
+        self.in_a_row = 0
+        """The number of ends without a calm between them."""
+
+    @property
+    def has_returned(self) -> bool:
+        """Whether a heartbeat has come since the last end."""
+        return self._returned_s is not None
+
+    @property
+    def last_s(self) -> float:
+        """The time of the last end."""
+        return self._ends_s[-1] if self._ends_s else -math.inf
+
+    def first_s(self, now_s: float) -> float:
+        """Return the time of the first of the ends in a row; infinite after a calm."""
+        return math.inf if self._is_calm(now_s) else self._first_s
 
     def note_end(self, now_s: float) -> None:
         """Note that the agent has ended."""
         if self._is_calm(now_s):
             self._ends_s.clear()
+            self.in_a_row, self._first_s = 0, now_s
+        self.in_a_row += 1
         self._ends_s.append(now_s)
         self._returned_s = None
 

@@ -10,7 +10,8 @@ The device's own heartbeat (`fleet/telemetry/heartbeat.py`) cannot show that, si
    `flock/v1/{site}/resources/{device}`, and at once when a state changes. From there they reach every device's world.
 
 An agent that is restarted within its timeout is never lost. The device therefore also counts how often the agent's
-connection ends without a goodbye (`agent_ends.py`). One that keeps crashing is a problem, but its state stays `up`.
+connection ends without a goodbye (`agent_ends.py`). Each such end is a problem until the agent runs steadily again
+(`agent_problems.py`), but its state stays `up`.
 
 A rollout asks whether its version has ended an agent. Only agents that subscribe to something which the model produces
 or drives count for that (`driven_topics.py`, `agent_subscriptions.py`).
@@ -42,9 +43,9 @@ from flockmq_agent.core.parts.events import (
     ResourcesChangedEvent,
 )
 from flockmq_agent.core.parts.protocols import WatchesAgents
-from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import LastHeartbeat
-from flockmq_agent.operations.agent_ends import CALM_S, CRASHES_MIN, AgentEnds
+from flockmq_agent.operations.agent_ends import AgentEnds
+from flockmq_agent.operations.agent_problems import NOT_RUNNING, CrashReport, agent_problem
 from flockmq_agent.operations.agent_subscriptions import AgentSubscriptions
 from flockmq_agent.operations.driven_topics import driven_topics
 from flockmq_agent.operations.part import OperationsPart
@@ -60,6 +61,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.agent_watch import AgentWatch
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
 
 _STORED_PREFIX: Final = "agent "
 """An agent is stored in the node's database under this prefix and its id."""
@@ -87,8 +89,8 @@ class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
 class LocalAgents(StateWriter, WatchesAgents):
     """The failure detector for the agents that have sent heartbeats to this device, and no goodbye.
 
-    It is the writer for operations of the kind `agent`, whose verbs are the methods `heartbeat`, `goodbye` and
-    `restarting`.
+    It is the writer for operations of the kind `agent`, whose verbs are the methods `heartbeat`, `goodbye`,
+    `restarting` and `crashed`.
     """
 
     def __init__(self, context: PartContext) -> None:
@@ -113,6 +115,7 @@ class LocalAgents(StateWriter, WatchesAgents):
         self._programs: dict[str, str] = {}
         """For each agent that uses `flockmq.connect`, the name of its link."""
         self._subscriptions = AgentSubscriptions()
+        self._crash: CrashReport | None = None
         self._config = context.config
         context.node.watch_agent_ends(self._on_client_end)
         context.node.watch_agent_subscriptions(self._on_client_subscriptions)
@@ -177,6 +180,14 @@ class LocalAgents(StateWriter, WatchesAgents):
         self._returned.discard(agent_id)
         self._programs.pop(agent_id, None)
         self._subscriptions.forget(agent_id)
+        if self._crash and self._concerns(self._crash, agent_id):
+            self._crash = None
+
+    def crashed(self, name: str, reason: str) -> None:
+        """Note a crash that the agent's supervisor reports. The agent need not have sent a heartbeat."""
+        now_s, last = time.monotonic(), self._crash
+        earlier = last.in_a_row if last and last.is_recent(now_s) else 0
+        self._crash = CrashReport(id_for(name), reason, now_s, earlier + 1)
 
     def watch_living(self, model: str) -> AgentWatch:
         now_s = time.monotonic()
@@ -237,36 +248,49 @@ class LocalAgents(StateWriter, WatchesAgents):
         }
 
     def problems(self) -> Iterator[ProblemFinding]:
-        """Yield a problem for each agent that keeps crashing, or is lost."""
+        """Yield a problem for each agent that has exited, keeps crashing or is lost, and for one that never came."""
         now_s = time.monotonic()
+        crash = self._crash if self._crash and self._crash.is_recent(now_s) else None
+        findings = list(self._problems_of_known_agents(crash, now_s))
+        yield from findings
+        if crash and not findings and all(at_s < crash.at_s for at_s in self._last_seen_s.values()):
+            yield crash.problem()
+        elif self._config.swarm and not self._agents and not self._has_publishing_client():
+            yield NOT_RUNNING
+
+    def _problems_of_known_agents(
+        self, crash: CrashReport | None, now_s: float
+    ) -> Iterator[ProblemFinding]:
         for agent_id, agent in self._agents.items():
+            ends, is_lost = self._ends[agent_id], agent.state == "lost"
             name = agent.name or agent_id
-            if self._ends[agent_id].is_crashing(now_s):
-                yield ProblemFinding(
-                    "agent", f"the agent {name} keeps crashing",
-                    f"its connection has closed at least {CRASHES_MIN} times in a row without a goodbye",
-                    "check its output (on a board: `journalctl -u flockmq-agent`); if it exits on purpose, make it "
-                    f"publish on local/flockmq/agent/{name}/goodbye; this clears {CALM_S:g} s after its last exit",
-                    about=agent_id,
-                )  # fmt: skip
-            elif agent.state == "lost":
-                yield ProblemFinding(
-                    "agent", f"the agent {name} is lost",
-                    f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
-                    "start it (on a board: `sudo systemctl restart flockmq-agent`); if it will not return, publish "
-                    f"an empty message on local/flockmq/agent/{name}/goodbye at its device",
-                    about=agent_id, explains_s=self._span_of_consequences(agent_id),
-                )  # fmt: skip
+            finding = agent_problem(name, ends, agent.timeout_s if is_lost else None, now_s)
+            if finding is None:
+                continue
+            if crash and self._concerns(crash, agent_id) and crash.at_s >= ends.last_s:
+                finding = finding._replace(why=crash.why)
+            yield finding._replace(about=agent_id, explains_s=self._span_of_consequences(agent_id))
+
+    def _concerns(self, crash: CrashReport, agent_id: str) -> bool:
+        """Return whether a report may be about an agent. A supervisor may know only the name of its program."""
+        return crash.agent_id == agent_id or crash.agent_id not in self._agents
+
+    def _has_publishing_client(self) -> bool:
+        """Return whether an agent may be running that sends no heartbeats."""
+        clients = self._local_device.node.list_clients()
+        return any(client.is_connected and client.publishes[1] for client in clients)
 
     def _span_of_consequences(self, agent_id: str) -> tuple[float, float]:
-        """Return the span of time in which a new lack of readings is put down to this lost agent.
+        """Return the span of time in which a new lack of readings is put down to this agent.
 
         A crashed agent also stops publishing readings, and the status should name the cause rather than each symptom.
         While another agent is alive, the span is short, since the lost one may be only a name that is no longer used.
         """
         last_seen_s = self._last_seen_s.get(agent_id, -math.inf)
         is_any_alive = any(agent.state == "up" for agent in self._agents.values())
-        return last_seen_s, last_seen_s + CONSEQUENCES_S if is_any_alive else math.inf
+        # Between two crashes, the readings may not come back at all.
+        begin_s = min(last_seen_s, self._ends[agent_id].first_s(time.monotonic()))
+        return begin_s, last_seen_s + CONSEQUENCES_S if is_any_alive else math.inf
 
     def _make_room_for(self, name: str) -> None:
         """Forget the lost agent that has been silent the longest. Raises OperationRefused if none is lost."""

@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from flockmq_agent.operations.agent_ends import CALM_S
+from flockmq_agent.fleet.history.recent_events import EventJournal
+from flockmq_agent.operations.agent_ends import CALM_S, STEADY_S
 from flockmq_agent.operations.agents import LocalAgents
 from tests.agent.operations.one_device import OneDevice
 from tests.agent.operations.swarm import problems, swarm
@@ -71,7 +72,57 @@ async def test_crashes_are_named_without_flicker_until_they_cease(agent, life_s,
     await agent.run(CALM_S)
     assert agent.problems == []
     await agent.crash(2)
+    assert agent.problems == ["the agent Driver_1 has exited"]
+
+
+@pytest.mark.parametrize(("life_s", "pause_s"), [(0.5, 0.5), (1, 8), (9, 2)])
+async def test_problem_lasts_from_the_first_crash_until_the_agent_runs_steadily(
+    agent, life_s, pause_s
+):
+    await agent.crash(pause_s=0)
+    crashing = asyncio.create_task(agent.crash(4, life_s=life_s, pause_s=pause_s))
+    while not crashing.done():
+        assert agent.problems
+        await asyncio.sleep(0.25)
+    await agent.run(CALM_S + 1)
     assert agent.problems == []
+
+
+async def test_reported_crash_before_any_heartbeat_is_a_problem_until_the_agent_runs():
+    async with OneDevice() as device:
+        for _ in range(2):
+            device.on_message("local/flockmq/agent/agent.py/crashed", b"OSError:\nno motor")
+        (problem,) = device.problems.values()
+        assert problem[1:3] == ("the agent has crashed", "OSError: no motor (2 times in a row)")
+        await asyncio.sleep(1)
+        await Agent(device).run(1)
+        assert not device.problems
+
+
+async def test_reported_reason_explains_only_the_latest_crash():
+    async with OneDevice() as device:
+        await Agent(device).crash()
+        device.on_message("local/flockmq/agent/agent.py/crashed", b"OSError")
+        assert [problem.why for problem in device.problems.values()] == ["OSError"]
+        await Agent(device).crash()
+        assert "OSError" not in str(device.problems)
+
+
+@pytest.mark.slow
+async def test_neighbour_has_an_event_for_each_crash():
+    async with swarm("a", "b") as fleet:
+        journal = EventJournal()
+        for _ in range(5):
+            await fleet.device("a").heartbeat("Driver_1", timeout_s=60)
+            fleet.device("a").node.clients._router.ingress.report_agent_end(HEARTBEAT)
+            journal.update(fleet.device("b").world.snapshot(), fleet.device("b").report())
+            await asyncio.sleep(2)
+            journal.update(fleet.device("b").world.snapshot(), fleet.device("b").report())
+        texts = [event.text for event in journal.events if event.kind == "problem"]
+        assert [text.partition(";")[0] for text in texts] == [
+            *2 * ["a: the agent Driver_1 has exited"],
+            *3 * ["a: the agent Driver_1 keeps crashing"],
+        ]
 
 
 async def test_agent_that_stays_away_after_its_crashes_is_lost(agent):
@@ -80,8 +131,9 @@ async def test_agent_that_stays_away_after_its_crashes_is_lost(agent):
     assert agent.problems == ["the agent Driver_1 is lost"]
 
 
-async def test_rare_restarts_raise_no_alarm(agent):
+async def test_rare_restarts_leave_no_problem(agent):
     await agent.crash(5, life_s=CALM_S)
+    await agent.run(STEADY_S + 1)
     assert agent.problems == []
 
 

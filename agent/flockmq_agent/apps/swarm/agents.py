@@ -202,9 +202,7 @@ class Agents:
         """Run the agents until cancelled, and then stop them."""
         while True:
             self._must_restart.clear()
-            await run_until_one_ends(
-                self._wait_for_restart(), *map(self._keep_running, self._ports)
-            )
+            await run_until_one_ends(self._prepare_restart(), *map(self._keep_running, self._ports))
             await asyncio.gather(*map(self._announce_restart, self._ports))
 
     def restart(self) -> None:
@@ -230,8 +228,20 @@ class Agents:
                     if device == rover:
                         await client.publish(f"local/flockmq/agent/{name}/restarting", qos=1)
 
-    async def _wait_for_restart(self) -> None:
+    async def _report_crash(self, rover: str, ending: AgentExit) -> None:
+        """Tell a rover's device why its agent has ended, for the status and the dashboard."""
+        topic = f"local/flockmq/agent/{self._script.name}/crashed"
+        with contextlib.suppress(aiomqtt.MqttError, TimeoutError):
+            async with (
+                time_limit(ANNOUNCE_S),
+                connected(self._ports[rover].amqtt, "launcher") as client,
+            ):
+                await client.publish(topic, ending.sentence, qos=1)
+
+    async def _prepare_restart(self) -> None:
+        """Wait until the agents must restart, and announce that. A last heartbeat may undo it, so `run` repeats it."""
         await self._must_restart.wait()
+        await asyncio.gather(*map(self._announce_restart, self._ports))
 
     async def _keep_running(self, rover: str) -> None:
         while True:
@@ -244,7 +254,9 @@ class Agents:
             finally:
                 await process.stop()
             self._on_exit(ending)
+            if ending.status:
+                await self._report_crash(rover, ending)
             if ending.is_broken:
-                await self._wait_for_restart()
+                await self._must_restart.wait()
                 return
             await asyncio.sleep(AWAY_S)

@@ -15,6 +15,8 @@ LEVELS: Final = (FAILING, BAD, NOTE)
 """All severities, the worst first."""
 DISAGREEMENT: Final = "agreement"
 """The kind of problem by which a device says that its state differs from that of others."""
+AGENT: Final = "agent"
+"""The kind of the problems of users' agents."""
 CATCH_UP: Final = "catch_up"
 """The kind of problem of a device that is catching up."""
 READER: Final = "reader"

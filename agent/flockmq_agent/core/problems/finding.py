@@ -27,6 +27,8 @@ class ProblemFinding(NamedTuple):
     """For a lost device: whether another one fell silent at the same moment, as in a split network."""
     explains_s: tuple[float, float] | None = None
     """For a lost agent: the span of monotonic time in which a new lack of readings counts as its consequence."""
+    is_only_a_cause: bool = False
+    """Whether it is listed only in place of the consequences that it explains."""
 
     @property
     def key(self) -> tuple[str, str, str]:

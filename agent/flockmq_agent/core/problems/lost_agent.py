@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.core.reports.fields import WorkerStatus
 
+BEFORE_CONSEQUENCES: Final = "; without it, "
 _NO_RESULTS: Final = "the model gives no results"
 _CONSEQUENCES: Final = {
     ("pose", ""): "the position is unknown",
@@ -42,6 +43,12 @@ class LostAgentFolding:
             if (key := (finding.kind, finding.about)) in _CONSEQUENCES
             and not (finding.kind == "model" and worker.is_misconfigured)
         }
+        findings = [
+            finding
+            for finding in findings
+            if not finding.is_only_a_cause
+            or any(self._listed_from_s[key] <= now_s for key in self._explained_by(finding))
+        ]
         explained = {key for finding in findings for key in self._explained_by(finding)}
         return [
             self._with_consequences(finding)
@@ -57,5 +64,5 @@ class LostAgentFolding:
 
     def _with_consequences(self, finding: ProblemFinding) -> ProblemFinding:
         if words := sorted({_CONSEQUENCES[key] for key in self._explained_by(finding)}):
-            return finding._replace(why=f"{finding.why}; without it, {', and '.join(words)}")
+            return finding._replace(why=f"{finding.why}{BEFORE_CONSEQUENCES}{', and '.join(words)}")
         return finding

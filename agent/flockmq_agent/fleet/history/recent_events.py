@@ -11,7 +11,9 @@ import time
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
+from flockmq_agent.contract.payloads.problem import AGENT, NOTE
 from flockmq_agent.core.interfaces.sensor import silent_sensors
+from flockmq_agent.core.problems.lost_agent import BEFORE_CONSEQUENCES
 from flockmq_agent.fleet.history.fleet_statistics import LatencySample, Pair, pairs_up, second_of
 from flockmq_agent.fleet.history.limits import EVENTS_MAX, NAMES_MAX, SECONDS_MAX
 
@@ -46,6 +48,7 @@ class _Checkpoint(NamedTuple):
     links: Mapping[Pair, bool]
     delivered: int
     problem: str
+    agent_events: Mapping[str, Level]
     at_ns: int
 
 
@@ -97,6 +100,7 @@ class EventJournal:
             before.links if before is not None and has_links else _links(world),
             report["counters"].get("delivered", 0),
             report["last_problem"],
+            _agent_events(report.get("problems", ())),
             now_ns,
         )
         self._checkpoint = current
@@ -107,6 +111,9 @@ class EventJournal:
             self._compare_models(before.world, world)
             self._compare_sensors(before.world, world)
             self._compare_alerts(before.world, world)
+            for text, level in current.agent_events.items():
+                if text not in before.agent_events:
+                    self.add("problem", level, text)
             if current.problem and current.problem != before.problem:
                 self.add("problem", "note", current.problem)
 
@@ -242,6 +249,17 @@ def _model_event(before: ModelStatus | None, now: ModelStatus) -> tuple[Level, s
         case "refused":
             return "bad", f"{version} was refused{because} by"
     return None
+
+
+def _agent_events(problems: Iterable[Mapping[str, Any]]) -> dict[str, Level]:
+    """Return the level of each agent's problem by its text. The reason counts the crashes, so each one is an event."""
+    events: dict[str, Level] = {}
+    for problem in problems:
+        if problem["kind"] == AGENT:
+            why = problem.get("why", "").partition(BEFORE_CONSEQUENCES)[0]
+            text = f"{problem['device']}: {problem['what']}; {why}"
+            events[text] = "note" if problem.get("level") == NOTE else "bad"
+    return events
 
 
 def _links(world: Snapshot) -> dict[Pair, bool]:

@@ -29,6 +29,8 @@ _DURATION: Final = re.compile(rf"\d+([.,]\d+)? ?{TIME_UNIT}", re.IGNORECASE)
 _BIRTH: Final = re.compile(
     r'(^|")(online|alive|connected|up)($|"(?!\s*:\s*(false|0)))', re.IGNORECASE
 )
+_REASON_CHARACTERS_MAX: Final = 200
+"""The last line of a traceback fits, and leaves room in a problem's text for the consequences."""
 _MEMBER_LEVELS: Final = {"devices": 1, "agents": 2}
 
 
@@ -60,6 +62,11 @@ def _read_goodbye(text: str) -> None:
         )
 
 
+def _read_crash(text: str) -> str:
+    """Return the reason for a crash as one short line."""
+    return " ".join(text.split())[:_REASON_CHARACTERS_MAX] or "its supervisor gives no reason"
+
+
 def _split_path(rest: str) -> tuple[str, str] | None:
     name, field = sets.split_path(rest) or ("", "")
     if name not in _MEMBER_LEVELS:
@@ -89,6 +96,7 @@ KIND: Final = SharedKind(
         "heartbeat": Form(_read_heartbeat, _EXAMPLE),
         "goodbye": Form(_read_goodbye),
         "restarting": Form(lambda _: None),
+        "crashed": Form(_read_crash, "the reason as text"),
     },
     paths=Paths("alive", _FORMS, _split_path, _find),
 )
