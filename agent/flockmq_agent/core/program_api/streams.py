@@ -15,6 +15,8 @@ from flockmq_broker.api.node import matched_filter, read_lease
 from flockmq_broker.api.topics import asks_for_past, check_topic_filter, is_id, topic_names
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from flockmq_agent.core.program_api.messages import QoS
     from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
@@ -59,6 +61,7 @@ class MessageStreams:
             self._node.add_reader(
                 lambda topic: any(stream.reads(topic) for stream in self._open or ())
             )
+            self._node.add_subscriber(self._topic_filters)
         if matched != topic_filter:
             stream: MessageStream = self._join(topic_filter, session)
         else:
@@ -84,6 +87,9 @@ class MessageStreams:
             if isinstance(stream, WorkStream):
                 stream.forget_blocks()
             stream.close()
+
+    def _topic_filters(self) -> Iterator[str]:
+        return (stream.topic_filter for stream in self._open or () if not stream._closed)  # noqa: SLF001 - not part of the public class
 
     def _subscribe(self, topic_filter: str) -> MessageStream:
         """Return a stream that begins with the initial values. The leased ones among them may expire unread."""

@@ -1,7 +1,7 @@
 """The part that publishes the fleet's merged values to this device's clients, and tells models and rules of changes.
 
 The values of `MERGED_KINDS` and the states of agents are retained below `local/flockmq/`. The list of obstacles is
-built only while a client subscribes to it. The part also copies each retained value that a model or rule reads into the
+built only while it has a subscriber. The part also copies each retained value that a model or rule reads into the
 world.
 
 A value that becomes empty is published, but does not stay retained, so finished names do not accumulate. A subscriber

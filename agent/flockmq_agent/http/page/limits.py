@@ -41,6 +41,10 @@ VALUE_OVERHEAD_BYTES: Final = 300
 """Python's memory overhead for a topic and its value (measured)."""
 VALUE_S: Final = 600.0
 """How long a non-retained topic is shown. The topics of calls, for example, are never used again."""
+LOOKING_NS: Final = 10_000_000_000
+"""How long the device keeps building an on-demand topic after a page has asked for it. Pages ask every second or so."""
+LOOKED_AT_MAX: Final = 64
+"""How many single topics pages can keep alive in that way. A page shows one or two at a time."""
 LIVE_NS: Final = 2_000_000_000
 """How long a message counts as the present value of a command, which its device repeats every second."""
 ROWS_MAX: Final = 1_000

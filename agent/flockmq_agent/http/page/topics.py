@@ -3,6 +3,9 @@
 Retained values are available at once. Other values appear as they arrive, and only while a page is open. The topics are
 one sorted list, so the topics below a level are a contiguous range, whose size is known without counting.
 
+Some topics below `local/flockmq/` are built only for subscribers. The tree counts as one while a page keeps asking for
+the topic or for the list, so a page that shows something else costs a robot nothing.
+
 Theory of operation: `_retained` and `_transient` hold the values, and `_sorted` holds the topics of both. Additions and
 removals are merged into `_sorted` lazily, at the next query.
 """
@@ -16,8 +19,11 @@ from codecs import getincrementaldecoder
 from os.path import commonprefix
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 
+from flockmq_agent.contract.local_topics import OBSTACLES_TOPIC
 from flockmq_agent.http.page.limits import (
     LIVE_NS,
+    LOOKED_AT_MAX,
+    LOOKING_NS,
     PREVIEW_BYTES,
     SEARCH_STEP,
     VALUE_BYTES,
@@ -35,6 +41,7 @@ if TYPE_CHECKING:
 
 _AFTER_SLASH: Final = chr(ord("/") + 1)
 _OBSTACLE: Final = "/obstacle/"
+_OWN: Final = "local/flockmq/"
 _LAST: Final = chr(0x10FFFF)
 _utf8: Final = getincrementaldecoder("utf-8")
 
@@ -96,6 +103,11 @@ class TopicTree:
             self._node.subscribe(self._on_messages, takes_samples=True, takes_previews=True)
         self._clear()
 
+    def topic_filters(self) -> list[str]:
+        """Return the filters of the device's own topics that a page is looking at, for `BrokerNode.add_subscriber`."""
+        now_ns = self._clock() if self._looked_at else 0
+        return [each for each, until_ns in self._looked_at.items() if now_ns < until_ns]
+
     def below(self, prefix: str, rows_max: int) -> dict[str, Any]:
         """Return the next level of the tree. A level with a single child is merged with that child.
 
@@ -136,6 +148,8 @@ class TopicTree:
 
     def value(self, topic: str, *, whole: bool = False) -> dict[str, Any] | None:
         """Return the newest value of a topic for display; None if there is none."""
+        if topic.startswith(_OWN) and "+" not in topic and "#" not in topic:
+            self._look_at(topic)
         value = self._transient.get(topic)
         if value is None:
             value = self._retained.get(topic)
@@ -170,6 +184,20 @@ class TopicTree:
         """Whether topics were evicted because of the memory limit."""
         self._is_loaded = False
         """Whether the previously retained values have been loaded."""
+        self._looked_at: dict[str, int] = {}
+        """By topic filter: until when a page counts as its subscriber."""
+
+    def _look_at(self, topic_filter: str) -> None:
+        """Count as a subscriber for a while. A new one takes the current values, which may have changed unpublished."""
+        if not self.is_watched:
+            return
+        now_ns, current = self._clock(), self.topic_filters()
+        self._looked_at = {each: self._looked_at[each] for each in current[-LOOKED_AT_MAX:]}
+        self._looked_at[topic_filter] = now_ns + LOOKING_NS
+        if topic_filter not in current:
+            for topic, payload, _ in self._node.retained_matching(topic_filter):
+                if self._is_dropped(topic):
+                    self._put_transient(topic, _Value(payload, "", now_ns, retained=False))
 
     def _load(self) -> None:
         """Load the values that were retained before the page was opened, at a microsecond each."""
@@ -204,24 +232,24 @@ class TopicTree:
                     self._add(topic)
                 self._retained[topic] = value
                 continue
-            before = transient.pop(topic, None)
-            if before is None:
-                self._transient_bytes += len(topic) + VALUE_OVERHEAD_BYTES
-                if topic not in self._retained:
-                    self._add(topic)
-            else:
-                self._transient_bytes -= len(before.payload)
-            transient[topic] = value
-            self._transient_bytes += len(payload)
+            self._put_transient(topic, value)
         while self._transient_bytes > VALUES_BYTES_MAX:
             self._is_full = True
             self._forget_transient(next(iter(transient)))
 
+    def _put_transient(self, topic: str, value: _Value) -> None:
+        if topic in self._transient:
+            self._forget_transient(topic)
+        if (topic, value.payload) == (OBSTACLES_TOPIC, b"[]"):
+            return  # empty merged values are not listed
+        if topic not in self._retained:
+            self._add(topic)
+        self._transient[topic] = value
+        self._transient_bytes += len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
+
     def _is_dropped(self, topic: str) -> bool:
         """Return whether a value does not stay retained, like an empty set. A remote site has no local topics."""
-        return topic.startswith("local/flockmq/") and not cast(
-            "BrokerNode", self._node
-        ).retained_entry(topic)
+        return topic.startswith(_OWN) and not cast("BrokerNode", self._node).retained_entry(topic)
 
     def _forget_retained(self, topic: str) -> None:
         if self._retained.pop(topic, None) is not None and topic not in self._transient:
@@ -247,6 +275,7 @@ class TopicTree:
 
     def _merged(self) -> list[str]:
         """Return all topics, sorted. The returned list is never mutated afterwards."""
+        self._look_at(f"{_OWN}#")
         if not self._is_loaded:
             self._load()
         until_ns = self._clock() - int(VALUE_S * 1e9)

@@ -133,6 +133,14 @@ async def test_command_has_its_fallback_and_one_writer(tmp_path):
         assert b"9" not in motor.payloads("speed")
 
 
+@pytest.mark.parametrize("topic", ["local/flockmq/obstacles", "local/flockmq/floor/map/objects"])
+async def test_client_gets_every_change_of_a_topic_that_is_built_on_demand(tmp_path, topic):
+    async with device_with(tmp_path) as device, client_at(device, topic) as client:
+        for kind in ("rock", "tree"):
+            await device.report_obstacle(kind, kind, 3, len(client.got))
+            await until(lambda kind=kind: kind.encode() in b"".join(client.payloads(topic)), kind)
+
+
 async def test_only_subscribed_topics_are_passed_to_amqtt(tmp_path):
     async with device_with(tmp_path) as device:
         async with client_at(device, "a/#") as client, client_at(device, "a/#"):
