@@ -3,6 +3,7 @@
 Status 200 means that clients may be sent to this device. Status 503 comes with the reason, such as a full disk. The
 response is derived from the common problem list (`flockmq_agent/core/problems/`). No login is needed, so it names no
 other device, and gives only the kind of problems that do not affect clients. `flockmq status` has the details.
+Where other requests need a login, it gives nothing but the status and its reason.
 """
 
 from __future__ import annotations
@@ -30,10 +31,14 @@ class HealthCheck:
     Args:
         device: The device's name.
         problems: Returns all problems that the device knows of, worst first.
+        is_private: Whether the server's other routes need a login.
     """
 
-    def __init__(self, device: str, problems: Callable[[], tuple[Problem, ...]]) -> None:
+    def __init__(
+        self, device: str, problems: Callable[[], tuple[Problem, ...]], *, is_private: bool
+    ) -> None:
         self._device = device
+        self._is_private = is_private
         self._problems = problems
 
     def add_to(self, routes: HttpRoutes) -> None:
@@ -65,7 +70,7 @@ class HealthCheck:
 
     async def _answer(self, request: web.Request) -> web.Response:
         del request
-        failing, problems = self._failing(), self._problems()
+        failing, problems = self._failing(), () if self._is_private else self._problems()
         body: dict[str, Any] = {"status": "failing" if failing else "ok"}
         if failing:
             body["problems"] = failing

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.fleet.status.part import StatusPart
@@ -39,7 +40,10 @@ class HttpPart(Part):
         reports = context.parts.require(StatusPart)
         history = context.parts.require(HistoryPart)
         sites = context.parts.find(ShowsOtherSites)
-        health = HealthCheck(config.device, lambda: reports.device_problems.now)
+        needs_login = context.node.clients.has_access_control or not is_loopback(config.http.host)
+        health = HealthCheck(
+            config.device, lambda: reports.device_problems.now, is_private=needs_login
+        )
         self._has_commands = bool(config.command)
         floor = config.floor
         self._plan = FloorPlan(floor.frame, floor.plan) if floor and floor.plan else None

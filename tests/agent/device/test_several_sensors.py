@@ -9,7 +9,13 @@ from rich.console import Console
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.cli.commands.status.world import render as show_world
 from flockmq_agent.cli.commands.status.world_fields import WorldView
-from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, SensorConfig
+from flockmq_agent.core.config.device_config import (
+    BrokerConfig,
+    Config,
+    HttpConfig,
+    SensorConfig,
+    UsersConfig,
+)
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
 from flockmq_agent.http.part import HttpPart
@@ -118,3 +124,17 @@ async def test_names_of_a_sensor_that_are_too_long_are_shortened(tmp_path):
         ((_, name),) = device.world.snapshot().obstacles
     assert name.startswith("door-xxx")
     assert len(name) <= 32
+
+
+async def test_health_check_names_no_sensor_where_a_login_is_required(tmp_path):
+    (users := tmp_path / "users").touch(0o600)
+    tables = {"http": HttpConfig(port=0), "users": UsersConfig(file=str(users))}
+    served = config(tmp_path, eye("door", fails=True), eye("till"))
+    async with Device(msgspec.structs.replace(served, **tables)) as device:
+        await until(
+            lambda: any(each["kind"] == "sensor" for each in device.report()["problems"]),
+            "the problem",
+        )
+        http = device._parts.require(HttpPart)
+        assert (await ask(http, "/healthz")).json == {"status": "ok"}
+        assert (await ask(http, "/metrics")).status == 401

@@ -75,7 +75,7 @@ async def test_device_runs_without_its_port(tmp_path):
 def test_device_without_any_link_is_unhealthy_after_a_while(tmp_path):
     now_ns = 0
     problems = DeviceProblems(World("home", "a"), lambda: now_ns)
-    health = HealthCheck("a", lambda: problems.now)
+    health = HealthCheck("a", lambda: problems.now, is_private=False)
     alone = {"device": "a", "incarnation": 1, "uptime_s": 1.0, "known": {"b": {}}}
     problems.update(alone)
     now_ns = int(ALONE_S * 1e9)

@@ -29,9 +29,11 @@ class AmqttLogin(NamedTuple):
     is_amqtt_only: bool
     """Whether the session belongs to that port: see `session_names.py` there."""
     is_guarded: bool
-    """Whether the device's own users and plugins have checked the login, too."""
+    """Whether the port has `guarded = true`, without which no session migrates."""
     is_remote: bool = False
     """Whether the client has come over an open network, so that it is no program of the device."""
+    is_own_login: bool = False
+    """Whether only amqtt's plugins have checked the login, so that the device's users do not apply."""
 
 
 class AdmittedClient(NamedTuple):

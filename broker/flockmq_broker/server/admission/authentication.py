@@ -109,7 +109,7 @@ class ClientAuthenticator:
     def is_current(self, client: AdmittedClient) -> bool:
         """Return whether the users file still has the password, role and rules with which a client was admitted."""
         user = client.user
-        if self._logins is None or (client.amqtt is not None and not client.amqtt.is_guarded):
+        if self._logins is None or (client.amqtt is not None and client.amqtt.is_own_login):
             return True
         if user is not None and user != ANYBODY and self._logins.users.get(user.name) != user:
             return False

@@ -120,8 +120,8 @@ class EmbeddedBroker:
         self._links = links
         self.amqtt: PortHooks | None = None
         """amqtt's port, which starts and closes with this broker."""
-        self.has_access_control = users is not None or bool(plugins or proxies)
-        """Whether users, plugins or proxies decide about plain clients."""
+        self.has_access_control = users is not None or bool(plugins)
+        """Whether users or plugins decide about plain clients."""
         self._amqtt_values = {
             name.removeprefix(AMQTT_VALUES): value
             for name, value in (() if log is None else log.values.items())

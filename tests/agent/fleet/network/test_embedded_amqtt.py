@@ -24,7 +24,6 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
 )
 from tests.broker.optional.bridge.certificates import Authority
 from tests.support.paths import ROOT
-from tests.support.program import output_of
 from tests.support.waiting import DEADLINE_S, until
 
 SETTINGS = "flockmq_agent.fleet.network.embedded_amqtt.settings"
@@ -70,13 +69,10 @@ def test_own_port_moves_only_if_amqtt_takes_it(amqtt, broker, ports):
     assert addresses(amqtt=amqtt, **({"broker": broker} if broker else {})) == ("127.0.0.1", *ports)
 
 
-def test_port_is_public_only_where_the_own_port_admits_anybody():
+def test_port_is_public_only_where_the_own_port_is():
     broker = {"host": "192.0.2.7", "plain_listen": True}
     assert addresses(amqtt={"port": 1883}, broker=broker)[0] == "192.0.2.7"
-    assert addresses(amqtt={"port": 1883}, broker=broker, users={})[0] == "127.0.0.1"
-    assert (
-        addresses(amqtt={"port": 1883, "guarded": True}, broker=broker, users={})[0] == "192.0.2.7"
-    )
+    assert addresses(amqtt={"port": 1883}, broker=broker, users={})[0] == "192.0.2.7"
     assert addresses(amqtt={}, broker=broker)[0] == "127.0.0.1"
     assert addresses(amqtt={"port": 1883}, broker=broker | {"host": "::"})[0] == "0.0.0.0"
 
@@ -176,29 +172,6 @@ async def test_local_topics_cross_only_on_loopback_or_by_name(
         outside.send(publish("local/x", b"out"))
         await asyncio.sleep(1)
         assert len(inside.got) == len(outside.got) == 1 + crosses
-
-
-@pytest.mark.slow_cases
-@pytest.mark.virtual_time
-@pytest.mark.usefixtures("quick_hashes")
-@pytest.mark.parametrize(
-    ("plugin", "anonymous", "is_problem"),
-    [
-        (ANONYMOUS, "refused", True),
-        (ANONYMOUS, "viewer", True),
-        (ANONYMOUS, "device", False),
-        (f"{__name__}.Password", "refused", False),
-    ],
-)
-async def test_listener_that_bypasses_the_users_is_a_problem(
-    tmp_path, plugin, anonymous, is_problem
-):
-    add = "user", "add", "anna", "--role", "viewer", "--file", tmp_path / "users"
-    await asyncio.to_thread(output_of, *add, given="correct horse battery\n")
-    users = {"file": tmp_path / "users", "anonymous": anonymous}
-    async with device_with(tmp_path, text=configured({plugin: {}}), users=users) as device:
-        await asyncio.sleep(3)
-        assert ("amqtt_open" in problems_of(device)) is is_problem
 
 
 @pytest.mark.virtual_time

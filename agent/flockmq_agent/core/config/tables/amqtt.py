@@ -44,12 +44,11 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     is dropped, and the rest waits on disk."""
     port: Annotated[int, Meta(ge=0, le=65_535)] | None = None
     """amqtt's port if there is no `config_file`; by default 1884 on 127.0.0.1. With 1883, flockmq's own port moves to
-    1884, unless `[broker]` sets one. A port that is written out is opened on `host` of `[broker]`, but only on
-    127.0.0.1 if `[users]`, `plugins` or `proxies` guard that address and `guarded` is false."""
+    1884, unless `[broker]` sets one. A port that is written out is opened on `host` of `[broker]`."""
     guarded: bool = False
-    """Whether `[users]`, `plugins` and `proxies` of `[broker]`, and the limits for connections and message size apply
-    at amqtt's listeners too. Otherwise only amqtt's own plugins check a login there. A certificate of the fleet counts
-    in either case. Only with it can a session move between the two ports, and to other devices."""
+    """Whether amqtt's listeners share the `proxies` of `[broker]`, its limits for connections and message size, and its
+    sessions, which can then move between the two ports and to other devices. A client that logs in at amqtt's plugins
+    then also needs a login of `[users]` and of the `plugins` in `[broker]`, as all other clients do in any case."""
     log_level: Literal["warning", "info", "debug"] = "warning"
     """The lowest level at which the plugins' lines appear in the device's log. amqtt's logger of events needs `info`,
     and that of packets `debug`. Each statement writes at most 20 lines a minute."""

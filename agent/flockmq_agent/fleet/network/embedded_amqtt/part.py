@@ -17,15 +17,11 @@ from amqtt.errors import BrokerError
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.text.names import short_hash
-from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.config.tables.amqtt import EVERYTHING, PORT, STANDARD_PORT
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.network.embedded_amqtt.logs import PluginLog
-from flockmq_agent.fleet.network.embedded_amqtt.settings import (
-    bypasses_access_control,
-    read_settings,
-)
+from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings
 from flockmq_broker.api.node import AmqttPort, ForwardingFilter, ForwardingRules
 from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason, time_limit
 from flockmq_broker.api.security import Anonymous
@@ -69,7 +65,6 @@ class AmqttPart(Part):
         self._device = config.device
         self._users = users
         self._settings = read_settings(table, config)
-        self._bypasses_access_control = bypasses_access_control(table, config)
         self._own = config.broker
         self._rules = ForwardingRules(
             _filters(table.inward),
@@ -157,16 +152,6 @@ class AmqttPart(Part):
         if broker is None:
             return
         ports = ", ".join(map(str, self.ports.values()))
-        if (
-            self._bypasses_access_control
-            and self._port.admits_strangers
-            and self._users_limit_strangers()
-        ):
-            yield ProblemFinding(
-                "amqtt_open", "amqtt's port bypasses [users]",
-                f"anybody who reaches port {ports} has the rights of a program on this device",
-                "write guarded = true in [amqtt]",
-            )  # fmt: skip
         if not (self._port.admits_strangers or self._own_port_checks_logins()):
             yield ProblemFinding(
                 "amqtt_bypassed", "flockmq's own port bypasses amqtt's logins",
@@ -177,16 +162,6 @@ class AmqttPart(Part):
             yield ProblemFinding(
                 "amqtt_certificate", f"amqtt's listener {name} keeps its old certificate", reason,
                 f"correct the files that {source} names, and send the device SIGHUP", about=name,
-            )  # fmt: skip
-        if (
-            self._bypasses_access_control
-            and self._table.port is not None
-            and not is_loopback(self._own.host)
-        ):
-            yield ProblemFinding(
-                "amqtt_loopback", f"other machines cannot reach amqtt's port {ports}",
-                "it listens only on 127.0.0.1, since it does not check logins as flockmq's port does",
-                "write guarded = true in [amqtt]", NOTE,
             )  # fmt: skip
         if self._port.user.is_refused:
             yield ProblemFinding(
@@ -226,11 +201,8 @@ class AmqttPart(Part):
             self._log.detach()
 
     def _check_public_listeners(self) -> None:
-        public, asks_for_login = (
-            self._settings.public,
-            self._table.guarded and self._refuses_strangers(),
-        )
-        if public and self._port.admits_strangers and not asks_for_login:
+        public = self._settings.public
+        if public and self._port.admits_strangers and not self._refuses_strangers():
             raise ConfigError(
                 f"listener {public[0]} can be reached from other machines, and the plugins admit anybody; "
                 "require a password or a certificate, or write plain_listen = true in [broker] if the network is closed"

@@ -92,16 +92,9 @@ def read_settings(table: AmqttConfig, config: Config) -> Settings:
     return settings
 
 
-def bypasses_access_control(table: AmqttConfig, config: Config) -> bool:
-    """Return whether users, plugins or proxies guard flockmq's port, but not amqtt's."""
-    own = config.broker
-    return not table.guarded and bool(config.users is not None or own.plugins or own.proxies)
-
-
 def _default(table: AmqttConfig, config: Config) -> dict[str, Any]:
-    """Return a configuration that admits anybody, and therefore listens only where flockmq's port does so too."""
-    own = config.broker
-    host = "127.0.0.1" if table.port is None or bypasses_access_control(table, config) else own.host
+    """Return a configuration that leaves logins to the device, and listens only where flockmq's port does."""
+    host = "127.0.0.1" if table.port is None else config.broker.host
     host = "" if host == "::" else host  # on `::`, asyncio would refuse IPv4
     port = PORT if table.port is None else table.port
     return {

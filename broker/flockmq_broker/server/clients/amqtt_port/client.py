@@ -3,7 +3,8 @@
 Decides, in this order, who is admitted:
 
 1. A certificate of the fleet identifies the client as at flockmq's port, whatever the plugins say.
-2. With `guarded = true`, the device's own users and plugins check the login (`admission/authentication.py`).
+2. The device's own users and plugins check the login (`admission/authentication.py`). They leave a password or a
+   certificate to amqtt's plugins if those refuse strangers, unless the port has `guarded = true`.
 3. amqtt's authentication plugins must accept it.
 
 A client of a public listener is *remote*, and `rules.py` keeps it from `local/`. While there is such a listener, so is
@@ -19,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -38,7 +40,11 @@ from flockmq_broker.server.admission.topic_access import (
     PluginFailedError,
     TopicAccess,
 )
-from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, server_id
+from flockmq_broker.server.clients.amqtt_port.plugin_session import (
+    PluginSession,
+    made_up_login,
+    server_id,
+)
 from flockmq_broker.server.clients.amqtt_port.rules import DECISION_S
 from flockmq_broker.server.clients.routing import subscriptions
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
@@ -101,6 +107,8 @@ class PortContext:
     """The listeners that machines of an open network can reach."""
     equals_own_port: bool
     """Whether a program that amqtt's plugins admit has the same topics and access checks as at flockmq's port."""
+    has_own_logins: bool
+    """Whether a login of amqtt's plugins replaces one that flockmq's port would require."""
     slots: dict[str, asyncio.Semaphore]
     """The free connections of each listener that sets `max_connections`. As in stock amqtt, further clients wait."""
     notice: PortNotice
@@ -132,6 +140,7 @@ class AmqttClient:
         self._session: Session | None = None
         self._decisions_end: asyncio.TimerHandle | None = None
         self._is_remote = False
+        self._has_own_login = False
         self._asks_each_message = self._broker.asks_each_message or (
             self._broker.checks_topics and self._events.has_receiver
         )
@@ -227,7 +236,11 @@ class AmqttClient:
             if access is not None:
                 await access.decide(PUBLISH, will.topic)
             await port.topic_bridge.rules.decide(will.topic)
-        named = port.login._replace(username=connect.username or "", is_remote=self._is_remote)
+        named = port.login._replace(
+            username=connect.username or "",
+            is_remote=self._is_remote,
+            is_own_login=self._has_own_login,
+        )
         client = port.names.with_login(
             client._replace(access=access), named, connect.client_id, resumes=not connect.clean
         )
@@ -252,9 +265,24 @@ class AmqttClient:
             if port.trust is not None and holder is None:
                 raise self._refuse("a link without a certificate of the fleet")
             return await port.authenticator.admit(connect, self._transport)
-        if port.login.is_guarded:
-            return await port.authenticator.admit_holder(holder, connect, self._transport)
-        return AdmittedClient(holder, client_id=connect.client_id)
+        self._has_own_login = await self._shows_own_login(connect)
+        if self._has_own_login:
+            return AdmittedClient(holder, client_id=connect.client_id)
+        return await port.authenticator.admit_holder(holder, connect, self._transport)
+
+    async def _shows_own_login(self, connect: Connect) -> bool:
+        """Return whether the client shows a password or a certificate, without which amqtt's plugins would refuse it.
+
+        A plugin may also admit clients by their id or their address alone, which is not a login.
+        """
+        has_certificate = self._tls is not None and bool(self._tls.getpeercert())
+        if not (self._port.has_own_logins and (connect.password or has_certificate)):
+            return False
+        login, secret = self._login, secrets.token_hex(8)
+        stranger = made_up_login(login.client_id, secret, secret, login.remote_address)
+        with suppress(PluginFailedError):  # it has tried to look the stranger up
+            return not await self._broker.authorizer.admits(stranger, is_probe=True)
+        return True
 
     def _refuse(self, reason: str) -> ClientRefusedError:
         return self._port.authenticator.refuse(reason, self._login.remote_address)

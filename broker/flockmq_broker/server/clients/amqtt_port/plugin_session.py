@@ -92,8 +92,10 @@ class PluginSession(AmqttSession):  # type: ignore[misc]  # amqtt ships no types
         return 0 if self.served is None else self.served.waiting
 
 
-def made_up_login(client_id: str, name: str | None, password: str | None) -> PluginSession:
-    """Return a login that has no connection, as if it came from this machine."""
+def made_up_login(
+    client_id: str, name: str | None, password: str | None, address: str = "127.0.0.1"
+) -> PluginSession:
+    """Return a login that has no connection."""
     secret = None if password is None else password.encode()
     connect = Connect(ACCEPTED, client_id, username=name, password=secret)
-    return PluginSession(connect, ("127.0.0.1", 0), None)
+    return PluginSession(connect, (address, 0), None)

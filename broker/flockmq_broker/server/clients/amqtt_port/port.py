@@ -54,7 +54,8 @@ class AmqttPort:
         name: The name under which its backlog is stored.
         public: The listeners that machines of an open network can reach.
         messages_s: The rate limit for messages from the fleet to the port's clients, per second; None for no limit.
-        is_guarded: Whether the server's users, plugins, proxies and limits apply to the port's clients.
+        is_guarded: Whether the port's clients share the server's limits, proxies and sessions, and need a login of the
+            server even if they have one of amqtt's plugins.
         has_moved_server: Whether `[amqtt]` sets `port`, which may be the number at which commands expect the server.
     """
 
@@ -112,9 +113,10 @@ class AmqttPort:
         server, router, topic_bridge = self._server, self._server.router, self._topic_bridge
         self.user = DeviceUser(broker, topic_bridge.rules, name, passwords)
         await self.user.log_in()
-        equals_own_port = topic_bridge.rules.is_open and (
-            self._is_guarded or not server.has_access_control
+        has_own_logins = server.has_access_control and not (
+            self._is_guarded or self.admits_strangers
         )
+        equals_own_port = topic_bridge.rules.is_open and not has_own_logins
         self.names = SessionNames(
             router.sessions,
             has_same_rights=equals_own_port and self.admits_strangers and not broker.checks_topics,
@@ -137,6 +139,7 @@ class AmqttPort:
             AmqttLogin("", is_amqtt_only=True, is_guarded=self._is_guarded),
             self._public,
             equals_own_port,
+            has_own_logins,
             slots,
             PortNotice(0),
         )

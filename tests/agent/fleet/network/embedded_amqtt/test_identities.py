@@ -4,9 +4,9 @@ import asyncio
 import time
 
 import pytest
+from amqtt.plugins.base import BaseAuthPlugin
 
 from flockmq import Device
-from flockmq_agent.fleet.network.embedded_amqtt import part
 from flockmq_broker.security.identity.member import Role
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
@@ -125,21 +125,65 @@ async def test_logins_that_plugins_refuse_are_reported_like_others(tmp_path):
         assert device.node.clients.counters.logins_refused == 3
 
 
+async def users_with_viewer_anna(folder):
+    add = "user", "add", "anna", "--role", "viewer", "--file", folder / "users"
+    await asyncio.to_thread(output_of, *add, given=f"{PASSWORD.decode()}\n")
+    return {"file": folder / "users"}
+
+
 @pytest.mark.virtual_time
 @pytest.mark.usefixtures("quick_hashes")
-@pytest.mark.parametrize("is_guarded", [True, False])
-async def test_users_apply_at_a_guarded_port(tmp_path, monkeypatch, is_guarded):
-    monkeypatch.setattr(part, "is_loopback", lambda _: False)  # as with a public `host`
-    add = "user", "add", "anna", "--role", "viewer", "--file", tmp_path / "users"
-    await asyncio.to_thread(output_of, *add, given=f"{PASSWORD.decode()}\n")
-    tables = {"device": "a", "state": tmp_path / "a", "users": {"file": tmp_path / "users"}}
-    tables |= {"broker": {"port": 0}, "amqtt": {"port": 0, "guarded": is_guarded}}
+@pytest.mark.parametrize("keys", [{}, {"guarded": False}, {"guarded": True}], ids=str)
+async def test_users_apply_at_amqtts_port(tmp_path, keys):
+    tables = {"device": "a", "state": tmp_path / "a", "broker": {"port": 0}}
+    tables |= {"users": await users_with_viewer_anna(tmp_path), "amqtt": {"port": 0, **keys}}
     async with Device(tables) as device:
-        assert await is_refused(client_at(device)) == is_guarded
-        assert await is_refused(client_at(device, username="anna", password=b"no")) == is_guarded
+        assert await is_refused(client_at(device))
+        assert await is_refused(client_at(device, username="anna", password=b"no"))
+        assert await is_refused(client_at(device, username="nobody"))
         async with client_at(device, "t", username="anna", password=PASSWORD) as anna:
             anna.send(publish("t", b"1"))
+            await device.publish("t", b"2", qos=1)
             await asyncio.sleep(3)
-        assert bool(anna.got) != is_guarded
-        assert ("amqtt_open" in problems_of(device)) != is_guarded
-        assert ("amqtt_loopback" in problems_of(device)) != is_guarded
+            assert anna.payloads("t") == [b"2"]
+            await asyncio.to_thread(
+                output_of, "user", "remove", "anna", "--file", tmp_path / "users"
+            )
+            await until(anna.reader.at_eof, "the removed user's disconnection")
+
+
+class BertAndSensors(BaseAuthPlugin):
+    """Admits one user by password, and some clients by their id alone."""
+
+    async def authenticate(self, *, session):
+        is_bert = (session.username, session.password) == ("bert", "secret")
+        return is_bert or session.client_id.startswith("sensor")
+
+
+@pytest.mark.virtual_time
+@pytest.mark.usefixtures("quick_hashes")
+@pytest.mark.parametrize("is_guarded", [False, True])
+async def test_password_of_amqtts_plugin_is_a_login_but_a_client_id_is_not(tmp_path, is_guarded):
+    text, users = (
+        configured({f"{__name__}.BertAndSensors": {}}),
+        await users_with_viewer_anna(tmp_path),
+    )
+    async with device_with(
+        tmp_path, text=text, amqtt={"guarded": is_guarded}, users=users
+    ) as device:
+        assert (
+            await is_refused(client_at(device, username="bert", password=b"secret")) == is_guarded
+        )
+        assert await is_refused(client_at(device, username="bert", password=b"no"))
+        assert await is_refused(client_at(device, client_id="sensor-1"))
+        assert await is_refused(
+            client_at(device, client_id="sensor-1", username="x", password=b"y")
+        )
+
+
+@pytest.mark.virtual_time
+async def test_login_plugin_of_flockmqs_port_applies_at_amqtts(tmp_path):
+    broker = {"port": 0, "plugins": {f"{__name__}.BertAndSensors": {}}}
+    async with device_with(tmp_path, broker=broker) as device:
+        assert await is_refused(client_at(device))
+        assert not await is_refused(client_at(device, username="bert", password=b"secret"))
