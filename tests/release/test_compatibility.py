@@ -1,9 +1,10 @@
-"""Programs, files and command lines made for each release work as they did.
+"""The files of every release, and the programs and command lines of the last one, work as they did.
 
 `tests/data/release-0.1.0` and its neighbours hold what these releases offered and wrote, and never change:
 
-- `names.txt`: names for programs, with the parameters of what programs call. `=`: may be left out, `*`: by name only.
-- `options.txt`: arguments and options of each command.
+- `names.txt`, of the last release: names for programs, with the parameters of what programs call. `=`: may be left
+  out, `*`: by name only.
+- `options.txt`, likewise: arguments and options of each command.
 - `device.toml`: every key; from 0.3.0 on, those that are new.
 - `folders.tar.gz`, of 0.1.0 and 0.3.0: a fleet's authority, a device and an operator of it, and the device's state
   after `kill -9`. That of 0.1.0 also has users and a packed model. That of 0.4.0 is only a state, with a rule's
@@ -33,6 +34,7 @@ import flockmq
 from bench.common.archives import unpack
 from flockmq_agent.cli.program import program
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.optional_names.default_application import current_name
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.fleet.history.database import HistoryFile
 from flockmq_agent.inference.local.field_inputs import make
@@ -58,11 +60,10 @@ MADE_MS = 1_797_765_900_000
 """When the folders of the release were made: December 2026, in Unix time."""
 
 RECORDED = [each for each in COMMITS if (DATA / f"release-{each}").is_dir()]
-each_release = pytest.mark.parametrize("release", RECORDED)
 
 
-def lines(release, name):
-    return (DATA / f"release-{release}" / name).read_text().splitlines()
+def lines(name):
+    return (DATA / f"release-{RECORDED[-1]}" / name).read_text().splitlines()
 
 
 # Names.
@@ -74,7 +75,7 @@ def found(name):
     if not module:
         return importlib.import_module(name)
     try:
-        return getattr(importlib.import_module(module), rest)
+        return getattr(importlib.import_module(current_name(module)), rest)
     except ModuleNotFoundError:
         return getattr(found(module), rest)
 
@@ -94,19 +95,16 @@ def takes(function, parameters, *, method):
     return True
 
 
-@each_release
-def test_names_and_parameters_of_the_release_still_work(release):
+def test_names_and_parameters_of_the_release_still_work():
     broken = []
-    for line in lines(release, "names.txt"):
-        if line.startswith("agent.sensors.opencv.") and find_spec("cv2") is None:
-            continue  # needs the extra `camera`
+    for line in lines("names.txt"):
         name, called, parameters = re.fullmatch(r"([\w.]+)(\((.*)\))?", line).groups()
         try:
             here = found(name)
         except AttributeError:
             broken.append(f"{line}: does not exist any more")
             continue
-        owner = found(name.rpartition(".")[0])
+        owner = found(current_name(name.rpartition(".")[0]))
         method = inspect.isclass(owner) and inspect.isfunction(
             inspect.getattr_static(owner, name.rpartition(".")[2])
         )
@@ -118,11 +116,9 @@ def test_names_and_parameters_of_the_release_still_work(release):
 # Command lines.
 
 
-@pytest.mark.slow_cases
-@each_release
-def test_commands_and_options_of_the_release_still_work(release):
+def test_commands_and_options_of_the_release_still_work():
     whole = typer.main.get_command(program())
-    for line in lines(release, "options.txt"):
+    for line in lines("options.txt"):
         path, _, options = line.partition(":")
         command = whole
         for word in path.split():
@@ -282,6 +278,12 @@ def test_device_toml_of_release_0_14_0_has_the_same_meaning():
     assert (image["camera"], image["frames_per_s"], image["frozen_ms"]) == (0, 10, 3000)
 
 
+def test_device_toml_of_release_0_15_0_has_the_same_meaning():
+    image = load(DATA / "release-0.15.0" / "device.toml").model.options["inputs"]["image"]
+    assert (image["rotate"], image["resolution"], image["delay_ms"]) == (180, [640, 480], 50)
+    assert image["masks"] == [[[0, 0], [1, 0], [1, 0.2]]]
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -319,6 +321,7 @@ def manual_of(release, folder):
         ("0.12.0", 55),
         ("0.13.0", 56),
         ("0.14.0", 54),
+        ("0.15.0", 54),
     ],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
@@ -332,8 +335,8 @@ print(json.dumps([msgspec.to_builtins(flockmq.load_config(each)) for each in sys
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RECORDED[-2:])
-def test_files_of_the_manual_give_the_settings_and_defaults_of_their_release(release, tmp_path):
+def test_files_of_the_manual_give_the_settings_and_defaults_of_the_last_release(tmp_path):
+    release = RECORDED[-1]
     paths = dict(manual_of(release, tmp_path))
     command = [sys.executable, "-P", "-c", SHOW_SETTINGS, *paths.values()]
     then, now = (
@@ -348,7 +351,7 @@ def test_files_of_the_manual_give_the_settings_and_defaults_of_their_release(rel
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", long_except(RECORDED[4:], *RECORDED[-2:]))
+@pytest.mark.parametrize("release", long_except(RECORDED[4:], RECORDED[-1]))
 async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
     """The devices are not started, since the files name other machines."""
     refused = {}

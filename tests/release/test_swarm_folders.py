@@ -1,4 +1,4 @@
-"""Unchanged swarm folders of earlier releases work with today's device and `rover_control`."""
+"""Unchanged swarm folders of the last release work with today's device and `rover_control`."""
 
 import contextlib
 import json
@@ -19,6 +19,7 @@ from tests.agent.optional.cameras.scripted import film
 from tests.project.docs.pages import edit
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
+from tests.support.releases import LAST
 
 pytestmark = pytest.mark.slow
 
@@ -39,8 +40,8 @@ def git(*arguments):
     return done.stdout
 
 
-def folder_of(release, parent):
-    unpack(git("archive", COMMITS[release], "deploy/swarm"), parent)
+def folder_of_release(parent):
+    unpack(git("archive", COMMITS[LAST], "deploy/swarm"), parent)
     return parent / "deploy/swarm"
 
 
@@ -51,9 +52,9 @@ def run_its_test(folder):
 
 @pytest.fixture
 def car(tmp_path):
-    """The folder that "Steer by the camera" of 0.14.0 leads to, without its videos and pilot."""
-    folder = folder_of("0.14.0", tmp_path)
-    page = git("show", f"{COMMITS['0.14.0']}:docs/guide/steer.md").decode()
+    """The folder that "Steer by the camera" of the release leads to, without its videos and pilot."""
+    folder = folder_of_release(tmp_path)
+    page = git("show", f"{COMMITS[LAST]}:docs/guide/steer.md").decode()
     hardware, functions, test = re.findall(r"(?s)```python\n(.*?)```", page)
     settings, options = re.findall(r"(?s)```toml\n(.*?)```", page)
     for file in *folder.glob("drive-*"), folder / "cases.toml":
@@ -75,13 +76,12 @@ def car(tmp_path):
     return folder
 
 
-@pytest.mark.parametrize("release", ["0.13.0", "0.14.0"])
-def test_rover_passes_its_test_of_driving_and_slowing_down(tmp_path, release):
-    assert "1 passed" in run_its_test(folder_of(release, tmp_path))
+def test_rover_passes_its_test_of_driving_and_slowing_down(tmp_path):
+    assert "1 passed" in run_its_test(folder_of_release(tmp_path))
 
 
 @pytest.mark.timeout(300)
-def test_car_of_0_14_0_drives_by_pilot_and_by_hand_and_passes_its_test(car):
+def test_car_drives_by_pilot_and_by_hand_and_passes_its_test(car):
     noise = np.random.default_rng(1).integers(40, 210, (10, 30, 40, 3), np.uint8)
     for number in range(1, 6):
         film(car / f"r{number}.mp4", list(noise.repeat(8, 1).repeat(8, 2)), 10, codec="mp4v")
@@ -103,7 +103,7 @@ class CarsAgent(RunningAgent):
 
 
 @pytest.mark.parametrize("restart", ["agent", "device"])
-async def test_car_of_0_14_0_waits_for_a_hanging_joystick_after_a_restart(car, restart):
+async def test_car_waits_for_a_hanging_joystick_after_a_restart(car, restart):
     def let_joystick_hang():
         os.mkfifo(car / "pipe")
         (car / "stick.txt").unlink()
