@@ -1,6 +1,6 @@
-"""A robot of release 0.5.0 and a present one decide on each other's scans, and pass each other's commands on.
+"""A robot of the last release and a present one decide on each other's scans, and pass each other's commands on.
 
-Both run a model that the release has packed, which returns the distance of the nearest object.
+Both run a model that release 0.5.0 has packed, which returns the distance of the nearest object.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from tests.agent.optional.hall.commands.robots import LONG_MS, Controller, contr
 from tests.agent.sensors.floor.devices import scanning, send, thing
 from tests.support.paths import DATA
 from tests.support.program import PROGRAM, started
-from tests.support.releases import environment
+from tests.support.releases import LAST, environment
 
 OLD_DEVICE = """
 import asyncio, json, sys, flockmq, flockmq_agent
@@ -59,7 +59,7 @@ async def stand_beside_a_cart(device):
 @pytest.mark.parametrize("ending", ["old", "new"])
 async def test_scans_commands_and_fallbacks_cross_in_both_directions(tmp_path, ending):
     unpack((DATA / "release-0.5.0" / "folders.tar.gz").read_bytes(), tmp_path)
-    env = environment("0.5.0", tmp_path / "release")
+    env = environment(LAST, tmp_path / "release")
     old_settings = robot("old", tmp_path, 0, "cart", requires=["new/lidar"])
     guards = {"min": 0.1, "safe": "low", "watched": {"range_m": 4}}
     settings = robot("new", tmp_path, 5, "person", requires=["old/lidar"], **guards)

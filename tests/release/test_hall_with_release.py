@@ -1,4 +1,4 @@
-"""A device of release 0.6.0 knows no hall, but takes its setting and passes it on."""
+"""A device of the last release takes a floor plan's setting and passes it on."""
 
 import json
 import sys
@@ -8,7 +8,7 @@ import pytest
 import flockmq
 from tests.agent.fleet.settings.halls import HALL, SHELF, WALLS, set_to
 from tests.support.program import started
-from tests.support.releases import environment
+from tests.support.releases import LAST, environment
 from tests.support.waiting import until
 
 OLD_DEVICE = """
@@ -25,11 +25,11 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-async def test_hall_reaches_a_device_behind_release_0_6(tmp_path):
+async def test_hall_reaches_a_device_behind_the_last_release(tmp_path):
     def settings(name):
         return {"device": name, "state": str(tmp_path / name), "broker": {"port": 0}}
 
-    env, hall = environment("0.6.0", tmp_path / "release"), {"walls": WALLS, "solid": [SHELF]}
+    env, hall = environment(LAST, tmp_path / "release"), {"walls": WALLS, "solid": [SHELF]}
     async with flockmq.Device(settings("desk")) as desk, flockmq.Device(settings("far")) as far:
         links = [
             {"name": each.node.device, "host": "127.0.0.1", "port": each.port}

@@ -1,4 +1,4 @@
-"""An operator's stop outlasts a change of key, also on devices of release 0.14.0."""
+"""An operator's stop outlasts a change of key, also on devices of the last release."""
 
 import json
 import shutil
@@ -7,14 +7,14 @@ import sys
 import pytest
 
 from tests.support.program import device, member_toml, output_of, poll_until
-from tests.support.releases import environment
+from tests.support.releases import LAST, environment
 
 
 @pytest.mark.slow
-def test_stop_reaches_a_new_device_of_0_14_through_another_one(tmp_path, monkeypatch):
+def test_stop_reaches_a_new_device_of_the_release_through_another_one(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     old = {"program": [sys.executable, "-P", "-m", "flockmq"], "cwd": tmp_path}
-    old["env"] = environment("0.14.0", tmp_path / "release")
+    old["env"] = environment(LAST, tmp_path / "release")
     output_of("fleet", "init", "town")
     output_of("fleet", "issue", "desk", "--role", "operator")
     shutil.copytree("identity-desk", "laptop")

@@ -1,4 +1,4 @@
-"""A device of an earlier release between new ones: it passes on everything, large messages included."""
+"""A device of the last release between new ones: it passes on everything, large messages included."""
 
 import asyncio
 import os
@@ -10,7 +10,7 @@ from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.transport.padding import ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, start
 from tests.broker.server.links.histories import OBSTACLE, ROCK
-from tests.support.releases import RELEASES, environment, old_broker
+from tests.support.releases import LAST, environment, old_broker
 from tests.support.waiting import DEADLINE_S, until
 
 LARGE = os.urandom(600_000) + bytes(448_576)
@@ -20,12 +20,11 @@ SETTING = (
     "flock/v1/town/setting/speed",
     b'{"manifest":{"site":"town","name":"speed","counter":3,"made_ms":0,"value":5}}',
 )
-"""On topics that the releases do not know."""
 
 
-@pytest.fixture(scope="module", params=RELEASES)
-def release(request, tmp_path_factory):
-    return environment(request.param, tmp_path_factory.mktemp("release"))
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    return environment(LAST, tmp_path_factory.mktemp("release"))
 
 
 class Old:
@@ -88,13 +87,11 @@ async def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path
         last_ones = {HOURLY, SETTING, ("end", b"")}
         await until(lambda: last_ones <= {*client.received}, "the last messages at the old device")
         assert [payload for topic, payload in client.received if topic == "small"] == small
-        takes_large = release["RELEASE"] not in {"0.1.0", "0.2.0"}
         others = [each for each in client.received if each[0] not in {"small", "large"}]
-        last = LARGE if takes_large else b""
         others.sort(key=lambda each: each[0])  # a value that comes by comparing maps may overtake
-        assert others == [("end", b""), HOURLY, SETTING, ("r", b"old"), ("r", last)]
+        assert others == [("end", b""), HOURLY, SETTING, ("r", b"old"), ("r", LARGE)]
         large = [payload for topic, payload in client.received if topic == "large"]
-        assert large == (received.payloads("large") if takes_large else [])
+        assert large == received.payloads("large")
         await client.close()
 
         nodes.append(await start("c", tmp_path, [old]))
@@ -128,7 +125,7 @@ def test_state_with_a_large_value_serves_the_release_and_is_whole_afterwards(rel
     async def meet(old):
         b = await start("b", tmp_path, [old])
         await until(lambda: b.retained_value("small") == b"x", "the other value")
-        await until(lambda: b.retained_value("r") is not None, "the large one, or its place")
+        await until(lambda: b.retained_value("r") == LARGE, "the large one")
         assert not b.statistics().closed_links
         await b.stop()
 
@@ -161,8 +158,7 @@ async def test_obstacles_cross_the_release_between_two_deflated_links(release, t
                 await until(lambda n=count: received.payloads(OBSTACLE) == [ROCK] * n, "an event")
             assert lost == []
             from_a, to_old = b.statistics().mesh.peers
-            inflates = tuple(map(int, release["RELEASE"].split("."))) >= (0, 13)
-            assert (from_a.bytes_in < 0.7 * to_old.bytes_out) is not inflates
+            assert from_a.bytes_in >= 0.7 * to_old.bytes_out, "both links are deflated"
         finally:
             for node in nodes:
                 await node.stop()

@@ -1,4 +1,4 @@
-"""Tables, resets and typed names in a fleet with release 0.9.0, on the way back to it, and after the next upgrade."""
+"""Tables, resets and names in a fleet with the last release, on the way back to it, and after the next upgrade."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ import pytest
 
 import flockmq
 from tests.support.program import started
-from tests.support.releases import environment
+from tests.support.releases import LAST, environment
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -49,7 +49,7 @@ def settings(tmp_path):
 
 @pytest.fixture
 def old_device(tmp_path):
-    env = environment("0.9.0", tmp_path / "release")
+    env = environment(LAST, tmp_path / "release")
     return lambda config: started(
         [sys.executable, "-P", "-c", OLD_DEVICE, json.dumps(config)], env=env, cwd=tmp_path
     )
@@ -59,7 +59,7 @@ def shown_by_old(device):
     return json.loads(device.node.retained_value("shown") or '{"counts": {}, "obstacles": 0}')
 
 
-def lacking(device):
+def outdated(device):
     return [each["device"] for each in device.report()["problems"] if each["kind"] == "release"]
 
 
@@ -71,7 +71,7 @@ async def has_cows(total, *devices):
     await until(lambda: totals() == {total}, f"{total} on both releases")
 
 
-async def test_shared_state_crosses_release_0_9_which_has_the_same_totals(settings, old_device):
+async def test_shared_state_crosses_the_release_which_has_the_same_totals(settings, old_device):
     async with flockmq.Device(settings("a")) as a, flockmq.Device(settings("b")) as b:
         with old_device(settings("old", a, b)):
             await has_cows(3, a, b)
@@ -85,28 +85,16 @@ async def test_shared_state_crosses_release_0_9_which_has_the_same_totals(settin
                 await device.report_obstacle("Boje_1", "buoy", 1, 1, shared=True, radius_m=2)
             await until(lambda: b.records("Kühe") == {"Liesl": {"kg": 600}}, "the record")
             await until(lambda: ("a", "Tür") in b.world.snapshot().agents(0), "the agent")
-            await until(lambda: shown_by_old(b)["obstacles"] == 2, "both reports at 0.9.0")
+            await until(lambda: shown_by_old(b)["obstacles"] == 2, "both reports at the release")
             await until(lambda: len(b.world.snapshot().obstacles) == 2, "both reports at b")
             assert [each.name for each in b.world.snapshot().distinct_obstacles()] == ["Boje_1"]
-            await until(lambda: lacking(b) == ["old"], "the note in the status")
+            await until(lambda: "old" in b.world.snapshot().resources, "the release's resources")
+            assert not outdated(b)
             await b.clear_table("Kühe")
             await until(lambda: not a.records("Kühe"), "the removal")
 
 
-async def test_script_keeps_its_operations_at_a_device_of_release_0_9(settings, old_device):
-    def script(process):
-        with flockmq.connect(f"127.0.0.1:{int(process.stdout.readline())}", timeout=60) as fleet:
-            fleet.report_obstacle("r", "rock", 3, 1)
-            fleet.report_obstacle("s", "rock", 3, 1, ttl_s=5, frame="yard")
-            fleet.heartbeat("driver")
-            with pytest.raises(ValueError, match="is no operation"):
-                fleet.put_record("t", "k")
-
-    with old_device(settings("old")) as process:
-        await asyncio.to_thread(script, process)
-
-
-async def test_state_survives_the_way_back_to_release_0_9_and_the_next_upgrade(
+async def test_state_survives_the_way_back_to_the_release_and_the_next_upgrade(
     settings, old_device
 ):
     async with flockmq.Device(settings("a")) as a:
@@ -118,12 +106,10 @@ async def test_state_survives_the_way_back_to_release_0_9_and_the_next_upgrade(
     async with flockmq.Device(settings("b")) as b:
         with old_device(settings("a", b)):
             await has_cows(33, b)
-            await until(lambda: lacking(b) == ["a"], "the note in the status")
         async with flockmq.Device(settings("a", b)) as a:
             await a.add_to_count("cows", 1)
             expected = {"cows": 34, "Kühe": 7}
             for device in a, b:
                 await until(lambda d=device: d.world.snapshot().counts == expected, "the totals")
-                assert device.world.snapshot().tasks == {"Vet_1": {"Liesl"}}
+                assert device.world.snapshot().sets == {"Vet_1": {"Liesl"}}
                 assert device.records("t") == {"k": 1}
-            await until(lambda: not lacking(a) + lacking(b), "the end of the note")

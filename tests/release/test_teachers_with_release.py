@@ -1,4 +1,4 @@
-"""A camera asks a teacher on a gateway, while one of the two runs release 0.8.0."""
+"""A camera asks a teacher on a gateway, while one of the two runs the last release."""
 
 import asyncio
 import json
@@ -21,6 +21,7 @@ from tests.agent.optional.offloading.classifiers import (
 )
 from tests.agent.optional.offloading.fleet import offered
 from tests.release.old_devices import old_device
+from tests.support.releases import LAST
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
@@ -40,10 +41,10 @@ async def upload_once_followed(workbench, draft, device):
                 await asyncio.sleep(0.2)
 
 
-async def test_old_helper_gets_a_tensor_that_is_prepared_by_the_teachers_package(tmp_path, call):
+async def test_old_helper_answers_a_new_caller(tmp_path, call):
     workbench = Workbench(tmp_path, call)
     versions = teacher(workbench), student(workbench)
-    async with workbench.device(ASKS) as camera, old_device("0.8.0", tmp_path, SHARES, camera):
+    async with workbench.device(ASKS) as camera, old_device(LAST, tmp_path, SHARES, camera):
         for draft in versions:
             await upload_once_followed(workbench, draft, camera)
         await offered(camera.device, "large", "old")
@@ -60,7 +61,7 @@ async def test_old_caller_is_answered_by_a_helper_that_offers_jpeg(tmp_path, cal
     versions = alike, student(workbench)
     async with (
         workbench.device(SHARES, "gateway") as gateway,
-        old_device("0.8.0", tmp_path, ASKS, gateway) as port,
+        old_device(LAST, tmp_path, ASKS, gateway) as port,
         aiomqtt.Client("127.0.0.1", port) as client,
     ):
         for draft in versions:

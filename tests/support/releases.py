@@ -1,4 +1,4 @@
-"""Runs earlier releases, which are taken from the repository's history."""
+"""Runs releases from the repository's history: the last one as a neighbour, and older ones for what they store."""
 
 import contextlib
 import os
@@ -13,7 +13,7 @@ from tests.support.paths import ROOT
 from tests.support.program import started
 
 NAMES = "deploy/earlier_names"
-"""With this folder, releases 0.3.0 and 0.4.0 have the names of the earlier ones. Later ones use its installed copy."""
+"""With this folder, releases 0.3.0 and 0.4.0 have the names of the earlier ones."""
 LAST = [*COMMITS][-1]
 BYTECODE = ROOT / "build" / "bytecode"
 

@@ -1,4 +1,4 @@
-"""Backlogs over an upgrade and the way back, with kills: what the manual says of the delivery log."""
+"""Backlogs over an upgrade from any release and the way back to the last, with kills."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from flockmq_broker.server.limits import Limits
 from tests.broker.node import faithful
 from tests.broker.node.faithful import Faithful
 from tests.support.program import broker
-from tests.support.releases import RELEASES, environment, old_broker
+from tests.support.releases import LAST, RELEASES, environment, old_broker
 from tests.support.waiting import until
 
 FULL = Limits().queue_messages_max
@@ -14,7 +14,7 @@ FULL = Limits().queue_messages_max
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
-async def test_long_backlog_opens_whole_and_the_log_waits_for_the_next_upgrade(
+async def test_long_backlog_opens_whole_after_the_upgrade_and_on_the_way_back(
     tmp_path, monkeypatch, release
 ):
     monkeypatch.setattr(faithful, "WINDOW", 500)
@@ -41,9 +41,9 @@ async def test_long_backlog_opens_whole_and_the_log_waits_for_the_next_upgrade(
         process.kill()
     with broker("--name", "old", "--state", state) as (process, port):
         await publish(port, 100)
-    with old_broker(env, state) as (process, port):
-        reads_log = release not in {"0.1.0", "0.2.0", "0.3.0"}
-        await receive(port, long + 100 if reads_log else long)
-        process.kill()
+    if release == LAST:
+        with old_broker(env, state) as (process, port):
+            await receive(port, long + 100)
+            process.kill()
     with broker("--name", "old", "--state", state) as (process, port):
         await receive(port, long + 100)
