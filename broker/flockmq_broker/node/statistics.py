@@ -112,5 +112,7 @@ class NodeStatistics:
     """Why the last attempt failed, for each dialled neighbour without a direct link."""
     closed_links: dict[str, str]
     """Why this device last closed its link to a neighbour, by neighbour, the newest last."""
+    outdated_neighbours: dict[str, str]
+    """The release of each neighbour that is refused because that release is too old."""
     hubs: tuple[HubStatistics, ...]
     bridges: tuple[BridgeStatistics, ...]

@@ -3,6 +3,9 @@
 import re
 from random import Random
 
+import pytest
+
+from flockmq_broker.mesh.dispatch import control_handler
 from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.limits import MS
@@ -43,7 +46,9 @@ class LinkedPair:
         return [message.payload for event in events for message in event.messages]
 
 
-def test_meshes_send_the_printed_frames_in_order():
+@pytest.mark.interpreted
+def test_meshes_send_the_printed_frames_in_order(monkeypatch):
+    monkeypatch.setattr(control_handler, "RELEASE", "0.16.0")
     pair = LinkedPair()
     pair.exchange(0)
     pair.meshes["a"].publish("door", b"open", 0, Policy(qos=1))

@@ -12,6 +12,7 @@ from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.interfaces.sensor import BLIND, IMPAIRED, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.core.problems.outdated import outdated
 from flockmq_broker.api.node import CursorKind, LossCause
 from flockmq_broker.api.security import UNFINISHED_HANDSHAKES, WITHOUT_CERTIFICATE
 
@@ -145,8 +146,10 @@ def _links(
             "lower the MTU of both devices to that of the path, or let its VPN or router clamp the TCP MSS",
             about=f"{name}/mtu",
         )  # fmt: skip
+    for name, release in report.outdated_neighbours.items():
+        yield outdated(name, release)
     for name, failure in report.dial_failures.items():
-        if name not in linked:
+        if name not in linked and name not in report.outdated_neighbours:
             yield from _unreachable(name, report.closed_links.get(name, failure), states.get(name))
     for link in report.links:
         if link.established and link.rtt_ms is not None and link.rtt_ms > SLOW_MS:

@@ -78,6 +78,7 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
         retained=_retained(statistics.retained),
         dial_failures=statistics.dial_failures,
         closed_links=statistics.closed_links,
+        outdated_neighbours=statistics.outdated_neighbours,
         hubs=[HubStatus(**hub._asdict()) for hub in statistics.hubs],
         bridges=[BridgeStatus(**bridge._asdict()) for bridge in statistics.bridges],
         refused_tags=mesh.refused_tags,

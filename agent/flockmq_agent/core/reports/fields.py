@@ -381,6 +381,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     retained: RetainedUse = RetainedUse()
     dial_failures: dict[str, str] = {}
     closed_links: dict[str, str] = {}
+    outdated_neighbours: dict[str, str] = {}
+    """The release of each neighbour that is refused because that release is too old."""
     black_holes: list[str] = []
     """The neighbours whose path has dropped large packets lately."""
     hubs: list[HubStatus] = []

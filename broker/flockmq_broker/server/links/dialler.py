@@ -82,6 +82,8 @@ class LinkPresence(NamedTuple):
     """Returns whether there is a link to the neighbour."""
     link_lost: Callable[[str], Awaitable[None]]
     """Waits until there is no link to the neighbour."""
+    pause: Callable[[str], tuple[float, str] | None]
+    """Returns for how many seconds the neighbour is not to be dialled, and why (`outdated.py`); None if it may be."""
 
 
 class Dialler:
@@ -147,6 +149,11 @@ class Dialler:
             if self._state.has_link(name):
                 await self._state.link_lost(name)
                 self._reset_failures()
+            if pause := self._state.pause(name):
+                pause_s, reason = pause
+                self._record_failure(OSError(reason))
+                await asyncio.sleep(pause_s)
+                continue
             try:
                 pipe = await self._connected()
                 if pipe is None:
@@ -163,8 +170,8 @@ class Dialler:
                     self._reset_failures()
                     await asyncio.sleep(AGAIN_S * self._random.random())
                     continue
-                elif self._state.has_link(name):
-                    continue  # both ends dialled, and the neighbour's link was kept
+                elif self._state.has_link(name) or self._state.pause(name):
+                    continue  # both ends dialled and the neighbour's link was kept, or this end has closed the link
                 else:
                     self._record_failure(
                         OSError("it closes the link as soon as it is up; see the neighbour's log")

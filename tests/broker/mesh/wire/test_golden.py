@@ -40,6 +40,7 @@ FIELDS = {
         "is_program",
         "former_lags_ms",
         "inflates",
+        "release",
     ),
     32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
     2: ("stamp", "spent_bytes", "granted_bytes", "lags"),

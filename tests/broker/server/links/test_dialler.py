@@ -160,7 +160,7 @@ async def dialling(monkeypatch, *, seed=1, **setting):
     vars(network).update(setting)
     monkeypatch.setattr(dialler, "HostLookup", network)
     node = Node()
-    state = LinkPresence(node.has_link, node.link_lost)
+    state = LinkPresence(node.has_link, node.link_lost, lambda _: None)
     fault_switch = FaultSwitch()
     one = Dialler("a", Neighbour("b", "b.example", 1883), node, state, fault_switch, Random(seed))
     one.fault_switch = fault_switch

@@ -52,7 +52,7 @@ async def nobody_linked(peer):
 
 
 def dialler(host, port, owner):
-    state = LinkPresence(lambda peer: False, nobody_linked)
+    state = LinkPresence(lambda peer: False, nobody_linked, lambda _: None)
     return Dialler("a", Neighbour("b", host, port), owner, state, FaultSwitch(), Random(1))
 
 
