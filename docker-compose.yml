@@ -101,7 +101,7 @@ services:
     <<: *device
     volumes: ["ca:/ca"]
     healthcheck: {disable: true}
-    command: ["ca", "keep", "--directory", "/ca", "--via", "j-1-1"]
+    command: ["fleet", "keep", "--directory", "/ca", "--via", "j-1-1"]
 
   # Publishes the first model version, without which no device forecasts. Retries until a device has acknowledged it.
   operator:

@@ -54,11 +54,11 @@ async def measure(
     if program("mosquitto") is None:
         return "mosquitto is not installed"
     folder = processes.directory("fleet")
-    await _flockmq(folder, "ca", "init", "shops")
+    await _flockmq(folder, "fleet", "init", "shops")
     for name in DEVICES:
-        await _flockmq(folder, "ca", "issue", name, "--site", SITE, "--out", name)
-    await _flockmq(folder, "ca", "issue", "desk", "--role", "operator", "--out", "desk")
-    await _flockmq(folder, "ca", "backbone", "127.0.0.1")
+        await _flockmq(folder, "fleet", "issue", name, "--site", SITE, "--out", name)
+    await _flockmq(folder, "fleet", "issue", "desk", "--role", "operator", "--out", "desk")
+    await _flockmq(folder, "fleet", "backbone", "127.0.0.1")
     port = free_port()
     conf = folder / "backbone" / "mosquitto.conf"
     conf.write_text(conf.read_text().replace("listener 8883", f"listener {port} 127.0.0.1"))

@@ -316,29 +316,6 @@ async def test_completion_offers_what_programs_need():
     )
 
 
-async def test_names_that_are_not_offered_are_there_as_in_release_0_3_0():
-    names = """admission awaits_value border client_publish clients clock committed fault_switch has_neighbours
-    incarnation joining judge_again known_wills links old_values publish_nowait request_flush retained_clock
-    retained_count retained_entries retained_matching retained_properties rise_above show_current statistics subscribe
-    watch_links watch_syncs watch_undelivered websocket_port"""
-
-    async with flockmq.Node("kitchen", port=0) as node:
-        assert [name for name in names.split() if name not in object.__dir__(node)] == []
-
-
-async def test_members_of_release_0_9_0_that_have_moved_still_work():
-    async with flockmq.Node("kitchen", port=0) as node:
-        node.disable_replicas()
-        assert not node.migration.accepts_replicas
-        node.own_topic("lamp", is_exclusive=False)
-        before_ns = node.lease_end_ns("lamp")
-        node.publish_leased("lamp", b"on", 60_000, b"off")
-        assert node.lease_end_ns("lamp") > before_ns
-        assert (node.other_writers("lamp"), node.subscribed_leases()) == ([], [])
-        moved = "border is_passed_on datagram_sender datagram_receiver send_datagrams_with receive_datagram"
-        assert all(getattr(node, name) is not None for name in moved.split())
-
-
 async def test_late_answer_is_a_timeout():
     async with flockmq.Node("kitchen", port=0) as node:
         calls = flockmq.Calls(node, site="home")

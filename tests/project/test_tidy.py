@@ -137,7 +137,7 @@ def test_each_lint_exemption_names_its_rule_and_reason():
     def violations(path):
         for number, line in enumerate(path.read_text().splitlines(), 1):
             exempt = exemption.search(line)
-            if exempt and not re.fullmatch(r"(?:: [A-Z0-9, ]+ - |\[[a-z-]+\]  # )\S.*", exempt[1]):
+            if exempt and not re.fullmatch(r"(?:: [A-Z0-9, ]+ - |\[[a-z,-]+\]  # )\S.*", exempt[1]):
                 yield f"line {number}: name the rule, and give the reason for the exemption"
 
     _check(EVERYTHING, violations)

@@ -93,7 +93,7 @@ def test_full_disk_is_a_one_line_error(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["--version", "doctor", "ca --help"])
+@pytest.mark.parametrize("command", ["--version", "doctor", "fleet --help"])
 def test_output_on_a_full_disk_is_a_one_line_error(command):
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(
@@ -187,8 +187,8 @@ for arguments in json.loads(sys.argv[1]):
 @pytest.mark.long
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
 def test_commands_run_with_closed_standard_streams(tmp_path, closed):
-    valid = ["ca", "init", "--directory", str(tmp_path / "ca")]
-    commands = [["doctor"], valid, ["ca", "init", "Not a name"], ["user", "add", "ann"]]
+    valid = ["fleet", "init", "--directory", str(tmp_path / "ca")]
+    commands = [["doctor"], valid, ["fleet", "init", "Not a name"], ["user", "add", "ann"]]
     done = subprocess.run(
         ["sh", "-c", f'exec "$@" {closed}', "sh", sys.executable, "-c", RUNS_EACH, json.dumps(commands)],
         cwd=tmp_path, input="", capture_output=True, text=True, timeout=DEADLINE_S, check=False,
@@ -201,14 +201,14 @@ def test_commands_run_with_closed_standard_streams(tmp_path, closed):
 def test_characters_that_the_output_encoding_lacks_are_escaped(kitchen):
     publish(kitchen, "odd/lamp", "on…", "-r")
     environment = os.environ | {"PYTHONIOENCODING": "ascii"}
-    shown = output_of("watch", "odd/#", "-p", kitchen, "-C", "1", env=environment)
+    shown = output_of("sub", "odd/#", "-p", kitchen, "-C", "1", env=environment)
     assert shown.endswith(" on\\u2026\n")
 
 
 @pytest.mark.slow
 def test_ctrl_c_ends_watch_without_output(kitchen):
     publish(kitchen, "watched/lamp", "on", "-r")
-    with running("watch", "watched/#", "-p", kitchen) as watch:
+    with running("sub", "watched/#", "-p", kitchen) as watch:
         assert "watched/lamp" in watch.stdout.readline()
         watch.send_signal(signal.SIGINT)
         out, err = watch.communicate(timeout=DEADLINE_S)
@@ -220,7 +220,7 @@ def test_ctrl_c_ends_watch_without_output(kitchen):
 def test_watch_fails_when_the_broker_stops():
     with broker() as (process, port):
         publish(port, "home/lamp", "on", "-r")
-        with running("watch", "home/#", "-p", port) as watch:
+        with running("sub", "home/#", "-p", port) as watch:
             assert "home/lamp" in watch.stdout.readline()
             process.send_signal(signal.SIGTERM)
             _, err = watch.communicate(timeout=DEADLINE_S)
@@ -392,7 +392,7 @@ def test_unusable_arguments_are_a_one_line_error(arguments, reason):
     assert told.out == ""
 
 
-@pytest.mark.parametrize("command", ["status", "watch"])
+@pytest.mark.parametrize("command", ["status", "sub"])
 def test_missing_device_is_a_one_line_error(command):
     with closed_port() as port:
         told = run_cli(command, "-p", port)
@@ -408,7 +408,7 @@ def test_plain_connection_to_another_machine_is_told_about_tls():
 @pytest.mark.slow
 def test_invalid_topic_filter_is_refused():
     with closed_port() as port:
-        told = run_cli("watch", "a/#/b", "-p", port)
+        told = run_cli("sub", "a/#/b", "-p", port)
     assert told.code == 2
     assert "# before its end" in told.err
     assert "Traceback" not in told.err

@@ -59,7 +59,7 @@ def test_help_lists_every_documented_command(whole):
             assert word in shown(group), name
 
 
-@pytest.mark.parametrize("name", ["status", "top", "ca", "fleet", "record", "messages"])
+@pytest.mark.parametrize("name", ["status", "fleet", "messages"])
 def test_command_is_found_without_loading_all(name):
     assert list(typer.main.get_group(program(name)).commands) == [name]
 

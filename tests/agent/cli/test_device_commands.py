@@ -19,7 +19,9 @@ async def test_remove_deletes_the_retained_values_of_a_device(tmp_path):
     async with device(tmp_path) as a:
         topic = "flock/v1/town/link/gone/a"
         await a.node.publish(topic, b'{"state":"up","rtt_ms":1.0,"at_ms":1}', retained=True)
-        shown = await asyncio.to_thread(output_of, "remove", "gone", "-p", a.port, "--json")
+        shown = await asyncio.to_thread(
+            output_of, "fleet", "remove", "gone", "-p", a.port, "--json"
+        )
         assert json.loads(shown) == {"device": "gone", "topics": 1, "alive": False}
         assert not a.node.retained_value(topic)
 
@@ -27,7 +29,7 @@ async def test_remove_deletes_the_retained_values_of_a_device(tmp_path):
 async def test_sites_says_that_there_is_no_gateway(tmp_path, monkeypatch):
     monkeypatch.setattr(sites, "WAIT_S", 0.01)
     async with device(tmp_path) as a:
-        result = await asyncio.to_thread(run_cli, "sites", "-p", a.port)
+        result = await asyncio.to_thread(run_cli, "status", "--sites", "-p", a.port)
     assert_one_line(result, "no gateway has answered")
 
 

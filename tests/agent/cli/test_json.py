@@ -31,14 +31,14 @@ def test_users_are_listed(document, call, quick_hashes):
 
 
 def test_members_are_listed_and_invited(document, call):
-    call("ca", "init", "town")
-    call("ca", "issue", "lot-1")
-    found = document("ca", "list")
+    call("fleet", "init", "town")
+    call("fleet", "issue", "lot-1")
+    found = document("fleet", "list")
     (member,) = found["members"]
     assert (found["fleet"], member["name"], member["role"]) == ("town", "lot-1", "device")
     assert member["expires_ms"] > 0
     options = ("--listen", "127.0.0.1", "--port", "0", "--minutes", "0.01")
-    invited = document("ca", "invite", "lot-2", *options, code=2)
+    invited = document("fleet", "invite", "lot-2", *options, code=2)
     assert invited["code"].count("-") > 4
     assert invited["at"][0].startswith("127.0.0.1:")
 

@@ -46,9 +46,8 @@ def shown(target, capsys, wanted):
 @pytest.mark.slow
 def test_message_is_published_and_shown(target):
     assert output_of("pub", "-p", target.port, "a/text", "größe", "-r") == ""
-    for name in ("sub", "watch"):
-        line = output_of(name, "a/text", "-p", target.port, "-C", "1")
-        assert line.endswith(" a/text retained größe\n")
+    line = output_of("sub", "a/text", "-p", target.port, "-C", "1")
+    assert line.endswith(" a/text retained größe\n")
     told = json.loads(output_of("sub", "a/text", "-p", target.port, "-C", "1", "--json", "-q", "0"))
     assert told.pop("at_ms") > 1_700_000_000_000
     assert told == {"topic": "a/text", "payload": "größe", "qos": 0, "retained": True}
@@ -239,12 +238,11 @@ def test_refused_message_is_an_error_with_its_reason(target, qos):
     assert_one_line(told, rf"refuses the message on {FORBIDDEN}: not authorized \(0x87\)")
 
 
-def test_refused_filter_ends_sub_but_not_watch(target, capsys):
+def test_refused_filter_ends_sub(target, capsys):
     publish(target, "a/fine", b"x")
     wanted = MessageSelection([TOO_DEEP, "a/fine"], messages_max=1)
     with pytest.raises(NotAcceptedError, match="refuses to subscribe to a/a/"):
         asyncio.run(sub(target, wanted, OutputForm.TEXT))
-    assert " a/fine " in output_of("watch", *wanted.topic_filters, "-p", target.port, "-C", "1")
 
 
 @pytest.mark.parametrize(

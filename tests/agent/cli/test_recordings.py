@@ -84,7 +84,9 @@ def test_recorded_messages_are_published_again(target, tmp_path, capsys):
     assert [json.loads(line).get("retained") for line in path.read_text().splitlines()] == [
         None, True, True, False, False,
     ]  # fmt: skip
-    shown = output_of("replay", path, "-p", target.port, "--speed", "1000", "--prefix", "again")
+    shown = output_of(
+        "messages", "replay", path, "-p", target.port, "--speed", "1000", "--prefix", "again"
+    )
     assert shown == "published 4 messages\n"
     assert sorted(asyncio.run(received(target, "again/#", 2))) == [
         ("again/r/binary", b"\xff\x00", 2, [("by", "me")]),
@@ -96,7 +98,7 @@ def test_recorded_messages_are_published_again(target, tmp_path, capsys):
 def test_ctrl_c_ends_a_recording(target, tmp_path):
     path = tmp_path / "day.jsonl"
     output_of("pub", "-p", target.port, "c/kept", "x", "-r")
-    with running("record", path, "c/#", "-p", target.port) as process:
+    with running("messages", "record", path, "c/#", "-p", target.port) as process:
         poll_until(
             lambda: path.exists() and path.read_bytes(),
             lambda data: data and data.count(b"\n") == 2,
@@ -113,7 +115,7 @@ def test_refused_messages_are_reported_and_left_out(target, tmp_path):
     about_a_device = LINE.replace(b'"a"', b'"local/flockmq/device"')
     wildcard = LINE.replace(b'"a"', b'"a/+"')
     path = written(tmp_path / "day", refused, LINE, about_a_device, wildcard, LINE)
-    told = run_cli("replay", path, "-p", target.port)
+    told = run_cli("messages", "replay", path, "-p", target.port)
     assert told.code == 1
     assert told.out == (
         f"published 2 messages\n3 messages refused, first {FORBIDDEN}: not authorized (0x87)\n"
@@ -125,7 +127,7 @@ def test_pose_is_replayed_where_no_robot_would_act_on_it(target, tmp_path, monke
     monkeypatch.setattr(live_robots, "LISTEN_S", 0.05)
     pose = {"topic": "cart/pose", "payload": '{"x_m": 1, "y_m": 2, "heading_deg": 0}'}
     path = written(tmp_path / "cart", json.dumps(json.loads(LINE) | pose).encode() + b"\n")
-    assert output_of("replay", path, "-p", target.port) == "published 1 message\n"
+    assert output_of("messages", "replay", path, "-p", target.port) == "published 1 message\n"
 
 
 @pytest.mark.slow
@@ -162,7 +164,7 @@ async def test_robot_gets_live_data_only_below_a_prefix(tmp_path):
         robot = await fleet.add_device(
             {"device": "r3", "floor": {"pose": [0, 0, 0]}, "command": [command]}
         )
-        replay = "replay", path, "-p", robot.port
+        replay = "messages", "replay", path, "-p", robot.port
         shown = (await asyncio.to_thread(run_cli, *replay)).out.splitlines()
         assert (
             await asyncio.to_thread(output_of, *replay, "--prefix", "lab")
@@ -181,7 +183,7 @@ async def test_robot_gets_live_data_only_below_a_prefix(tmp_path):
 def test_gap_is_reported_and_not_published(target, tmp_path):
     mark = {"at_ms": 2001, "topic": "local/flockmq/gap", "payload": '{"from_ms": 1, "why": "slow"}'}
     path = written(tmp_path / "day", LINE, json.dumps(json.loads(LINE) | mark).encode() + b"\n")
-    assert output_of("replay", path, "-p", target.port) == (
+    assert output_of("messages", "replay", path, "-p", target.port) == (
         f"published 1 message\nwarning: {path} is missing messages from 0.0 to 2.0 s: slow\n"
     )
 
@@ -259,11 +261,11 @@ def test_unusable_recording_is_refused_with_the_cause(tmp_path, data, reason):
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (("replay", "missing"), "missing cannot be read: No such file"),
-        (("replay", "."), "cannot be read: Is a directory"),
-        (("replay", "day", "--prefix", "a/#"), "has a wildcard"),
-        (("replay", "day"), "no MQTT broker answers"),
-        (("record", "new"), "no MQTT broker answers"),
+        (("messages", "replay", "missing"), "missing cannot be read: No such file"),
+        (("messages", "replay", "."), "cannot be read: Is a directory"),
+        (("messages", "replay", "day", "--prefix", "a/#"), "has a wildcard"),
+        (("messages", "replay", "day"), "no MQTT broker answers"),
+        (("messages", "record", "new"), "no MQTT broker answers"),
     ],
 )
 def test_unusable_arguments_are_a_one_line_error(tmp_path, arguments, reason):
@@ -277,5 +279,5 @@ def test_unusable_arguments_are_a_one_line_error(tmp_path, arguments, reason):
 @pytest.mark.parametrize(("name", "reason"), [("day", "already exists"), ("a/b", "cannot be wr")])
 def test_recording_needs_a_new_file(target, tmp_path, name, reason):
     path = written(tmp_path / "day", LINE)
-    assert_one_line(run_cli("record", name, "-p", target.port, cwd=tmp_path), reason)
+    assert_one_line(run_cli("messages", "record", name, "-p", target.port, cwd=tmp_path), reason)
     assert payloads(path) == ([b"x"], False)

@@ -21,7 +21,7 @@ def test_version_names_the_commit_between_releases():
     assert re.fullmatch(rf"flockmq \d+\.\d+\.\d+({build})?\n", output_of("--version"))
 
 
-@pytest.mark.parametrize("name", ["status", "watch", "demo", "model"])
+@pytest.mark.parametrize("name", ["status", "sub", "demo", "model"])
 def test_only_the_called_command_is_prepared(name):
     assert [*typer.main.get_command(program(name)).commands] == [name]
 

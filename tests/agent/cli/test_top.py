@@ -181,7 +181,7 @@ def port(tmp_path_factory):
 
 @pytest.mark.slow
 def test_output_that_is_no_terminal_gets_one_picture(port):
-    found = json.loads(output_of("top", "-p", port, "--json"))
+    found = json.loads(output_of("status", "--watch", "-p", port, "--json"))
     assert (found["device"], found["site"]) == ("lot-1", "town")
     assert [each["name"] for each in found["devices"]] == ["lot-1"]
     assert "local/flockmq/status" in [each["topic"] for each in found["topics"]]
@@ -192,7 +192,7 @@ def test_output_that_is_no_terminal_gets_one_picture(port):
     ("end", "status"), [(b"q", 0), (b"\x03", 130), (signal.SIGTERM, 128 + signal.SIGTERM)]
 )
 def test_terminal_is_left_as_it_was(port, end, status):
-    with in_terminal([*PROGRAM, "top", "-p", port]) as terminal:
+    with in_terminal([*PROGRAM, "status", "--watch", "-p", port]) as terminal:
         before = terminal.settings()
         assert "lot-1" in terminal.read_until("tab next table")
         assert terminal.settings() != before

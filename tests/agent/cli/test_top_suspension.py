@@ -13,7 +13,7 @@ from tests.support.terminal import in_terminal
 def test_ctrl_z_gives_the_terminal_back_until_the_command_continues(tmp_path):
     with (
         device(device_toml(tmp_path), cwd=tmp_path) as (_, port, _),
-        in_terminal([*PROGRAM, "top", "-p", port]) as terminal,
+        in_terminal([*PROGRAM, "status", "--watch", "-p", port]) as terminal,
     ):
         before, pid = terminal.settings(), terminal.process.pid
         terminal.read_until("tab next table")

@@ -20,8 +20,8 @@ def home(tmp_path, monkeypatch):
 
 
 def test_tilde_in_a_path_is_expanded(home, call, quick_hashes):
-    assert call("ca", "init", "town", "--directory=~/ca").code == 0
-    issued = call("ca", "issue", "lot-1", "--directory=~/ca", "--out", "~/identity")
+    assert call("fleet", "init", "town", "--directory=~/ca").code == 0
+    issued = call("fleet", "issue", "lot-1", "--directory=~/ca", "--out", "~/identity")
     assert issued.code == 0, issued.err
     assert (home / "identity" / "own.pem").is_file()
     assert call("user", "add", "anna", "--file=~/users", given="correct horse").code == 0
@@ -50,10 +50,10 @@ def test_nan_is_refused_by_every_command(call):
 
 
 def test_certificate_normalises_hosts(home, call):
-    assert call("ca", "init", "town").code == 0
+    assert call("fleet", "init", "town").code == 0
     typed = ("mqtt://Lot-1.Example.", "[2001:DB8::7]", "192.0.2.7:8883")
     hosts = [part for host in typed for part in ("--host", host)]
-    assert call("ca", "issue", "lot-1", *hosts).code == 0
+    assert call("fleet", "issue", "lot-1", *hosts).code == 0
     pem = Path("identity-lot-1", "own.pem").read_bytes()
     _, names = public_key_of(pem)
     named = [str(name.value) for name in names if not str(name.value).startswith("spiffe:")]
@@ -100,5 +100,5 @@ def test_enrolment_code_may_contain_spaces(monkeypatch, call):
     monkeypatch.setattr(
         "flockmq_agent.cli.commands.fleet.enroll.enroll", lambda code, *_: typed.append(code)
     )
-    call("enroll", "abcde", "fgh1j", "--at", "192.0.2.7")
+    call("fleet", "enroll", "abcde", "fgh1j", "--at", "192.0.2.7")
     assert typed == ["abcde fgh1j"]

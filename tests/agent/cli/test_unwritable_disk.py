@@ -11,13 +11,13 @@ from tests.support.small_disk import small_disk
 REASONS = {"full": "No space left on device", "read-only": "Read-only file system"}
 PACK = "model pack dense.tflite --name occupancy --version 1 --task test --out occupancy"
 COMMANDS = {
-    "ca init plant --directory new": "new",
-    "ca issue lot-2": "ca/book.json",
-    "ca invite lot-2 --port 0": "ca/book.json",
-    "ca renew lot-1 --out identity-lot-1": "ca/book.json",
-    "ca revoke lot-1": "ca/book.json",
-    "ca rotate-key": "ca/book.json",
-    "ca backbone 192.0.2.30 --out backbone": "ca/book.json",
+    "fleet init plant --directory new": "new",
+    "fleet issue lot-2": "ca/book.json",
+    "fleet invite lot-2 --port 0": "ca/book.json",
+    "fleet renew lot-1 --out identity-lot-1": "ca/book.json",
+    "fleet revoke lot-1": "ca/book.json",
+    "fleet rotate-key": "ca/book.json",
+    "fleet backbone 192.0.2.30 --out backbone": "ca/book.json",
     "model key --identity identity-desk --rotate": "identity-desk/model.key",
     f"{PACK} --seed 2": "occupancy/occupancy.tflite",
     "user add otto": "users",
@@ -44,9 +44,9 @@ def test_commands_name_the_cause_and_spoil_nothing(tmp_path, how):
         (tmp_path / "dense.tflite").write_bytes(tiny_models.read("dense"))
         disk.run(f"cp {tmp_path}/dense.tflite .")
         for command in (
-            "ca init town",
-            "ca issue lot-1 --role device",
-            "ca issue desk --role operator",
+            "fleet init town",
+            "fleet issue lot-1 --role device",
+            "fleet issue desk --role operator",
             "model key --identity identity-desk",
             PACK,
             "user add anna",
@@ -58,4 +58,4 @@ def test_commands_name_the_cause_and_spoil_nothing(tmp_path, how):
         for command, path in COMMANDS.items():
             assert_one_line(run(command), f"{path}.* cannot be .*: {REASONS[how]}")
             assert files() == before, command
-        assert "lot-1" in run("ca list").out
+        assert "lot-1" in run("fleet list").out

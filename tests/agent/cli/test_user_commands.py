@@ -203,7 +203,7 @@ def test_running_device_applies_changes_of_its_users(call, tmp_path, quick_hashe
             written(tmp_path / "saved", saved)
             shown = status("--user", "anna", "--password-file", "saved")
             assert "users with a password: 1" in shown.out, shown.err
-        watching = ("watch", "local/#", "-p", port, "-C", "1", "--user", "anna")
+        watching = ("sub", "local/#", "-p", port, "-C", "1", "--user", "anna")
         result = call("model", "list", "-p", port, "--user", "anna", "--password-file", str(key))
         assert result.out.startswith("no models"), result.err
         with running(*watching, "--password-file", str(key)) as watch:
@@ -227,9 +227,9 @@ def test_running_device_applies_changes_of_its_users(call, tmp_path, quick_hashe
             assert text not in shown.out
 
 
-def test_password_file_needs_a_user_and_device_needs_an_identity(call):
+def test_password_file_needs_a_user_and_expect_needs_an_identity(call):
     assert_one_line(call("status", "--password-file", "x"), "add --user")
-    assert_one_line(call("status", "--device", "lot-1"), "add --identity")
+    assert_one_line(call("status", "--expect", "lot-1"), "add --identity")
 
 
 @pytest.mark.parametrize(

@@ -55,10 +55,10 @@ class Pump:
         return self.labels()["now"]
 
     def labels(self):
-        return json.loads(output_of("labels", "-p", self.port, "--json"))
+        return json.loads(output_of("model", "labels", "-p", self.port, "--json"))
 
     def teach(self, label):
-        return run_cli("teach", label, "-p", self.port)
+        return run_cli("model", "teach", label, "-p", self.port)
 
     def works(self):
         """Check that model, lessons and rule go on."""

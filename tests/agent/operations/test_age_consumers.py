@@ -61,10 +61,8 @@ async def test_reports_are_deferred_only_while_no_device_reads_ages():
 @pytest.mark.parametrize(
     ("stated", "events"),
     [
-        ({"release": "0.11.0", "reads_ages": True}, 3),
-        ({"release": "0.9.0", "runtime": "onnxruntime"}, 3),
-        ({"release": "0.9.0"}, 1),
-        ({"release": "0.10.0", "runtime": "onnxruntime"}, 1),
+        ({"reads_ages": True}, 3),
+        ({"runtime": "onnxruntime"}, 1),
     ],
 )
 async def test_resources_of_another_device_decide_about_deferral(stated, events):

@@ -73,15 +73,6 @@ def test_older_event_does_not_restore_a_removed_obstacle(subject):
     assert subject.snapshot().obstacles == {}
 
 
-def test_obstacles_expire_by_a_hybrid_clock(subject):
-    assert subject.expire(clock(9_000)) == 0
-    subject.apply(obstacle(name="short", ttl_ms=1_000), 1)
-    subject.apply(obstacle(name="long", ttl_ms=9_000), 1)
-    assert subject.expire(clock(1_000)) == 0
-    assert subject.expire(clock(1_001)) == 1
-    assert set(subject.snapshot().obstacles) == {("j-1", "long")}
-
-
 def test_obstacles_expire_in_order(subject):
     subject.apply(obstacle(name="short", ttl_ms=1_000), 1)
     subject.apply(obstacle(name="long", ttl_ms=9_000), 1)

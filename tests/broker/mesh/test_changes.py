@@ -7,7 +7,7 @@ from flockmq_broker.mesh.events import MeshChanges, OwnBundle
 
 pytestmark = pytest.mark.interpreted
 
-NEWER_WINS = "incarnation", "clock_bound", "known_since", "clock_run", "skips", "returned"
+NEWER_WINS = "incarnation", "clock_bound", "clock_run", "skips", "returned"
 BY_KEY = (
     "heard", "passed", "holes", "tallies", "shortfalls", "retained", "large", "proofs", "activity", "forks",
     "certificates", "write_times", "own_expiries", "newest_events",

@@ -149,7 +149,7 @@ def test_example_model_goes_through_the_life_of_a_version(tmp_path, monkeypatch)
         ("issue", "lot-1"),
         ("issue", "desk", "--role", "operator"),
     ):
-        output_of("ca", *arguments)
+        output_of("fleet", *arguments)
     text = (tmp_path / "device.toml").read_text().replace("unsigned = true", "unsigned = false")
     text += '[tls]\nidentity = "identity-lot-1"\nhost = "127.0.0.1"\nport = 0\n'
     (tmp_path / "device.toml").write_text(text)

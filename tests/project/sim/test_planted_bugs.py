@@ -25,7 +25,6 @@ FOUND_BY = {
     "compacted-not-loaded": "retained-back",
     "compacted-not-fetched": "retained-back",
     "evicted-not-compacted": "retained-back",
-    "no-old-values": "count-lost",
     "no-read-back": "count-lost",
     "no-superseded-counts": "count-lost",
     "no-document-repair": "setting-differs",

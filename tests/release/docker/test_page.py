@@ -124,7 +124,7 @@ def test_missing_identities_are_issued_and_others_kept(tmp_path, made):
 def test_operator_certificate_is_renewed_only_when_due(tmp_path, made, call):
     """Operators have no grace period, and the authority's record has room for a limited number of certificates."""
     ca = ("--directory", tmp_path / "ca")
-    assert call("ca", "init", "city", *ca).code == 0
+    assert call("fleet", "init", "city", *ca).code == 0
     folder = tmp_path / "members" / "operator" / "identity"
     before_ms = time.time_ns() // 1_000_000 - 6 * DAY_MS
     with Authority.at(tmp_path / "ca", before_ms, confirmed=True) as authority:
@@ -138,7 +138,7 @@ def test_operator_certificate_is_renewed_only_when_due(tmp_path, made, call):
 @pytest.mark.slow
 def test_revoked_operator_does_not_stop_the_script(tmp_path, made, call):
     first = made()
-    assert call("ca", "revoke", "operator", "--directory", tmp_path / "ca").code == 0
+    assert call("fleet", "revoke", "operator", "--directory", tmp_path / "ca").code == 0
     assert made() == first
 
 

@@ -5,9 +5,9 @@ from flockmq_broker.api.node import OLDEST_SUPPORTED
 
 
 def outdated(device: str, release: str) -> ProblemFinding:
-    """Return the problem of a device that runs `release`, which is empty if the device does not state it."""
+    """Return the problem of a device that runs `release`."""
     return ProblemFinding(
-        "release", f"runs flockmq {release or 'of an unknown release'}, which is too old",
+        "release", f"runs flockmq {release}, which is too old",
         f"this release works only with {OLDEST_SUPPORTED} and later ones",
         f"upgrade {device}; see docs/upgrading.md#older-releases", device=device,
     )  # fmt: skip

@@ -42,17 +42,25 @@ def test_missing_factory_is_explained(factory, reason):
 @pytest.mark.parametrize(
     ("factory", "form", "reason"),
     [
-        ("agent.junctions.trace", Sensor, 'unknown key "juntion"; did you mean "junction"?'),
-        ("agent.sensors.camera", Sensor, 'unknown key "juntion"; known keys: source, '),
-        ("examples.gas_detector", Sensor, "unexpected keyword argument 'juntion'"),
-        ("examples.parking_sensor", Sensor, "unexpected keyword argument 'juntion'"),
-        ("examples.robot", Sensor, "unexpected keyword argument 'juntion'"),
-        ("examples.occupancy_features", Features, "juntion"),
+        (
+            "flockmq_agent.apps.traffic.sensor",
+            Sensor,
+            'unknown key "juntion"; did you mean "junction"?',
+        ),
+        (
+            "flockmq_agent.sensors.camera.sensor",
+            Sensor,
+            'unknown key "juntion"; known keys: source, ',
+        ),
+        ("flockmq.examples.gas_detector", Sensor, "unexpected keyword argument 'juntion'"),
+        ("flockmq.examples.parking_sensor", Sensor, "unexpected keyword argument 'juntion'"),
+        ("flockmq.examples.robot", Sensor, "unexpected keyword argument 'juntion'"),
+        ("flockmq.examples.occupancy_features", Features, "juntion"),
     ],
 )
 def test_mistyped_option_is_named(factory, form, reason):
     with pytest.raises(AgentError) as told:
-        call_factory(f"flockmq.{factory}:make", "j-1-1", {"juntion": "j-1-1"}, form)
+        call_factory(f"{factory}:make", "j-1-1", {"juntion": "j-1-1"}, form)
     assert reason in str(told.value)
 
 

@@ -28,10 +28,10 @@ def here(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_operators_set_show_and_trace_a_setting(here, call):
-    assert call("ca", "init", "town")[0] == 0
-    assert call("ca", "issue", "lot-1")[0] == 0
+    assert call("fleet", "init", "town")[0] == 0
+    assert call("fleet", "issue", "lot-1")[0] == 0
     for name in ("desk", "bert"):
-        assert call("ca", "issue", name, "--role", "operator")[0] == 0
+        assert call("fleet", "issue", name, "--role", "operator")[0] == 0
     with device(member_toml(here, "lot-1"), cwd=here) as (_, plain, secured):
         desk, bert = (("-p", secured, "--identity", f"identity-{who}") for who in ("desk", "bert"))
         assert output_of("setting", "show", "-p", plain) == "nothing is set\n"
@@ -63,7 +63,7 @@ def test_operators_set_show_and_trace_a_setting(here, call):
         unsigned = call("setting", "set", "speed", "1", "-p", plain)
         assert_one_line(unsigned, "refused the setting; .* needs an operator's --identity")
 
-        assert call("ca", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
+        assert call("fleet", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
         poll_until(lambda: report(plain)["identity"]["revoked"], lambda revoked: revoked == 1)
         assert json.loads(output_of("setting", "show", "-p", plain, "--json")) == {
             "max-speed": -5
@@ -78,10 +78,10 @@ def test_operators_set_show_and_trace_a_setting(here, call):
 @pytest.mark.slow
 def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, call):
     """The next counter follows from what the device remembers, since the revoked one's value is on no topic."""
-    assert call("ca", "init", "town")[0] == 0
-    assert call("ca", "issue", "lot-1")[0] == 0
+    assert call("fleet", "init", "town")[0] == 0
+    assert call("fleet", "issue", "lot-1")[0] == 0
     for name in ("desk", "bert"):
-        assert call("ca", "issue", name, "--role", "operator")[0] == 0
+        assert call("fleet", "issue", name, "--role", "operator")[0] == 0
     config = member_toml(here, "lot-1")
 
     def change(secured, value, who):
@@ -97,7 +97,7 @@ def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, cal
         for value, who in (("10", "desk"), ("98", "bert"), ("99", "bert")):
             change(secured, value, who)
         shown(plain, "99")
-        assert call("ca", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
+        assert call("fleet", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
         poll_until(lambda: report(plain)["identity"]["revoked"], lambda revoked: revoked == 1)
     with device(config, cwd=here) as (_, plain, secured):
         assert "counter 4" in change(secured, "30", "desk")
@@ -112,7 +112,7 @@ def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, cal
 )
 def test_one_command_sets_something_in_all_sites(here, call, kind):
     issue(call, {"north": ["till-1"], "south": ["till-1"]}, nats=int(kind == "nats"))
-    assert call("ca", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
+    assert call("fleet", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
 
     def change(port, value, site, *more):
         to = ("--host", "127.0.0.1", "--port", port, "--identity", "desk", "--site", site)
@@ -204,7 +204,7 @@ def test_saved_work_is_listed_at_a_revocation_confirmed_and_restored(here, call)
 @needs_mosquitto
 def test_second_laptop_at_the_backbone_signs_the_sites_settings_again(here, call):
     issue(call, {"north": ["till-1"]}, nats=0)
-    assert call("ca", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
+    assert call("fleet", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
     shutil.copytree("desk", "laptop")
 
     async def change(port, name, folder):

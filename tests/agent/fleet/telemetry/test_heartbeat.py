@@ -47,14 +47,6 @@ async def test_heartbeats_are_rarer_in_a_large_fleet(heartbeats, others, expecte
     assert await heartbeats(others) == expected
 
 
-async def test_heartbeats_come_every_second_while_release_0_1_0_is_there(heartbeats):
-    """When a link breaks, it declares a device lost whose heartbeats have just become rarer."""
-    assert await heartbeats(49, releases=("0.2.0", "0.2.0")) == 4
-    assert await heartbeats(49, releases=("0.2.0", "")) == 12
-    gone = ("0.2.0",) * 49 + ("",)  # without a heartbeat
-    assert await heartbeats(49, releases=gone) == 4
-
-
 @pytest.mark.virtual_time
 async def test_heartbeats_reach_the_world_of_another_device():
     async with LocalFleet() as fleet:

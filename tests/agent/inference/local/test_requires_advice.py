@@ -9,7 +9,7 @@ from flockmq_agent.inference.local.requires_advice import advise_requires
 PERSON = "floor/map/nearest.person.distance_m"
 COMMAND = {"topic": "speed", "fallback": 0}
 CAMERA = {"source": 0, "model": "coco.tflite", "kinds": ["Person"]}
-EARLIER_FACTORY = "flockmq.agent.sensors.camera:make"
+EARLIER_FACTORY = "flockmq_agent.sensors.camera.sensor:make"
 
 
 def advice(source=PERSON, requires=(), camera=None, floor=None, **tables):

@@ -181,7 +181,7 @@ def with_two_versions(here, call):
         ("issue", "lot-1"),
         ("issue", "desk", "--role", "operator"),
     ):
-        assert call("ca", *arguments)[0] == 0
+        assert call("fleet", *arguments)[0] == 0
     packed(call)
     packed(call, version="2", file="dense_other.tflite", high="2")
     return member_toml(here, "lot-1")
@@ -268,7 +268,7 @@ def test_rollback_uploads_files_that_the_device_no_longer_has(here, call):
     with device(config, cwd=here) as (_, plain, secured):
         desk = ("-p", secured, "--identity", "identity-desk")
         for version in "12":
-            output_of("model", "publish", f"models/occupancy-{version}", *desk, "--wait", "1")
+            output_of("model", "publish", f"models/occupancy-{version}", *desk, "--wait-for", "1")
         told = call(
             "model", "publish", "models/occupancy-1", *desk, "--counter", "1", "--no-upload"
         )
@@ -303,7 +303,7 @@ def test_rollback_uploads_files_that_the_device_no_longer_has(here, call):
 @pytest.mark.slow
 def test_rollback_starts_from_the_current_version_of_any_operator(here, call):
     config = with_two_versions(here, call)
-    assert call("ca", "issue", "night", "--role", "operator")[0] == 0
+    assert call("fleet", "issue", "night", "--role", "operator")[0] == 0
     with config.open("a") as file:
         file.write('[model]\nname = "occupancy"\noptions = { junction = "j-1-1" }\n')
     with device(config, cwd=here) as (_, _, secured):

@@ -180,7 +180,6 @@ def test_consent_reaches_a_device_that_has_missed_it_past_a_refused_version(flee
     fourth = fleet.publish(driver(4, "lidar tank"))
     assert fourth.consent_missed_by(first).inputs == ("lidar", "tank")
     assert fourth.consent_missed_by(second) is None
-    assert fourth.rollout.ignores_readers, "for devices of 0.13.0"
     assert not fourth.has_consent
 
 
@@ -221,4 +220,4 @@ def test_consent_covers_only_the_outputs_and_classes_that_it_has_dropped(
     first = fleet.publish(versions[0])
     fleet.publish(versions[1], consents=True)
     third = fleet.publish(versions[2])
-    assert third.may_change_outputs_of(first) == bool(third.rollout.ignores_readers) == is_covered
+    assert third.may_change_outputs_of(first) == is_covered

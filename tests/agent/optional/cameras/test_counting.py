@@ -121,7 +121,7 @@ def detect(tmp_path, options, *arguments):
     )
     photo = str(tmp_path / "photo.png")
     result = CliRunner().invoke(
-        program("detect"), ["detect", photo, "--config", str(config), *arguments]
+        program("model"), ["model", "detect", photo, "--config", str(config), *arguments]
     )
     if isinstance(result.exception, AgentError):
         raise result.exception

@@ -48,7 +48,7 @@ async def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path)
         world = device.world.snapshot()
         rows = (await find_readings(world, ReadingsQuery(find=PATH), 0))["rows"]
         assert [path for path, *_ in rows] == [PATH]
-        text = await asyncio.to_thread(output_of, "world", "-p", device.node.port)
+        text = await asyncio.to_thread(output_of, "status", "--world", "-p", device.node.port)
         assert "hourly visitors of shop: " in text
         text = await asyncio.to_thread(output_of, "status", "-p", device.node.port)
         assert "hourly visitors: there is no value at sensor/+/door/passed yet" in text

@@ -281,7 +281,7 @@ async def test_another_label_without_a_new_reading_takes_those_of_the_last_lesso
         for reading in each._learner._recent.since(0)[:-2]:
             reading.at_ns -= 40 * 10**9
         shown = await asyncio.to_thread(
-            output_of, "teach", "saw", "--seconds", "30", "-p", each.port
+            output_of, "model", "teach", "saw", "--seconds", "30", "-p", each.port
         )
         assert "2 examples of the last 30 s, which no longer count as 'dril'" in shown
         assert counts() == {"idle": idle, "dril": 3, "saw": 2}
@@ -386,12 +386,12 @@ async def test_commands_and_buttons_teach(tmp_path):
     async with fleets.device(tmp_path) as each:
         port = each.node.port
         await fleets.publish(each, draft)
-        failed = await asyncio.to_thread(run_cli, "teach", "drill", "-p", port)
+        failed = await asyncio.to_thread(run_cli, "model", "teach", "drill", "-p", port)
         assert failed.code == 2
         assert "the model had no reading in the last 5 s" in failed.err
         await shake(each, "off")
         await shake(each, "drill")
-        shown = await asyncio.to_thread(output_of, "teach", "drill", "-p", port)
+        shown = await asyncio.to_thread(output_of, "model", "teach", "drill", "-p", port)
         assert "drill: learnt from" in shown
         await shake(each, "off")
         await each.node.publish("local/flockmq/teach", "off\n".encode("utf-8-sig"))
@@ -402,12 +402,14 @@ async def test_commands_and_buttons_teach(tmp_path):
             lambda: output_of("status", "-p", port),
             lambda shown: "labels known: 2, now drill" in shown,
         )
-        shown = await asyncio.to_thread(output_of, "labels", "-p", port, "--json")
+        shown = await asyncio.to_thread(output_of, "model", "labels", "-p", port, "--json")
         assert [label["label"] for label in json.loads(shown)["labels"]] == ["drill", "off"]
-        assert "drill" in await asyncio.to_thread(output_of, "labels", "-p", port)
-        shown = await asyncio.to_thread(output_of, "labels", "-p", port, "--forget", "Drill")
+        assert "drill" in await asyncio.to_thread(output_of, "model", "labels", "-p", port)
+        shown = await asyncio.to_thread(
+            output_of, "model", "labels", "-p", port, "--forget", "Drill"
+        )
         assert "forgotten" in shown
         assert [*labels(each)] == ["off"]
     async with fleets.device(tmp_path, "b", learn=None) as each:
-        failed = await asyncio.to_thread(run_cli, "teach", "drill", "-p", each.node.port)
+        failed = await asyncio.to_thread(run_cli, "model", "teach", "drill", "-p", each.node.port)
         assert "add [learn] to its device.toml" in failed.err

@@ -16,15 +16,15 @@ NODES = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 
 def issue(call, sites, *, nats=0):
     """Make an authority in the current folder, with devices by site, and the files of a broker or some nats-servers."""
-    assert call("ca", "init", "shops")[0] == 0
+    assert call("fleet", "init", "shops")[0] == 0
     for site, devices in sites.items():
         for name in devices:
             where = ("--site", site, "--out", f"{site}-{name}") if site else ("--out", name)
-            assert call("ca", "issue", name, *where)[0] == 0
+            assert call("fleet", "issue", name, *where)[0] == 0
     if nats:
-        assert call("ca", "backbone", "--nats", *NODES[:nats])[0] == 0
+        assert call("fleet", "backbone", "--nats", *NODES[:nats])[0] == 0
         return
-    status, shown, _ = call("ca", "backbone", "127.0.0.1")
+    status, shown, _ = call("fleet", "backbone", "127.0.0.1")
     assert (status, "start it with `mosquitto -c backbone/mosquitto.conf`" in shown) == (0, True)
 
 

@@ -72,12 +72,12 @@ async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
                             break
             # A device of the south passes on who was revoked in the north.
             via = f"127.0.0.1:{south['till-1'].node.link_port}"
-            revoked = await asyncio.to_thread(call, "ca", "revoke", "north/till-2", "--via", via)
+            revoked = await asyncio.to_thread(call, "fleet", "revoke", "north/till-2", "--via", via)
             await until(
                 lambda: not north["till-1"].report()["links"], "the end of the device's links"
             )
             at_broker = ("--backbone", "--via", f"127.0.0.1:{port}")
-            published = await asyncio.to_thread(call, "ca", "rotate-key", *at_broker)
+            published = await asyncio.to_thread(call, "fleet", "rotate-key", *at_broker)
             identity = partial(lambda device: device.report()["identity"], north["till-1"])
             await until(lambda: identity()["tags"]["fleet_key"] == 3, "the newest key")
             count = identity()["revoked"]
@@ -85,7 +85,7 @@ async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
             found = host_lookup._addresses("127.0.0.1", port)
             monkeypatch.setattr(host_lookup, "_addresses", lambda *_: found)
             by_other_name = ("--backbone", "--via", f"other.localhost:{port}")
-            tunnelled = await asyncio.to_thread(call, "ca", "rotate-key", *by_other_name)
+            tunnelled = await asyncio.to_thread(call, "fleet", "rotate-key", *by_other_name)
         finally:
             for device in (*north.values(), *south.values()):
                 await device.stop()
@@ -132,7 +132,7 @@ async def test_only_the_fleets_backbone_may_answer_under_any_name(
 @needs_mosquitto
 def test_one_command_brings_a_version_to_the_sites_that_it_names(fleet, call):
     """Each site gets the files from the backbone; the other one follows with the next command."""
-    assert call("ca", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
+    assert call("fleet", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
     shutil.copytree(SHIPPED / "forecaster-1", fleet / "models" / "forecaster-1")
     model = ModelConfig(directory=str(fleet / "models"), options={"junction": "j-1-1"})
 
@@ -169,7 +169,9 @@ def test_one_command_brings_a_version_to_the_sites_that_it_names(fleet, call):
                     publish, port, "north", "--after", str(counter_in(first))
                 )
                 assert_one_line(unaware, f"within the site has counter {counter_in(within)}")
-                alone = await asyncio.to_thread(publish, port, "north", "--wait", "1", "--first")
+                alone = await asyncio.to_thread(
+                    publish, port, "north", "--wait-for", "1", "--first"
+                )
                 assert_one_line(alone, "--first and --wait-for cannot be used with --site")
                 viewer = await asyncio.to_thread(publish, port, "all", "--identity", "north-till-1")
                 assert_one_line(viewer, "only an operator may publish models")
@@ -204,7 +206,7 @@ async def summary_with(folder, port, counter):
 def test_history_has_the_value_of_an_operator_who_lost_at_the_broker(fleet, call):
     """Both replaced nothing, and the newer value comes first."""
     for name in ("anna", "bert"):
-        assert call("ca", "issue", name, "--role", "operator", "--out", name)[0] == 0
+        assert call("fleet", "issue", name, "--role", "operator", "--out", name)[0] == 0
 
     def signed(name, value, counter):
         setting = Setting("north", "limit", counter, wall_ms(), msgspec.Raw(value))
@@ -230,7 +232,7 @@ def test_history_has_the_value_of_an_operator_who_lost_at_the_broker(fleet, call
 @pytest.mark.slow
 @needs_mosquitto
 def test_older_version_does_not_stop_one_whose_files_are_still_coming(fleet, call, monkeypatch):
-    assert call("ca", "issue", "anna", "--role", "operator", "--out", "anna")[0] == 0
+    assert call("fleet", "issue", "anna", "--role", "operator", "--out", "anna")[0] == 0
     key, entered, begun, ended = ModelKey(fleet / "anna", wall_ms()), [], [], []
     versions = [
         key.sign(encode_manifest(manifest(site="north", name="forecast", counter=counter)))
@@ -334,7 +336,7 @@ async def test_site_cannot_write_for_another(fleet):
 @pytest.mark.slow
 @needs_mosquitto
 def test_setting_for_a_site_that_is_away_outlives_a_kill_of_the_broker(fleet, call):
-    assert call("ca", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
+    assert call("fleet", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
     topic = "flock/v1/south/setting/speed"
 
     async def story():
@@ -367,9 +369,9 @@ def test_changes_in_the_brokers_configuration_are_kept(fleet, call):
     own = made.replace("listener 8883", "listener 8884\nmax_connections 50")
     own = own.replace("max_queued_messages 0\n", "") + "log_type error\n"
     path.write_text(own)
-    assert "your changes in backbone/mosquitto.conf are kept" in call("ca", "backbone", "::1")[1]
+    assert "your changes in backbone/mosquitto.conf are kept" in call("fleet", "backbone", "::1")[1]
     assert path.read_text() == own
-    call("ca", "backbone", "::1", "--folder", "/etc/backbone")
+    call("fleet", "backbone", "::1", "--folder", "/etc/backbone")
     there = str(fleet / "backbone")
     moved = [line.replace(there, "/etc/backbone") for line in own.splitlines()]
     assert set(path.read_text().splitlines()) == {
@@ -383,7 +385,7 @@ def test_configuration_of_an_earlier_release_is_brought_up_to_date(fleet, call):
     path.with_name("mosquitto.conf.made").unlink()
     first, _, rest = made.partition("autosave_on_changes true\nautosave_interval 300\n")
     path.write_text(f"{first}autosave_interval 60\n{rest}log_type error\n")
-    call("ca", "backbone", "127.0.0.1")
+    call("fleet", "backbone", "127.0.0.1")
     assert path.read_text() == f"{made}log_type error\n"
 
 
@@ -394,9 +396,9 @@ def test_nats_server_has_the_same_rules_and_a_line_for_each_site(tmp_path, monke
     issue(call, SITES, nats=1)
 
     def join_west():
-        assert call("ca", "issue", "till-1", "--site", "west")[0] == 0
+        assert call("fleet", "issue", "till-1", "--site", "west")[0] == 0
         Path("identity-west-till-1").rename("west-till-1")
-        return call("ca", "backbone", "--nats", "127.0.0.1")
+        return call("fleet", "backbone", "--nats", "127.0.0.1")
 
     async def story():
         async with nats_cluster(tmp_path / "backbone") as ((port,), (node,)):
@@ -417,7 +419,7 @@ def test_nats_server_has_the_same_rules_and_a_line_for_each_site(tmp_path, monke
 @pytest.mark.slow
 @needs_mosquitto
 def test_status_says_which_certificate_is_wrong_or_expires(fleet, call):
-    assert call("ca", "issue", "lone", "--out", "east-lone")[0] == 0
+    assert call("fleet", "issue", "lone", "--out", "east-lone")[0] == 0
     shutil.copytree(fleet / "north-till-1", fleet / "west-till-1")
     with Authority.at(fleet / "ca", wall_ms()) as authority:
         made_ms, life = wall_ms() - 80 * DAY_MS, timedelta(days=87.5)
@@ -473,9 +475,9 @@ async def test_gateway_leaves_the_broker_when_it_learns_that_it_is_revoked(fleet
 
 
 def test_hosts_that_make_no_cluster_are_refused(fleet, call):
-    done = call("ca", "backbone", "--nats", "192.0.2.1", "192.0.2.2")
+    done = call("fleet", "backbone", "--nats", "192.0.2.1", "192.0.2.2")
     assert_one_line(done, "a cluster of two nats-servers stops when one of them does")
-    done = call("ca", "backbone", "--nats", "192.0.2.1", "192.0.2.2", "192.0.2.1")
+    done = call("fleet", "backbone", "--nats", "192.0.2.1", "192.0.2.2", "192.0.2.1")
     assert_one_line(done, "one host is listed twice")
 
 

@@ -182,20 +182,6 @@ def test_sets_before_and_after_a_restored_backup_each_replace_what_they_have_see
     assert [each.total for each in (a, b, c)] == [50_000] * 3
 
 
-def test_correction_for_earlier_releases_replaces_no_addition():
-    history = History(0)
-    a, b, c = history.devices.values()
-    a.add(5)
-    b.set(100)
-    a.set(200)
-    a.add(7)
-    a.receive(*history.sent[1])
-    a.counters.restate_resets()
-    c.set(1_000)
-    history.converge()
-    assert c.total == 1_007
-
-
 def test_set_is_refused_before_the_worlds_would_evict_a_contribution(monkeypatch):
     monkeypatch.setattr(counters, "_QUOTA", ClassQuota(12_000, has_tables=True))
     history = History(0, [f"d{number}" for number in range(16)])

@@ -1,5 +1,7 @@
 """The state has the certificates that its signed values need, whatever becomes of the identity folder."""
 
+import ssl
+
 import pytest
 
 from flockmq_broker.security.signing import signers
@@ -46,10 +48,8 @@ def test_new_board_gets_the_values_of_absent_devices(fleet, tags, holder):
 
 def test_certificates_from_the_file_of_an_earlier_release_are_stored_once(fleet):
     both = certificates(fleet, "door", "office")
-    earlier = fleet.seals("door", TagStrength.MAC).signers
-    for certificate in both.values():
-        earlier.add(certificate)
-    earlier.save(earlier.take_unsaved())
+    text = "".join(ssl.DER_cert_to_PEM_cert(each) for each in both.values())
+    (fleet._folder("door") / signers.SIGNERS_FILE).write_text(text)
     for stored, unstored in ({}, both), (both, {}):
         door = fleet.seals("door", TagStrength.MAC)
         door.restore_certificates(stored)

@@ -332,20 +332,22 @@ def test_reconciled_value_keeps_its_remaining_lifetime(fleet, name, skew_ms):
     assert not any(values(network, "door").values())
 
 
-@pytest.mark.parametrize("kind", [frame.UNICAST, frame.PACKED], ids=["plain", "packed"])
-def test_unicast_is_resent_with_the_corrected_stamp(kind):
+def test_unicast_is_resent_with_the_corrected_stamp():
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=S_MS)
     mesh.link_up("r", 0)
-    hello = Hello(frame.PROTOCOL, "r", 1, 0, 1, heard=True, unpacks=kind == frame.PACKED)
+    hello = Hello(frame.PROTOCOL, "r", 1, 0, 1, heard=True)
     receive_records(mesh, "r", encode_control(hello))
 
     def sent_stamp_ms(now_ns):
         mesh.take_changes()
         frames = mesh.frames_to_send("r", 1 << 20, now_ns)
         (body,) = [
-            body for data in frames for each, body in frame.decode_frame(data) if each == kind
+            body
+            for data in frames
+            for each, body in frame.decode_frame(data)
+            if each == frame.PACKED
         ]
-        body = unpack(body)[1] if kind == frame.PACKED else body
+        body = unpack(body)[1]
         header, *_ = frame.decode_bundle(body, frame.UNICAST)
         return wall_ms_of(header.clock)
 

@@ -1,7 +1,6 @@
 """Samples, mutes and limited fan-out."""
 
 import pytest
-from msgspec.structs import replace
 
 from flockmq_broker.mesh.delivery.intake import BundleIntake
 from flockmq_broker.mesh.limits import MS, MUTES_MAX
@@ -77,14 +76,6 @@ def test_ring_that_breaks_serves_a_reader_from_its_muted_side_at_once():
     add_interest(network)
     network.partition([("a", "b")])
     network.run(100)
-    assert scan(network, 10) == 10
-
-
-def test_neighbour_of_an_earlier_release_mutes_nothing():
-    network = muted()
-    peer = mesh(network, "c")._state.peers["b"]
-    peer.hello = replace(peer.hello, stamp=None)
-    scan(network, 25)
     assert scan(network, 10) == 10
 
 

@@ -68,7 +68,7 @@ def test_reconciliation_does_not_start_while_one_is_being_sent(queue):
 
 def test_value_that_is_gone_before_its_turn_causes_no_record():
     exchange = MapExchange(0)
-    exchange.offer("gone", 1)
+    exchange.entries_due["gone"] = None
     assert exchange.next_record(RetainedMap(), 0) is None
 
 

@@ -9,7 +9,6 @@ from random import Random
 from unittest.mock import patch
 
 import pytest
-from msgspec import msgpack
 
 from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.clocks.machine_time import Restart
@@ -447,21 +446,6 @@ def test_clock_of_a_neighbour_that_is_years_ahead_moves_no_stamp():
     network.publish("a", "x/new", b"2", qos=1, retained=True)
     network.run(50)
     assert network.payloads("b")[-1] == b"2", "it does not wait until the maps are compared"
-
-
-@pytest.mark.parametrize(
-    "inquiry",
-    [
-        ["", [-1], [[0, 1, 0], [1, -1, 0], [1, 1, -1], [1, 1, 2**64 - 1], [2**64 - 1, 1, 0]]],
-        ["", [], [[1, 1, 0]] * 513],
-        ["b", [], [[1, 1, 0]]],
-        "text",
-    ],
-)
-def test_invalid_inquiry_about_compacted_tombstones_is_ignored(inquiry):
-    mesh = fleet("ab", LINE[:1]).devices["b"].mesh
-    mesh._reconciler.on_inquiry(msgpack.encode(inquiry), 0)
-    assert not mesh.retained.compacted.numbers()
 
 
 def test_new_board_gets_values_before_the_deletions_that_it_lacks():

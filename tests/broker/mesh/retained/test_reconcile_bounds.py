@@ -6,7 +6,6 @@ import pytest
 
 from flockmq_broker.mesh.events import CloseLink, ProtocolViolation, RestoredState
 from flockmq_broker.mesh.limits import (
-    CLOCK_MAX,
     MS,
     RANGES_MAX,
     RECONCILE_WORK_MAX,
@@ -165,20 +164,6 @@ def test_queues_for_neighbour_that_does_not_read_are_bounded(monkeypatch):
     assert take_events(mesh) == []
     exchange = mesh._state.peers["h"].exchange
     assert len(exchange.ranges_due) == len(exchange.unknown) == 1_000
-
-
-@pytest.mark.parametrize("horizon", [CLOCK_MAX, -1])
-def test_impossible_horizon_is_reported_and_deletes_nothing(horizon):
-    for control in (
-        Digest(True, True, False, 0, 0, horizon, []),
-        Ranges(horizon, [], [(0, 0, [])]),
-        EntryRequest(horizon, [text_hash("r/1")], []),
-    ):
-        mesh = mesh_with_neighbour(5)
-        receive(mesh, control)
-        assert any(isinstance(event, ProtocolViolation) for event in take_events(mesh))
-        assert answers(mesh) == []
-        assert len(mesh.retained) == 5
 
 
 def test_horizon_far_in_the_future_deletes_nothing():

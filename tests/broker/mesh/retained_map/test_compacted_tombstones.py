@@ -14,11 +14,10 @@ from flockmq_broker.mesh.limits import (
     TOMBSTONES_PAUSE_MS,
     TOMBSTONES_PER_BUCKET,
 )
-from flockmq_broker.mesh.link.map_exchange import MapExchange
 from flockmq_broker.mesh.link.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry, RetainedMap
-from flockmq_broker.mesh.wire.control import EntryRequest, Tombstones
+from flockmq_broker.mesh.wire.control import Tombstones
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.mesh.graph import Graph
@@ -83,27 +82,7 @@ def test_evicted_tombstone_is_compacted(monkeypatch):
 def test_only_the_days_that_differ_are_sent():
     tombstones, exchange = [(DAY, 1, 0), (2 * DAY, 2, 0)], TombstoneExchange(0)
     exchange.on_request(compacted_of(tombstones), compacted_of(tombstones[:1]).sums)
-    assert exchange.next_record(compacted_of(tombstones), 0) == Tombstones(tombstones[1:])
-
-
-def test_earlier_release_is_answered_with_a_horizon_once_for_each_digest():
-    exchange = TombstoneExchange(0)
-    for _ in range(2):
-        exchange.on_digest(None)
-        exchange.answer(7)
-        assert exchange.next_record(compacted_of([(10, 7, 0)]), 99) == EntryRequest(99, [7], [])
-        exchange.answer(7)
-        assert not any(exchange.queues)
-
-
-def test_earlier_release_gets_a_value_below_its_horizon_only_a_few_times():
-    exchange = MapExchange(0)
-    exchange.horizon = 10
-    for expected in [["old", "new"]] * 4 + [["new"]]:
-        exchange.offer("old", 9)
-        exchange.offer("new", 10)
-        assert list(exchange.entries_due) == expected
-        exchange.entries_due.clear()
+    assert exchange.next_record(compacted_of(tombstones)) == Tombstones(tombstones[1:])
 
 
 def test_store_merges_compacted_tombstones_from_its_database_and_its_journal(tmp_path):

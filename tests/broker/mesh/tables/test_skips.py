@@ -137,20 +137,6 @@ def b_takes_no_skips(monkeypatch):
     monkeypatch.setattr(Peer, "send", send_as_earlier_release)
 
 
-@pytest.mark.usefixtures("small_log", "b_takes_no_skips")
-def test_earlier_release_gets_all_orders_after_one_gap():
-    network = row("ab")
-    network.kill("b")
-    publish_orders(network)
-    network.restart("b")
-    network.run(10_000)
-    assert sorted(orders_at(network, "b")) == ORDERS
-    assert len(network.devices["b"].gaps) == 1
-    counters = network.devices["b"].running.statistics().counters
-    assert "skips" not in counters
-    assert "digests_resynced" not in counters
-
-
 @pytest.mark.usefixtures("b_takes_no_skips")
 def test_earlier_release_gets_obsolete_bundles_while_the_log_has_room(monkeypatch):
     monkeypatch.setattr(log, "OBSOLETE_BUNDLES_MAX", 2)
@@ -171,21 +157,6 @@ def test_old_orders_leave_room_for_what_an_earlier_release_misses(monkeypatch):
         network.publish("a", "orders", b"old", qos=1)
         network.run(20)
     network.kill("b")
-    publish_orders(network)
-    network.restart("b")
-    network.run(1_000)
-    assert orders_at(network, "b") == ORDERS
-    assert network.devices["b"].gaps == []
-
-
-@pytest.mark.usefixtures("b_takes_no_skips")
-def test_restarted_device_keeps_obsolete_bundles_for_an_expected_earlier_release(monkeypatch):
-    monkeypatch.setattr(log, "OBSOLETE_BUNDLES_MAX", 2)
-    network = row("ab")
-    for name in "ba":
-        network.kill(name)
-    network.restart("a")
-    network.devices["a"].running.expect_earlier_release(is_expected=True)
     publish_orders(network)
     network.restart("b")
     network.run(1_000)

@@ -349,12 +349,10 @@ def log_of(count, **options):
 
 
 @pytest.mark.interpreted
-@pytest.mark.parametrize("keeps_obsolete", [False, True])
 @pytest.mark.parametrize(("limit", "value"), [("LOG_BUNDLES_MAX", 3), ("LOG_BYTES_MAX", 3_500)])
-def test_log_evicts_at_either_of_its_limits(monkeypatch, keeps_obsolete, limit, value):
+def test_log_evicts_at_either_of_its_limits(monkeypatch, limit, value):
     monkeypatch.setattr(log_module, limit, value)
     log, stream, _ = log_of(1, size=1_000)
-    log.expects_earlier_release = keeps_obsolete
     for sequence in 2, 2, 3, 4, 5:
         log.add(stored(1, sequence, size=1_000))
     assert log.positions(stream, (0, 0), (2, 0)) == [(1, 3), (1, 4), (1, 5)]
@@ -395,7 +393,7 @@ def test_skips_are_stored_once_they_have_replaced_enough_bytes_and_count_their_m
         log.count_messages(stream, (1, after), (1, upto))
         for after, upto in ((1, 6), (2, 6), (1, 3))
     ]
-    assert (counts, log.last_skipped[stream], len(log)) == ([32, None, None], (1, 4), 3)
+    assert (counts, len(log)) == ([32, None, None], 3)
 
 
 def test_forgotten_origin_leaves_nothing_in_the_log():
@@ -403,7 +401,7 @@ def test_forgotten_origin_leaves_nothing_in_the_log():
     log.add_skip(stream, (1, 2), Skip(rows[1].head, 1, 1))
     log.low_water_marks |= {stream: (1, 0), ("other", RELIABLE): (1, 7)}
     log.forget({"o"})
-    assert (len(log), log.size_bytes, log.take_skips(), log.last_skipped) == (0, 0, [], {})
+    assert (len(log), log.size_bytes, log.take_skips()) == (0, 0, [])
     assert log.low_water_marks == {("other", RELIABLE): (1, 7)}
 
 

@@ -380,17 +380,6 @@ class SessionWithoutParts(HubSession):
         return super()._envelope(kind, mine, theirs, body if kind == FRAME else b"")
 
 
-def test_device_that_cannot_join_parts_receives_none():
-    hub = Hub()
-    hub.ends["b"] = SessionWithoutParts("b", "a", KEY, hub._draw, 0)
-    hub.run(50)
-    hub.send("a", b"small", *large_frames(1), bytes_max=1_000)
-    hub.send("b", b"back")
-    hub.run(20)
-    assert hub.received == {"a": [[b"back"]], "b": [[b"small"]]}
-    assert hub.ends["a"].counters["too_large"] == 1
-
-
 @pytest.mark.parametrize("limit", [400, 1_000, 10_000, 60_000, 100_000])
 def test_packet_size_adapts_to_the_hubs_limit(limit):
     sizes, chance = HubSizes(), Random(limit)

@@ -58,7 +58,7 @@ def test_members_publish_where_sites_meet_what_the_table_allows(tmp_path, monkey
     monkeypatch.chdir(tmp_path)
     issue(call, {"": ["early"], "north": ["till-1"], "south": ["till-1"]}, nats=int(kind == "nats"))
     for name, role in (("desk", "operator"), ("eve", "viewer"), ("west", "device")):
-        assert call("ca", "issue", name, "--role", role, "--out", name)[0] == 0
+        assert call("fleet", "issue", name, "--role", role, "--out", name)[0] == 0
 
     async def publish(port, name, *topics):
         """Publish each topic on a connection of its own, since Mosquitto 2.0.11 ends it where it refuses one."""

@@ -38,9 +38,9 @@ def test_device_with_a_clock_of_1970_links_and_learns_the_time(tmp_path, dials):
     environment = environment_of_1970()
     command = [sys.executable, "-c", "import time; print(int(time.time()) // 100)"]
     assert subprocess.check_output(command, env=environment) == b"0\n"
-    output_of("ca", "init", "town", cwd=tmp_path)
+    output_of("fleet", "init", "town", cwd=tmp_path)
     for name in ("old", "new"):
-        output_of("ca", "issue", name, cwd=tmp_path)
+        output_of("fleet", "issue", name, cwd=tmp_path)
     first, second = ("new", "old") if dials == "old" else ("old", "new")
 
     def options(name):
@@ -57,7 +57,7 @@ def test_device_with_a_clock_of_1970_links_and_learns_the_time(tmp_path, dials):
             # An age of less than 100 s shows that its timestamps agree with this test's clock.
             poll_until(
                 lambda: output_of(
-                    "watch", "flock/v1/town/heartbeat/old", "-C", "1", "-p", ports["new"]
+                    "sub", "flock/v1/town/heartbeat/old", "-C", "1", "-p", ports["new"]
                 ),
                 lambda shown: re.search(r" (\d+ ms|\d\d? s) flock/v1/town/heartbeat/old", shown),
             )

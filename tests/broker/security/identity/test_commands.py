@@ -1,4 +1,4 @@
-"""The commands `flockmq ca ...`, and how devices and `flockmq doctor` use identities."""
+"""The commands `flockmq fleet ...`, and how devices and `flockmq doctor` use identities."""
 
 import re
 import stat
@@ -28,7 +28,7 @@ from tests.support.program import (
 @pytest.fixture
 def here(tmp_path, monkeypatch, call):
     monkeypatch.chdir(tmp_path)
-    assert call("ca", "init", "town")[0] == 0
+    assert call("fleet", "init", "town")[0] == 0
     return tmp_path
 
 
@@ -36,10 +36,10 @@ def here(tmp_path, monkeypatch, call):
 def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
     """Changes for lot-2 are published through lot-1."""
     for name in ("lot-1", "lot-2"):
-        shown = output_of("ca", "issue", name, cwd=here)
+        shown = output_of("fleet", "issue", name, cwd=here)
         assert f"own.key in identity-{name}, valid for 3650 days\n" in shown
         assert "`flockmq fleet publish --via HOST`" in shown
-    output_of("ca", "issue", "desk", "--role", "viewer", cwd=here)
+    output_of("fleet", "issue", "desk", "--role", "viewer", cwd=here)
     with device(member_toml(here, "lot-1")) as (_, plain, secured):
         config = member_toml(here, "lot-2", ("lot-1", secured))
         with device(config) as (_, other, _):
@@ -47,7 +47,7 @@ def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
             assert [link["name"] for link in linked["links"]] == ["lot-1"]
             shown = output_of("status", "-p", secured, "--identity", "identity-desk", cwd=here)
             assert "identity: lot-1 of fleet town, certificate good, 3650 days left" in shown
-            status = ("status", "-p", secured, "--identity", "identity-desk", "--device")
+            status = ("status", "-p", secured, "--identity", "identity-desk", "--expect")
             assert output_of(*status, "lot-1", cwd=here) != ""
             result = run_cli(*status, "lot-2", cwd=here)
             assert result.code == 2
@@ -58,10 +58,12 @@ def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
             via = ("--via", f"127.0.0.1:{secured}")
             read_certificate = (here / "identity-lot-2" / "own.pem").read_bytes
             before = read_certificate()
-            output_of("ca", "renew", "lot-2", *via, cwd=here)
+            output_of("fleet", "renew", "lot-2", *via, cwd=here)
             poll_until(read_certificate, lambda now: now != before)
 
-            assert "fleet key; it is number 2 now" in output_of("ca", "rotate-key", *via, cwd=here)
+            assert "fleet key; it is number 2 now" in output_of(
+                "fleet", "rotate-key", *via, cwd=here
+            )
             for port in (plain, other):
                 poll_until(
                     lambda port=port: report(port),
@@ -71,7 +73,7 @@ def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
                 "status", "-p", plain
             )
 
-            assert "revoked 2 certificates" in output_of("ca", "revoke", "lot-2", *via, cwd=here)
+            assert "revoked 2 certificates" in output_of("fleet", "revoke", "lot-2", *via, cwd=here)
             alone = poll_until(lambda: report(plain), lambda r: not r["links"])
             assert alone["identity"]["revoked"] == 2
             poll_until(lambda: report(plain), lambda r: r["identity"]["refused"].get("revoked"))
@@ -79,15 +81,15 @@ def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
             assert re.search(r"certificates refused.*\n   revoked \(\d+\), most recently: ", shown)
             assert "most recently: device lot-2 at 127.0.0.1: revoked" in shown
         assert_one_line(run_cli("status", "-p", secured), "if this is its TLS port, add --identity")
-    assert output_of("ca", "list", cwd=here).splitlines()[0] == "fleet town: 2 members"
+    assert output_of("fleet", "list", cwd=here).splitlines()[0] == "fleet town: 2 members"
 
 
 @pytest.mark.slow
 def test_doctor_says_that_a_revoked_device_must_join_again(here, call):
     """Its certificate cannot be renewed."""
     config = member_toml(here, "lot-1")
-    call("ca", "issue", "lot-1")
-    call("ca", "revoke", "lot-1")
+    call("fleet", "issue", "lot-1")
+    call("fleet", "revoke", "lot-1")
     with Authority.at(here / "ca", wall_ms()) as authority:
         revoked = authority.revocation_list(wall_ms())
     Trust(here / "identity-lot-1", system_moment).adopt_revocations(revoked)
@@ -102,7 +104,7 @@ def test_doctor_checks_the_identity(here, call, monkeypatch):
     _, shown, _ = call("doctor", "--config", config)
     assert "identity: there is no" in shown
     assert "flockmq fleet enroll" in shown
-    call("ca", "issue", "lot-1", "--days", "30")
+    call("fleet", "issue", "lot-1", "--days", "30")
     renewed_ms = authority.wall_ms() + 27 * DAY_MS
     monkeypatch.setattr("flockmq_broker.services.credentials.wall_ms", lambda: renewed_ms)
     _, shown, _ = call("doctor", "--config", config)
@@ -127,13 +129,13 @@ def test_doctor_checks_the_identity(here, call, monkeypatch):
     ],
 )
 def test_unusable_identity_is_a_one_line_error(here, call, spoil, reason):
-    call("ca", "issue", "lot-1")
+    call("fleet", "issue", "lot-1")
     spoil(here / "identity-lot-1")
     assert_one_line(call("run", "--config", member_toml(here, "lot-1")), reason)
 
 
 def test_certificate_of_another_device_is_refused_at_start(here, call):
-    call("ca", "issue", "lot-1", "--out", "identity-lot-2")
+    call("fleet", "issue", "lot-1", "--out", "identity-lot-2")
     result = call("run", "--config", member_toml(here, "lot-2"))
     assert_one_line(result, "belongs to device lot-1 of fleet town, but this is device lot-2")
 
@@ -154,38 +156,38 @@ def test_certificate_of_another_device_is_refused_at_start(here, call):
     ],
 )
 def test_errors_are_one_line(here, call, arguments, reason):
-    assert_one_line(call("ca", *arguments), reason)
+    assert_one_line(call("fleet", *arguments), reason)
 
 
 def test_publication_without_a_device_is_a_one_line_error(here, call):
     with closed_port() as port:
         via = f"127.0.0.1:{port}"
-        told = call("ca", "publish", "--via", via)
+        told = call("fleet", "publish", "--via", via)
     assert_one_line(told, f"nothing was published through {via}: ")
 
 
 @pytest.mark.slow
 def test_identity_folder_is_renewed_although_the_authority_has_a_newer_certificate(here, call):
-    call("ca", "issue", "desk", "--role", "operator", "--days", "5")
-    shown = call("ca", "renew", "desk")[1]
+    call("fleet", "issue", "desk", "--role", "operator", "--days", "5")
+    shown = call("fleet", "renew", "desk")[1]
     assert "renewed desk" in shown
     assert "`flockmq fleet renew desk --out FOLDER`" in shown
-    folder = ("ca", "renew", "desk", "--out", here / "identity-desk", "--days", "50")
+    folder = ("fleet", "renew", "desk", "--out", here / "identity-desk", "--days", "50")
     assert "renewed desk" in call(*folder)[1]
-    assert call("ca", "renew", "--out", here / "identity-desk")[1] == "no renewal is due\n"
-    assert "desk" not in call("ca", "renew")[1]
+    assert call("fleet", "renew", "--out", here / "identity-desk")[1] == "no renewal is due\n"
+    assert "desk" not in call("fleet", "renew")[1]
     assert_one_line(
-        call("ca", "renew", "desk", "--days", "5"), "desk already has a certificate that"
+        call("fleet", "renew", "desk", "--days", "5"), "desk already has a certificate that"
     )
 
 
 def test_people_are_named_before_their_certificates_end(here, call, monkeypatch):
     """Only their owner decides whether they get another one, and `fleet keep` looks every hour."""
-    call("ca", "issue", "guest", "--role", "viewer", "--days", "10")
+    call("fleet", "issue", "guest", "--role", "viewer", "--days", "10")
     now_ms = authority.wall_ms()
     for days, is_named in ((6, False), (9.5, True)):
         monkeypatch.setattr(authority, "wall_ms", lambda days=days: now_ms + int(days * DAY_MS))
-        shown = call("ca", "renew")[1]
+        shown = call("fleet", "renew")[1]
         assert ("`flockmq fleet renew guest --out FOLDER`" in shown) == is_named
         assert "renewed" not in shown
 
@@ -202,11 +204,11 @@ def test_authority_is_kept_while_the_disk_is_full(monkeypatch, capsys):
 
 
 def test_failed_publication_of_a_revocation_can_be_made_up_for(here, call):
-    call("ca", "issue", "lot-1")
-    assert_one_line(call("ca", "revoke", "lot-1", "--via", "a:b:c"), "is not HOST or HOST:PORT")
-    assert "1 member" in call("ca", "list")[1]
+    call("fleet", "issue", "lot-1")
+    assert_one_line(call("fleet", "revoke", "lot-1", "--via", "a:b:c"), "is not HOST or HOST:PORT")
+    assert "1 member" in call("fleet", "list")[1]
     with closed_port() as port:
-        result = call("ca", "revoke", "lot-1", "--via", f"127.0.0.1:{port}")
+        result = call("fleet", "revoke", "lot-1", "--via", f"127.0.0.1:{port}")
     assert (result[0], "`flockmq fleet publish --via HOST` publishes all changes" in result[2]) == (
         2,
         True,
@@ -214,15 +216,15 @@ def test_failed_publication_of_a_revocation_can_be_made_up_for(here, call):
 
 
 def test_wrong_clock_of_the_authority_s_machine_is_named(here, call, monkeypatch):
-    call("ca", "issue", "lot-1")
+    call("fleet", "issue", "lot-1")
     now_ms = authority.wall_ms()
     with monkeypatch.context() as patch:
         patch.setattr(authority, "wall_ms", lambda: now_ms - 9 * 365 * DAY_MS)
         for command in (("list",), ("renew",), ("revoke", "lot-1"), ("publish", "--via", "a")):
             assert_one_line(
-                call("ca", *command), "run `flockmq fleet confirm-clock --directory ca` if"
+                call("fleet", *command), "run `flockmq fleet confirm-clock --directory ca` if"
             )
-    assert "device lot-1: 3650 days left" in call("ca", "list")[1]
+    assert "device lot-1: 3650 days left" in call("fleet", "list")[1]
 
 
 def test_date_of_a_clock_that_is_not_synchronised_is_shown(here, call, monkeypatch):
@@ -230,17 +232,17 @@ def test_date_of_a_clock_that_is_not_synchronised_is_shown(here, call, monkeypat
     monkeypatch.setattr(authority, "system_moment", lambda: moment)
     warning = "the date 2027-01-15 08:00 UTC comes from an unsynchronised clock"
     for command in (("issue", "lot-1"), ("rotate-key",), ("revoke", "lot-1")):
-        assert warning in call("ca", *command)[1]
-    assert "unsynchronised" not in call("ca", "list")[1] + call("ca", "renew")[1]
+        assert warning in call("fleet", *command)[1]
+    assert "unsynchronised" not in call("fleet", "list")[1] + call("fleet", "renew")[1]
     moment = moment._replace(synchronised=True)
-    assert "unsynchronised" not in call("ca", "issue", "lot-2")[1]
+    assert "unsynchronised" not in call("fleet", "issue", "lot-2")[1]
 
 
 def test_confirmed_clock_is_accepted(here, call, monkeypatch):
     now_ms = authority.wall_ms()
     monkeypatch.setattr(authority, "wall_ms", lambda: now_ms + 365 * DAY_MS)
-    assert "is accepted from now on" in call("ca", "confirm-clock")[1]
-    assert call("ca", "issue", "lot-1")[0] == 0
+    assert "is accepted from now on" in call("fleet", "confirm-clock")[1]
+    assert call("fleet", "issue", "lot-1")[0] == 0
 
 
 def test_authority_of_another_user_is_a_one_line_error(here, call, monkeypatch):
@@ -249,11 +251,11 @@ def test_authority_of_another_user_is_a_one_line_error(here, call, monkeypatch):
 
     monkeypatch.setattr("pathlib.Path.exists", refuse)
     for command in (("issue", "lot-1"), ("list",)):
-        assert_one_line(call("ca", *command), "ca/ca.key cannot be accessed: Permission denied")
+        assert_one_line(call("fleet", *command), "ca/ca.key cannot be accessed: Permission denied")
 
 
 def test_private_keys_are_not_printed_and_not_readable_by_others(here, call):
-    shown = call("ca", "issue", "lot-1")[1] + call("ca", "list")[1]
+    shown = call("fleet", "issue", "lot-1")[1] + call("fleet", "list")[1]
     keys = [here / "ca" / "ca.key", here / "identity-lot-1" / "own.key"]
     for key in keys:
         assert stat.S_IMODE(key.stat().st_mode) == 0o600

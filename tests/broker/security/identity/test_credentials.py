@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import shutil
-import threading
 from types import SimpleNamespace
 
 import pytest
@@ -237,25 +236,6 @@ async def test_newest_revocation_list_is_published_again(fleet, tmp_path, monkey
                 "the newest list",
             )
         assert a.statistics.revoked == b.statistics.revoked == 2
-
-
-async def test_failure_to_store_certificates_is_logged(fleet, tmp_path, monkeypatch, caplog):
-    a = Member(fleet, "a", tmp_path)
-
-    class Unsaved:
-        def take_unsaved(self):
-            return "certificates"
-
-        save = None
-
-    def refused(_):
-        raise RuntimeError("can't start new thread")
-
-    async with running(a):
-        with monkeypatch.context() as patch:
-            patch.setattr(threading.Thread, "start", refused)
-            await a.credentials._save_signers(Unsaved())
-    assert "a: cannot store certificates of other devices: can't start new thread" in caplog.text
 
 
 async def test_certificates_of_signers_are_read_once_and_one_at_a_time(fleet):

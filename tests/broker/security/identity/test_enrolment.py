@@ -220,9 +220,9 @@ def test_invitation_names_the_remedy_for_ipv6_if_it_has_no_address_for_other_mac
 def test_first_device_is_made_with_the_fleet_and_known_to_the_next(tmp_path, monkeypatch, call):
     """The new one finds it although their network passes no multicast."""
     monkeypatch.chdir(tmp_path)
-    assert call("ca", "init", "--device", "Kit chen")[0] == 2
+    assert call("fleet", "init", "--device", "Kit chen")[0] == 2
     assert not (tmp_path / "ca").exists()
-    status, out, err = call("ca", "init", "--device", "kitchen")
+    status, out, err = call("fleet", "init", "--device", "kitchen")
     assert (status, err, "start it with `flockmq run`" in out) == (0, "", True)
     first = load(tmp_path / "device.toml")
     assert (first.device, first.site, first.discovery.mdns) == ("kitchen", "home", True)
@@ -231,25 +231,22 @@ def test_first_device_is_made_with_the_fleet_and_known_to_the_next(tmp_path, mon
     with inviting() as (process, code, port):
         options = ("--identity", "second/identity", "--config", "second/device.toml")
         (tmp_path / "second").mkdir()
-        assert call("enroll", code, "--at", f"127.0.0.1:{port}", *options)[0] == 0
+        assert call("fleet", "enroll", code, "--at", f"127.0.0.1:{port}", *options)[0] == 0
         assert result_of(process)[0] == 0
     second = load(tmp_path / "second" / "device.toml")
     assert (second.site, second.discovery.seeds) == ("farm", ("127.0.0.1:8883",))
-    again = call("ca", "init", "--device", "kitchen", "--directory", "other")
+    again = call("fleet", "init", "--device", "kitchen", "--directory", "other")
     assert_one_line(again, "identity already contains an identity")
     assert not (tmp_path / "other").exists()
 
 
-@pytest.mark.parametrize(("group", "site"), [("ca", "home"), ("fleet", "")])
-def test_scripts_of_earlier_releases_invite_to_home_whatever_site_is_here(
-    monkeypatch, call, group, site
-):
+def test_invitation_names_a_site_only_if_one_is_given(monkeypatch, call):
     """Without a site, the new device gets that of the device here."""
     invited = []
     monkeypatch.setattr(invite, "invite", lambda _, whom, *__, **___: invited.append(whom.site))
     for options in ((), ("--site", "north")):
-        assert call(group, "invite", "lot-3", *options)[0] == 0
-    assert invited == [site, "north"]
+        assert call("fleet", "invite", "lot-3", *options)[0] == 0
+    assert invited == ["", "north"]
 
 
 def result_of(process):
@@ -283,7 +280,7 @@ def test_device_joins_with_one_command(here, call):
     with inviting("--site", "town", "--seed", "192.0.2.7:8883") as (process, code, port):
         nested = b'{"more":' + b"[" * 2_000
         assert send_lines(port, b"nonsense", b"{}", b"[" * 20_000, nested) == [b"", b"", b"", b""]
-        status, out, err = call("enroll", code, "--at", f"127.0.0.1:{port}")
+        status, out, err = call("fleet", "enroll", code, "--at", f"127.0.0.1:{port}")
         assert status == 0, err
         assert "this is device lot-3 of fleet town; its identity is in identity\n" in out
         status, shown, problem = result_of(process)
@@ -296,7 +293,7 @@ def test_device_joins_with_one_command(here, call):
     clock = WallClockReading(0, synchronised=False)
     assert Trust(here.directory / "identity", lambda: clock).identity.name == "lot-3"
     assert config.tls.identity == str(here.directory / "identity")
-    result = call("enroll", code, "--at", f"127.0.0.1:{port}")
+    result = call("fleet", "enroll", code, "--at", f"127.0.0.1:{port}")
     assert (result[0], "identity already contains an identity" in result[2]) == (2, True)
 
 
@@ -304,7 +301,7 @@ def test_device_joins_with_one_command(here, call):
 def test_device_joins_although_its_device_toml_cannot_be_written(here, call):
     with inviting() as (process, code, port):
         status, out, _ = call(
-            "enroll", code, "--at", f"127.0.0.1:{port}", "--config", "nowhere/device.toml"
+            "fleet", "enroll", code, "--at", f"127.0.0.1:{port}", "--config", "nowhere/device.toml"
         )
         assert status == 0
         assert "nowhere/device.toml cannot be written: No such file or directory. Create it" in out
@@ -317,18 +314,18 @@ def test_wrong_codes_end_the_invitation(here, call):
     """That of another authority does not count: nothing is sent, not even a proof to guess the secret from."""
     with inviting() as (process, text, port):
         strange = EnrolmentCode(fingerprint(b"another"), b"0123456789")
-        status, _, err = call("enroll", strange, "--at", f"127.0.0.1:{port}")
+        status, _, err = call("fleet", "enroll", strange, "--at", f"127.0.0.1:{port}")
         assert status == 2
         assert "did not create this code, and nothing was sent to it" in err
         code = read_code(text)
         wrong = str(EnrolmentCode(code.fingerprint, b"0123456789"))
         for _ in range(TRIES_MAX):
-            status, _, err = call("enroll", wrong, "--at", f"127.0.0.1:{port}")
+            status, _, err = call("fleet", "enroll", wrong, "--at", f"127.0.0.1:{port}")
             assert (status, err) == (2, "flockmq: the authority refuses: the code is wrong\n")
         status, _, err = result_of(process)
         assert (status, "too many attempts" in err) == (2, True)
     assert not (here.directory / "identity").exists()
-    assert "0 members" in call("ca", "list")[1]
+    assert "0 members" in call("fleet", "list")[1]
 
 
 @pytest.mark.slow
@@ -363,12 +360,12 @@ NOWHERE = "cannot listen on 203.0.113.1:8884: Cannot assign requested address; c
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (("enroll", CODE, "--at", "a:b:c"), "is not HOST or HOST:PORT"),
-        (("enroll", "AAAAA", "--at", "h"), "has a typing error"),
-        (("ca", "invite", "lot-1"), "lot-1 already has a certificate"),
-        (("ca", "invite", "lot-3", "--listen", "203.0.113.1"), NOWHERE),
-        (("ca", "invite", "lot-3", "--seed", "h"), "--seed h has no port"),
-        (("ca", "invite", "lot-3", "--site", "A B"), "--site A B is not a valid id"),
+        (("fleet", "enroll", CODE, "--at", "a:b:c"), "is not HOST or HOST:PORT"),
+        (("fleet", "enroll", "AAAAA", "--at", "h"), "has a typing error"),
+        (("fleet", "invite", "lot-1"), "lot-1 already has a certificate"),
+        (("fleet", "invite", "lot-3", "--listen", "203.0.113.1"), NOWHERE),
+        (("fleet", "invite", "lot-3", "--seed", "h"), "--seed h has no port"),
+        (("fleet", "invite", "lot-3", "--site", "A B"), "--site A B is not a valid id"),
     ],
     ids=lambda given: "",
 )
@@ -381,7 +378,7 @@ def test_errors_are_one_line(here, call, monkeypatch, arguments, reason):
 def test_authority_that_does_not_listen_is_a_one_line_error(here, call, monkeypatch):
     monkeypatch.setattr("flockmq_agent.cli.commands.fleet.enroll.RETRY_S", 0.0)
     with closed_port() as port:
-        told = call("enroll", CODE, "--at", f"127.0.0.1:{port}")
+        told = call("fleet", "enroll", CODE, "--at", f"127.0.0.1:{port}")
     assert_one_line(told, f"no authority at 127.0.0.1:{port}: Connection refused; is")
 
 

@@ -98,20 +98,20 @@ def test_successor_from_the_second_of_the_revocation_is_not_revoked_by_an_older_
 
 @pytest.mark.slow
 def test_device_is_revoked_with_an_older_copy(tmp_path):
-    output_of("ca", "init", "town", cwd=tmp_path)
+    output_of("fleet", "init", "town", cwd=tmp_path)
     for name in ("lot-1", "lot-2", "lot-3"):
-        output_of("ca", "issue", name, cwd=tmp_path)
+        output_of("fleet", "issue", name, cwd=tmp_path)
     shutil.copytree(tmp_path / "ca", tmp_path / "copy")
     with device(member_toml(tmp_path, "lot-1")) as (_, plain, secured):
         via = ("--via", f"127.0.0.1:{secured}")
-        output_of("ca", "revoke", "lot-2", *via, cwd=tmp_path)
+        output_of("fleet", "revoke", "lot-2", *via, cwd=tmp_path)
         poll_until(lambda: report(plain), lambda r: r["identity"]["revoked"] == 1)
-        output_of("ca", "issue", "lot-4", cwd=tmp_path)
-        output_of("ca", "renew", "lot-3", *via, cwd=tmp_path)
-        revoke = ("ca", "revoke", "lot-3", "--directory", "copy", *via)
+        output_of("fleet", "issue", "lot-4", cwd=tmp_path)
+        output_of("fleet", "renew", "lot-3", *via, cwd=tmp_path)
+        revoke = ("fleet", "revoke", "lot-3", "--directory", "copy", *via)
         assert "copy was missing revocations or keys" in output_of(*revoke, cwd=tmp_path)
         poll_until(lambda: report(plain), lambda r: r["identity"]["revoked"] == 3)
-    members = output_of("ca", "list", "--directory", "copy", "--json", cwd=tmp_path)
+    members = output_of("fleet", "list", "--directory", "copy", "--json", cwd=tmp_path)
     assert [member["name"] for member in json.loads(members)["members"]] == ["lot-1", "lot-4"]
 
 

@@ -24,7 +24,7 @@ def record(*topics, payload=ROCK, properties=b"", body=None):
     body = body or encode_messages(messages)
     head = encode_header(Header("a", 3, 1, 1, len(topics), 1, 900, len(body)))
     packed = frame.encode_bundle(*pack(head, body), 900, 0, frame.PACKED)
-    return frame.encode_timed(packed, 0, is_untimed=False)
+    return frame.encode_timed(packed, 0)
 
 
 def forged(*runs, flush=zlib.Z_SYNC_FLUSH):

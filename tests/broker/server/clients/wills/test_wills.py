@@ -108,9 +108,9 @@ async def test_will_is_dropped_if_the_client_is_connected_elsewhere() -> None:
         for rubbish in (b"", b"{", b"[]", b'{"here": 7}', b"\xff", b'{"here": ["x"], "new": 1}'):
             node.broker.route(CLIENTS_TOPIC, rubbish, 1)
         assert node.broker._router.wills.size_bytes
-        node.broker.route(
-            CLIENTS_TOPIC, json.dumps({"here": client_notices(node)[0]["gone"]}).encode(), 1
-        )
+        query = client_notices(node)[0]
+        answer = {"here": query["gone"], "answered": [[query["lost"][0][0], query["query"]]]}
+        node.broker.route(CLIENTS_TOPIC, json.dumps(answer).encode(), 1)
         assert not node.broker._router.wills.size_bytes
         assert wills(node) == []
 
