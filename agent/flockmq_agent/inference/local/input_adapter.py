@@ -95,6 +95,8 @@ class AdapterContext(NamedTuple):
     local_device: LocalDevice
     world: World
     results_topic: str
+    pose_topic: str
+    """The topic of the robot's own pose; empty if the device has none."""
     submit: Callable[[Trigger], None]
     """Requests a run of the model."""
     refuse: Callable[[str], None]
@@ -183,6 +185,11 @@ class InputAdapter(ABC):
         """Return, by input, the distances that the floor map has supplied for the last run."""
         return {}
 
+    def column_names(self, name: str, size: int) -> Sequence[str] | None:
+        """Return the columns of an input with `size` values; empty if they have no names, and None for an image."""
+        del name, size
+        return ()
+
     def note_failure(self) -> None:  # noqa: B027 - optional
         """Record that a run has given no result."""
 
@@ -223,6 +230,9 @@ class InputAdapter(ABC):
 
     def on_values_changed(self) -> None:  # noqa: B027 - optional
         """Trigger the model if a `ValuesChangedEvent` concerns one of its values."""
+
+    def on_pose(self, payload: bytes) -> None:  # noqa: B027 - optional
+        """Trigger the model if it runs for each pose of its robot."""
 
     def observe(self, observation: Observation) -> None:  # noqa: B027 - optional
         """Trigger the model if it uses this observation of the device's sensor."""
@@ -269,7 +279,7 @@ class InputAdapter(ABC):
         cause = self._cause
         while runs:
             self._cause = cause  # one reading may complete several windows
-            self._trigger(self._published_ns(messages[0]))
+            self._trigger_for(messages)
             runs = self.has_step and self._advance()
 
     def note_lost(self, topic: str, *, leaves_pause: bool = False) -> None:  # noqa: B027 - optional
@@ -313,9 +323,9 @@ class InputAdapter(ABC):
         """The last error of the features; empty if there was none."""
         return self._error
 
-    def _published_ns(self, message: Delivered) -> int:
-        """Return the time from which to measure the age of a result that this message triggers; 0 for now."""
-        return 0 if message.retained else message.published_ns
+    def _trigger_for(self, messages: Sequence[Delivered]) -> None:
+        """Trigger the model for new values. The age of its result counts from when the first one was published."""
+        self._trigger(0 if messages[0].retained else messages[0].published_ns)
 
     def _trigger(self, published_ns: int = 0) -> None:
         now_ns = time.monotonic_ns()

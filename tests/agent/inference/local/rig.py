@@ -140,7 +140,8 @@ class Rig:
         self.published, self.events, self._clocks = [], [], count()
         self.consumers = Consumers(SimpleNamespace(rule=(), command=(), model=None), "m")
         self.node = node = SimpleNamespace(
-            publish_nowait=lambda _, data: self.published.append(json.loads(data))
+            publish_nowait=lambda _, data: self.published.append(json.loads(data)),
+            has_subscribers=lambda _: False,
         )
         local_device = SimpleNamespace(
             device="pi", site=SITE, node=node, now_ms=lambda: 5, blind_cameras={}

@@ -114,9 +114,22 @@ def test_floor_inputs_are_predicted_between_messages_until_reports_expire(desk):
     walker = scan(thing(1, 5, 0, vx=-1), ttl_ms=250)
     desk.record(at(0, pose(0, 0)), own, at(0, walker), (350, "other/topic", ""))
     *seen, blind = desk.runs()
-    assert [each["at_s"] for each in seen[:3]] == [0, 0.1, 0.2]
-    assert [each["inputs"]["x"][0][0] for each in seen[:3]] == [4, 3.9, 3.8]
+    assert [each["at_s"] for each in seen[:3]] == [0, 0.12, 0.22]
+    assert [each["inputs"]["x"][0][0] for each in seen[:3]] == [4, 3.88, 3.78]
     assert blind["problems"][0]
+
+
+@pytest.mark.parametrize("period_ms", [50, 100])
+def test_robot_among_moving_objects_runs_once_for_each_pose(desk, period_ms):
+    desk.configure(NEAREST)
+    messages, times_ms = [at(0, pose(0, 0))], range(0, 1_000, period_ms)
+    for at_ms in times_ms:
+        own = json.dumps({"x_m": at_ms / 1e3, "y_m": 0, "heading_rad": 0})
+        zigzag = scan(thing(1, 5, at_ms // period_ms % 2))
+        messages += [(at_ms, f"flock/v1/{SITE}/sensor/robot/pose", own), at(at_ms + 30, zigzag)]
+    desk.record(*messages)
+    runs_ms = [round(each["at_s"] * 1e3) for each in desk.runs()]
+    assert [each for each in runs_ms if each >= period_ms] == list(times_ms[1:])
 
 
 @pytest.mark.slow

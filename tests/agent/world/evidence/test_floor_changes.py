@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.evidence.floor_changes import FloorChanges
-from flockmq_agent.world.evidence.floor_trigger import RENEW_AHEAD_NS, FloorTrigger
+from flockmq_agent.world.evidence.floor_schedule import RENEW_AHEAD_NS
+from flockmq_agent.world.evidence.floor_trigger import FloorTrigger
 from flockmq_agent.world.floor.ground import Need, Required, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.values.floor_values import FloorMoment

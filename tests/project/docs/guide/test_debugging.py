@@ -39,6 +39,7 @@ EXPECTED = [
     '"state":"active"',
     "/sensor/r1/pose ",
     '/inference/r1/drive {"name":"drive","version":"1","outputs":{"speed":',
+    '"rock_m":{"shape":[1,1],"columns":["floor/map/nearest.rock.distance_m"],"rows":[[',
     "gets it",
 ]
 """What each command of the page must print, in their order."""

@@ -1,9 +1,9 @@
 """Feeds a recording to the world and the model inputs of one device, on the recording's clock.
 
-The model runs after a picture or a message with one of its values, and with floor inputs also after each
-FLOOR_PERIOD_NS. Unlike on the device, every change of the floor runs it, not only those that can change a decision. An
-inference takes no time here, so none is late or superseded. The models are loaded into this process, so their files
-must be the operator's own. No model runs before the state at the start is known (`recording_start.py`).
+The model runs after a picture or a message with one of its values, and with floor inputs when the device's own
+`FloorSchedule` says so. An inference takes no time here, so none is late or superseded. The models are loaded into this
+process, so their files must be the operator's own. No model runs before the state at the start is known
+(`recording_start.py`).
 
 A recording has no mesh headers. So messages count in the recorded order, and their ages lack the time in transit.
 """
@@ -36,7 +36,7 @@ from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, match
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
 from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.sensors.floor.poses import PoseHistory
-from flockmq_agent.world.evidence.floor_trigger import FLOOR_PERIOD_NS
+from flockmq_agent.world.evidence.floor_schedule import FloorSchedule
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.summaries.fleet_frames import frames_with_agents
@@ -171,7 +171,11 @@ class RecordedDevice:
         self._continued: set[ValueFields] = set()
         """The inputs of the streaming versions whose next inference continues their last."""
         self._received_ns = 0
-        self._uses_floor = fields.floor is not None and not self._takes_objects
+        self._pose_topic = self._floor_config.pose_topic(site, device)
+        self._schedule: FloorSchedule | None = None
+        if fields.floor is not None and not self._takes_objects:
+            self._schedule = FloorSchedule(self._world, self._pose_topic)
+            self._schedule.has_commands = any(not command.curve for command in config.command)
         self._matchers = [
             [topic_names.topic_matcher(path.topic_filter(site)) for path in inputs.paths]
             for inputs, _ in self._versions
@@ -185,9 +189,7 @@ class RecordedDevice:
             site=site, device=device, name=config.model.name
         )
         self._model_topic = topic_names.model_topic(site=site, name=config.model.name)
-        self._floors: object = self._world.floors()
-        """The floors that the model saw last. The world hands out the same object until they change."""
-        self._clock = self._start_ns = self._now_ns = self._run_ns = 0
+        self._clock = self._start_ns = self._now_ns = 0
         self._unheard_ms = 0
         """How long the inputs may depend on messages from before the recording, which it lacks."""
         self.sites: set[str] = set()
@@ -204,7 +206,9 @@ class RecordedDevice:
 
     def run(self, start: RecordingStart) -> Iterator[ModelRun]:
         """Apply the messages in their order, and yield each run of the model."""
-        self._start_ns, self._run_ns = start.first_ms * 1_000_000, start.known_ms * 1_000_000
+        self._start_ns, schedule = start.first_ms * 1_000_000, self._schedule
+        if schedule is not None:
+            schedule.note_attempt(start.known_ms * 1_000_000)
         self._unheard_ms = self._time_to_hear_all_ms(start)
         if (version := start.values.get(self._model_topic)) is not None:
             for picture in self.pictures.values():  # a picture may have overtaken it
@@ -222,9 +226,11 @@ class RecordedDevice:
                 yield self._decide(self._now_ns)
             self._now_ns = self._now_ns or at_ns
             until_ns = min(at_ns, self._now_ns + SILENCE_MAX_NS)
-            while self._uses_floor and self._run_ns + FLOOR_PERIOD_NS < until_ns:
-                yield self._decide(self._run_ns + FLOOR_PERIOD_NS)
-            self._now_ns, self._run_ns = at_ns, max(self._run_ns, at_ns - FLOOR_PERIOD_NS)
+            while (
+                schedule is not None and (due_ns := max(schedule.due_ns, self._now_ns)) < until_ns
+            ):
+                yield self._decide(due_ns)
+            self._now_ns = at_ns
             messages = [self._delivered(line) for line in batch]
             for together in [[message] for message in messages] if self._in_order else [messages]:
                 runs = self._hear(together)
@@ -281,9 +287,11 @@ class RecordedDevice:
             if is_new_reading(message, outcome)
         ]
         self._labels.hear(applied, self._now_ns)
+        has_pose = False
         for message, outcome in zip(batch, outcomes, strict=True):
-            if outcome in {Outcome.APPLIED, Outcome.FAILED}:
+            if message.topic == self._pose_topic and outcome in {Outcome.APPLIED, Outcome.FAILED}:
                 self._take_pose(message)
+                has_pose = True
             for fields, _ in self._versions if outcome is Outcome.FAILED else ():
                 fields.note_lost(message.topic, leaves_pause=True)
         readings = [
@@ -304,9 +312,22 @@ class RecordedDevice:
             for (fields, _), messages in zip(self._versions, readings, strict=True)
         ]
         runs = runs and are_due[0]
-        runs = self._versions[0][0].has_new_fleet_values(world, self._now_ns) or runs
-        runs = runs or (self._uses_floor and world.floors() is not self._floors)
-        return has_picture or (runs and not self._takes_objects)
+        runs = self._is_due([message.topic for message in values] if runs else [])
+        return has_picture or (
+            (runs or (has_pose and self._schedule is not None)) and not self._takes_objects
+        )
+
+    def _is_due(self, topics: Sequence[str]) -> bool:
+        """Return whether the model runs for new values on these topics, or for a change of shared state or floor."""
+        fields, schedule, now_ns = self._versions[0][0], self._schedule, self._now_ns
+        has_changed = fields.has_new_fleet_values(self._world, now_ns)
+        if schedule is None:
+            return bool(topics) or has_changed
+        return (
+            schedule.decides_after_messages(now_ns)
+            or (bool(topics) and (fields.has_step or schedule.decides_after_values(topics, now_ns)))
+            or (has_changed and schedule.decides_after_change(now_ns))
+        )
 
     def _take_pictures(self, batch: Sequence[Delivered]) -> bool:
         """Give each version its pictures. Return whether the first one has got any."""
@@ -368,10 +389,10 @@ class RecordedDevice:
 
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
-        world = self._world
-        if message.topic == self._floor_config.pose_topic(world.site, world.device):
-            self._poses.add_payload(message.payload, self._now_ns)
-            world.floor_state.set_own_pose(self._poses.own)
+        self._poses.add_payload(message.payload, self._now_ns)
+        self._world.floor_state.set_own_pose(self._poses.own)
+        if self._schedule is not None:
+            self._schedule.note_pose(self._now_ns)
 
     def _decide(self, now_ns: int) -> ModelRun:
         decisions = []
@@ -382,7 +403,8 @@ class RecordedDevice:
             except InferenceError as error:
                 self._continued.discard(fields)
                 decisions.append(ReplayedResult({}, {}, error.reason))
-        self._run_ns, self._floors = now_ns, self._world.floors()
+        if self._schedule is not None and (floor := self._versions[0][0].floor) is not None:
+            self._schedule.decided(floor.basis())
         labels, lacking = self._labels.current(self._world, now_ns)
         at_s = (now_ns - self._start_ns) / 1e9
         return ModelRun(at_s, decisions, now_ns // 1_000_000, labels, lacking)

@@ -40,9 +40,12 @@ class ModelConfig(ConfigTable, frozen=True):
     A model that moves a robot, in a swarm folder or through a `[[command]]`, gives no result while its own camera
     gives no usable frames, for example frozen or dark ones.
 
-    A model with inputs from the map runs five to ten times a second, and immediately when something changes in the area
-    that its inputs cover. A scikit-learn encoder gives no result on an unknown category, unless it was made with
-    `handle_unknown`.
+    A model with inputs from the map runs once for each pose of its robot, and the result has that pose's `id`. It also
+    runs immediately when something changes in the area that its inputs cover, unless the next pose is due within
+    150 ms and no `[[command]]` takes the results. It runs about ten times a second if the device has no poses, if the
+    robot moves with fewer than two poses a second, or if a `[[command]]` takes the results and poses are rarer.
+
+    A scikit-learn encoder gives no result on an unknown category, unless it was made with `handle_unknown`.
     """
 
     name: Id = default_application.MODEL_NAME

@@ -1,4 +1,4 @@
-"""Gives a command the results of its curve, whenever a model of the floor would run."""
+"""Gives a command the results of its curve, whenever the floor's schedule calls for a decision."""
 
 from __future__ import annotations
 
