@@ -10,11 +10,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sim.devices import simulation as devices
-from sim.devices.releases import PRESENT
 from sim.devices.simulator import DEVICES
 from sim.lives import simulation as lives
-from sim.lives.board import OLD_RELEASES
-from sim.lives.episodes import MIXED_EPISODES
 from sim.lives.plants import PLANTS
 from sim.lives.simulator import LIVES
 
@@ -24,7 +21,7 @@ if TYPE_CHECKING:
     from sim.checkers.checker import Violation
     from sim.runs.simulator import Simulator
 
-__all__ = ["BUGS", "SEEDS", "BugFinder", "Find", "releases_for"]
+__all__ = ["BUGS", "SEEDS", "BugFinder", "Find"]
 
 SEEDS: Final = 50
 """How many seeds must suffice."""
@@ -58,7 +55,7 @@ class BugFinder:
             return self._search(DEVICES, bug, sites)
         # To save time, the lives that have the steps which are known to show the bug come first.
         wanted = set(PLANTS[bug].faults.split(","))
-        runs = [lives.Options(seed, releases=releases_for(bug)) for seed in self._seeds]
+        runs = [lives.Options(seed) for seed in self._seeds]
         runs.sort(key=lambda run: len(wanted - _kinds_of_steps(run)))
         return self._search(LIVES, bug, runs)
 
@@ -78,12 +75,6 @@ class BugFinder:
                 return Find(run.seed, violations[0])
             self.rejected.append(f"seed {run.seed} also fails without {bug}")
         return None
-
-
-def releases_for(bug: str) -> str:
-    """Return the releases of the lives that show a bug. Some mechanisms serve only fleets with earlier releases."""
-    is_mixed = PLANTS[bug].faults in MIXED_EPISODES
-    return f"{OLD_RELEASES[-1]},{PRESENT}" if is_mixed else PRESENT
 
 
 def _kinds_of_steps(run: lives.Options) -> set[str]:

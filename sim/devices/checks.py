@@ -163,12 +163,11 @@ class RunChecker:
                 yield Finding(missing[0].made_s, reader.name, text)
 
     def no_false_loss(self) -> Iterator[Finding]:
-        """No device names a loss of a client that has lost nothing, unless it says that it cannot know."""
+        """No device names a loss of a client that has lost nothing."""
         readers = self._readers()
         losers = {name for reader in readers if self._missing(reader) for name in reader.clients}
         for name in self._clients:
-            is_unknown = any(map(self._excuses.may_use_old_replica, self._ledger.visits[name]))
-            named = [each for each in self._named_losses([name]) if each[0] or not is_unknown]
+            named = list(self._named_losses([name]))
             if named and name not in losers:
                 yield Finding(self._ledger.now(), name, f"lost nothing, but {named[0][1]}")
 

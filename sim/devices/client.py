@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, cast
 from flockmq_broker.mqtt import packets, properties
 from sim.devices.ledger import Message, Receipt, Visit
 from sim.devices.machines import Machine, Process
-from sim.devices.releases import PRESENT
 from sim.devices.roles import ROLES
 from sim.devices.site import HUB
 from sim.randomness import stream
@@ -110,7 +109,7 @@ class Client:
         role, moves = self.role, self._moves
         home = HUB if role.is_at_hub else moves.choice(self._site.names)
         while True:
-            device = home if role.stay_s is None else self._next_device()
+            device = home if role.stay_s is None else moves.choice(self._site.names)
             stay_s = moves.uniform(*role.stay_s) if role.stay_s else inf
             away_s, says_goodbye = moves.uniform(*role.away_s), moves.random() < 0.6
             if await self._connect(device):
@@ -123,17 +122,6 @@ class Client:
                 )
             else:
                 await asyncio.sleep(0.3)
-
-    def _next_device(self) -> str:
-        """Return where to connect. Earlier releases move sessions not at all, or not under overlapping faults."""
-        devices, visits = self._site.devices, self._ledger.visits[self.name]
-        wanted = self._moves.choice(self._site.names)
-        if not visits or not self.role.is_persistent:
-            return wanted
-        for code in (devices[visits[-1].device].release, devices[wanted].release):
-            if code.name != PRESENT and (self._ledger.has_had_faults or not code.has_log):
-                return visits[-1].device
-        return wanted
 
     async def _connect(self, device: str) -> bool:
         self._attempts += 1

@@ -158,11 +158,9 @@ def simulated_disks(disks: Mapping[str, Disk], releases: Iterable[Release]) -> I
         replacements += [
             (code.journal, "_write", unless_full(write, _no_space)),
             (code.journal, "_sync", sync),
+            (code.write_thread.WriteThread, "run", run),
+            (code.sync.BackgroundSync, "_start_in_kernel", lambda _: False),
         ]
-        if code.write_thread:
-            replacements.append((code.write_thread.WriteThread, "run", run))
-        if code.sync:
-            replacements.append((code.sync.BackgroundSync, "_start_in_kernel", lambda _: False))
     with ExitStack() as stack:
         for owner, name, replacement in replacements:
             stack.enter_context(patch.object(owner, name, replacement))

@@ -8,7 +8,6 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from sim.devices.releases import PRESENT
 from sim.devices.site import HUB
 
 if TYPE_CHECKING:
@@ -47,11 +46,10 @@ class Excuses:
         )
 
     def _lacks_stamp(self, message: Message, visit: Visit) -> bool:
-        """Return whether a message reached the device of a visit before its upgrade, or just before it was killed."""
+        """Return whether a message reached the device of a visit just before it was killed."""
         at_s = message.arrived_s.get(visit.device, -inf)
         return visit.accepted_s < at_s and any(
-            (each.kind == "upgrade" and visit.release != PRESENT)
-            or 0 <= each.from_s - at_s <= _STAMP_LOST_S.get(each.kind, -inf)
+            0 <= each.from_s - at_s <= _STAMP_LOST_S.get(each.kind, -inf)
             for each in self._ledger.during(at_s, inf)
             if visit.device in each.machines
         )
@@ -103,11 +101,9 @@ class Excuses:
     def _escapes_history(self, message: Message, first: Receipt, again: Receipt) -> bool:
         """Return whether sessions may have merged, and their history could not record the acknowledgement.
 
-        Earlier releases keep no history. A history counts in bundles, so it omits one that is partly acknowledged.
+        A history counts in bundles, so it omits one that is partly acknowledged.
         And a merge may learn nothing from a session in which a message without a stamp waits.
         """
-        if self.may_use_old_replica(first.visit):
-            return True
         if first.visit is again.visit or not self.troubles(first.at_s, again.at_s):
             return False
         origin, at_s = next(iter(message.arrived_s.items()), ("", 0.0))
@@ -117,17 +113,9 @@ class Excuses:
             for name, each in receipts.items()
             if each[0].acknowledged_s > first.visit.ended_s
         ]
-        return first.visit.release != PRESENT or any(
+        return any(
             other.arrived_s.get(origin) == at_s or self._lacks_stamp(other, first.visit)
             for other in unfinished
-        )
-
-    def may_use_old_replica(self, visit: Visit) -> bool:
-        """Return whether a visit began during a fault, while a device ran 0.4.0, whose replicas have no history."""
-        releases = self._site.first_releases
-        return bool(self.troubles(visit.dialled_s, visit.accepted_s)) and any(
-            each.kind == "upgrade" and releases.get(each.machines[0]) == "0.4.0"
-            for each in self._ledger.during(visit.dialled_s, inf)
         )
 
     def _was_acknowledged(self, first: Receipt, again: Receipt) -> bool:

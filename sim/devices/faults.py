@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.ledger import Trouble
 from sim.devices.machines import THREAD_S
-from sim.devices.releases import EARLIER, PRESENT, release
+from sim.devices.releases import LAST, PRESENT, release
 from sim.devices.site import GATEWAYS, HUB, device_names
 from sim.randomness import stream
 
@@ -93,11 +93,8 @@ def draw_faults(seed: int, wanted: Iterable[str], size: int, seconds: float) -> 
 
 
 def earlier_releases(faults: list[Fault]) -> dict[str, str]:
-    """Return the devices that begin with an earlier release, with that release."""
-    upgrades = [fault for fault in reversed(faults) if fault.kind == "upgrade"]
-    return {
-        each.machines[0]: Random(each.seed + 1).choice([*EARLIER, EARLIER[-1]]) for each in upgrades
-    }
+    """Return the devices that begin with the last release, each with its name."""
+    return {fault.machines[0]: LAST for fault in faults if fault.kind == "upgrade"}
 
 
 def _draw_machines(kind: str, random: Random, devices: list[str]) -> tuple[str, ...]:

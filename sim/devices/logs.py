@@ -13,10 +13,9 @@ from unittest.mock import patch
 from sim.devices.machines import current
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from sim.devices.ledger import Ledger
-    from sim.devices.releases import Release
 
 __all__ = ["LogRecorder"]
 
@@ -29,15 +28,14 @@ class LogRecorder(logging.Handler):
         self._ledger, self._folder = ledger, folder
 
     @contextmanager
-    def installed(self, releases: Iterable[Release], level: int) -> Iterator[None]:
-        """Record the log of these releases from a level on, and the errors of the running loop."""
+    def installed(self, level: int) -> Iterator[None]:
+        """Record the devices' log from a level on, and the errors of the running loop."""
         asyncio.get_running_loop().set_exception_handler(self._on_loop_error)
         with ExitStack() as stack:
-            for code in releases:
-                logger = logging.getLogger(code.logger)
-                stack.enter_context(patch.multiple(logger, handlers=[self], propagate=False))
-                stack.callback(logger.setLevel, logger.level)
-                logger.setLevel(level)
+            logger = logging.getLogger("flockmq")
+            stack.enter_context(patch.multiple(logger, handlers=[self], propagate=False))
+            stack.callback(logger.setLevel, logger.level)
+            logger.setLevel(level)
             yield
 
     def emit(self, record: logging.LogRecord) -> None:

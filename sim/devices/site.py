@@ -100,7 +100,7 @@ class Device:
             neighbours=[
                 code.link.Neighbour(each.name, each.address, PORT) for each in self.neighbours
             ],
-            bridges=[self._bridge(self.hub)] if self.hub is not None and code.has_log else [],
+            bridges=[self._bridge(self.hub)] if self.hub is not None else [],
             seed=self.machine.random.getrandbits(32),
         )
         if code.name == PRESENT:
@@ -169,7 +169,6 @@ class Site:
         self.gateways = names[: stream(seed, "gateways").randint(1, GATEWAYS) * has_hub]
         for name in self.gateways:
             self.devices[name].hub = self.devices[HUB].machine
-        self.first_releases = releases
         for name, earlier in releases.items():
             self.devices[name].release = release(earlier)
 
@@ -197,7 +196,7 @@ class Site:
             enter(
                 simulated_disks({name: each.disk for name, each in self.devices.items()}, releases)
             )
-            enter(self.log.installed(releases, log_level))
+            enter(self.log.installed(log_level))
             enter(hashed_by_serial(classes))
             for code in releases:
                 enter(patch.object(code.host_lookup, "_open", self._open))

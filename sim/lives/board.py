@@ -32,13 +32,10 @@ if TYPE_CHECKING:
     from sim.lives.view import Key
     from sim.lives.write import Holdings, Write
 
-__all__ = ["CLOCK_UNSTORED_S", "OLD_RELEASES", "UNSTORED_S", "Board", "Image"]
+__all__ = ["CLOCK_UNSTORED_S", "UNSTORED_S", "Board", "Image"]
 
 T = TypeVar("T")
 
-OLD_RELEASES: Final = "0.6.0", "0.7.0"
-"""The releases that forget deletions, join no contributions to a count, repair no readings, and report no
-differences."""
 UNSTORED_S: Final = {"stop": 0.0, "kill": 1.5, "power": 6.0}
 """By the way in which a process ends: for how long a device may have shown a value without having stored it."""
 BOOT_S: Final = 0.3
@@ -59,7 +56,6 @@ class Image(NamedTuple):
     folder: Path
     holdings: Holdings
     joined_s: float
-    met_others_s: float
 
 
 class Surroundings(Protocol):
@@ -77,10 +73,6 @@ class Surroundings(Protocol):
     has_rule: bool
     has_real_time_clocks: bool
     wrong_clocks: int
-
-    @property
-    def has_changed_key(self) -> bool:
-        """Whether the fleet's key has ever changed."""
 
     def neighbours_of(self, board: Board) -> list[Board]:
         """Return the boards that a board dials."""
@@ -104,22 +96,15 @@ class Board:
         self.backup: Image | None = None
         self.is_running = False
         self.started_s = self._ended_s = 0.0
-        self.ran_old_release_s = -inf
-        """When the board last ran one of OLD_RELEASES."""
         self.lost_state_s = -inf
         self.joined_s = inf
         """When the device was first seen to hear another one, since its disk was empty."""
         self.in_reach_s = 0.0
         """For how long the device has run, in all, while the network connected it to another one that ran."""
-        self.longest_absence_s = 0.0
-        """The longest time for which the device was off or cut off from all others, or that a backup has lacked."""
-        self.met_others_s = fleet.ledger.now()
         self.met_s: dict[str, float] = {}
         """By another board: when both last ran while the network connected them."""
         self.reunited_s: dict[str, float] = {}
         """By another board: when the two last met after more than ten days."""
-        self.has_missed_key_change = False
-        """Whether the board was off or cut off when the key changed, or has lost its state since."""
         self.dropped_keys: set[Key] = set()
         """What a defect of the present process drops."""
         self.has_heard_time = False
@@ -137,11 +122,6 @@ class Board:
     def identity(self) -> Path:
         """The identity folder."""
         return self.disk.folder / "identity"
-
-    @property
-    def has_old_release(self) -> bool:
-        """Whether the board runs one of OLD_RELEASES."""
-        return self.release.name in OLD_RELEASES
 
     @property
     def clock_error_s(self) -> float:
@@ -246,9 +226,7 @@ class Board:
 
     def _stores(self, write: Write) -> bool:
         """Return whether a write outlasts the process. Only their origin stores readings and obstacles."""
-        return write.key.kind not in {"reading", "obstacle"} or (
-            write.device == self.name and not self.has_old_release
-        )
+        return write.key.kind not in {"reading", "obstacle"} or (write.device == self.name)
 
     def read(self, reader: Callable[[Device], T]) -> T:
         """Read from the device in its own process."""
@@ -263,14 +241,11 @@ class Board:
         history, reader, now_s = self._fleet.history, self.reader, self._fleet.ledger.now()
         if self.read(lambda device: device.world.snapshot().peers):
             self.joined_s = min(self.joined_s, now_s)
-        if self.has_old_release:
-            self.ran_old_release_s = now_s
         history.note_evictions(self.name, view := self.read(written_values))
         history.note_fetched_again(self.name, self.holdings, view, now_s)
         # Stored readings wait until the device has noticed the right time, so their absence shows no deletion.
         may_wait = self.clock_error_s or self.clock.unstored_error_s(now_s)
-        waiting_origin, knows_resets = self.name if may_wait else "", self.release.has_shared_state
-        history.observe(self.holdings, view, now_s, waiting_origin, knows_resets=knows_resets)
+        history.observe(self.holdings, view, now_s, self.name if may_wait else "")
         for name, removal in self._fleet.retired.items():
             if name not in self.read(lambda device: device.world.snapshot().status):
                 self.holdings.setdefault(removal, now_s)
@@ -309,7 +284,6 @@ class Board:
             shutil.copytree(self.disk.folder, folder),
             dict(self.holdings),
             self.joined_s,
-            self.met_others_s,
         )
 
     def lose_state(self, image: Image | None) -> None:
@@ -322,17 +296,15 @@ class Board:
         self.holdings = {} if image is None else dict(image.holdings)
         self.lost_state_s = self._fleet.ledger.now()
         self.joined_s = inf if image is None else image.joined_s
-        self.met_others_s = self.lost_state_s if image is None else image.met_others_s
         self.reader = self._new_reader()
         self.can_notice_lag = False
-        self.has_missed_key_change |= self._fleet.has_changed_key
         self._fleet.history.settled_alerts = {}
 
     def take_over(self, former: Board) -> None:
         """Continue with the state and the reader of a stopped board, as the same hardware under a new name."""
         shutil.copytree(former.disk.folder / "state", self.disk.folder / "state")
         self.holdings = {each: at_s for each, at_s in former.holdings.items() if self._stores(each)}
-        self.joined_s, self.met_others_s = former.joined_s, former.met_others_s
+        self.joined_s = former.joined_s
         self.reader = former.reader
 
     def _new_reader(self) -> OrderReader:
@@ -356,7 +328,7 @@ class Board:
             "state": str(self.disk.folder / "state"),
             "broker": {"host": "localhost", "plain_listen": not tags},
             "discovery": {"mdns": False},
-            "topology": {"wireless": self.is_leaf} if self.release.has_halls_and_leaves else {},
+            "topology": {"wireless": self.is_leaf},
             "floor": {"zones": {f"at-{self.name}": [[0, 0], [1, 0], [1, 1]]}},
             "neighbour": [
                 {

@@ -60,8 +60,7 @@ class FleetChecker:
         for key in sorted(set(self._history.writes).union(*self._views.values())):
             sides: dict[object, list[Board]] = defaultdict(list)
             for board, view in self._views.items():
-                if key.kind != "hall" or board.release.has_halls_and_leaves:
-                    sides[view.get(key)].append(board)
+                sides[view.get(key)].append(board)
             shown = "; ".join(
                 f"{_names(boards)}: {value!s:.{CHARACTERS_SHOWN}}"
                 for value, boards in sides.items()
@@ -172,8 +171,8 @@ class FleetChecker:
     def _missing_alarm(
         self, key: Key, sides: Iterable[list[Board]], shown: str
     ) -> Iterator[Finding]:
-        """Yield a finding if boards differ whose releases report that, and no status names the topic."""
-        reporting = [side for side in sides if not all(each.has_old_release for each in side)]
+        """Yield a finding if boards differ, and no status names the topic."""
+        reporting = list(sides)
         problems = [problem for each in self._alarms.values() for problem in each]
         if len(reporting) > 1 and not is_named(topic_of(key), problems):
             boards = [each for side in reporting for each in side]
@@ -182,12 +181,9 @@ class FleetChecker:
     def _wrong_warnings(self) -> Iterator[Finding]:
         """Yield the topics with a stamp from the future that a status omits, and warnings without any cause."""
         fleet = self._fleet
-        has_cause = fleet.wrong_clocks or any(
-            each.ran_old_release_s > 0 for each in fleet.all_boards
-        )
         for board in self._views:
             problems = board.read(value_warnings)
-            if problems and not has_cause:
+            if problems and not fleet.wrong_clocks:
                 yield Finding("false", Key("status", board.name), [board], problems[0])
             records = (each for each in self._views[board] if each.kind == "record")
             values = (each for each in self._history.writes if each.kind == "retained")
@@ -248,7 +244,7 @@ class FleetChecker:
         """Compare the objects of each board with the reports that it shows, and with boards that show the same."""
         placed_by: dict[frozenset[object], list[int]] = {}
         for board, view in self._views.items():
-            if not board.release.has_shared_state or not self._history.has_obstacles:
+            if not self._history.has_obstacles:
                 continue
             shown = frozenset(each for key, each in view.items() if key.kind == "obstacle")
             choices, unshared = list[set[object]](), set(shown)

@@ -11,39 +11,29 @@ import asyncio
 from typing import TYPE_CHECKING, Final, cast
 
 from flockmq_broker.mqtt import packets
-from sim.devices.releases import PRESENT, release
-from sim.lives.board import OLD_RELEASES
 from sim.lives.steps import Step
 from sim.lives.view import Key
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
-
     from sim.lives.board import Board
     from sim.lives.write import Write
 
-__all__ = ["EPISODES", "MIXED_EPISODES", "Episode", "draw_episode"]
+__all__ = ["EPISODES", "Episode", "draw_episode"]
 
 EPISODES: Final = "spare", "heirs", "blackout", "detour", "rivals"
-MIXED_EPISODES: Final = "pioneer", "veterans"
-"""The episodes that need the present release and one of OLD_RELEASES."""
 AWAY_DAYS: Final = 12, 21, 35
 """Longer than the ten days for which a tombstone stays in the retained map."""
 SYNC_S: Final = 10.0
 """The time for a board that starts to link, to get all that the others have, and to store it."""
-SPREAD_S: Final = 2.0
-"""The time for a write to reach all linked boards."""
 KEEP_ALIVE_S: Final = 2
 WILL_S: Final = 20.0
 """The time by which a neighbour has published a will: it waits for the link, the keep-alive and other neighbours."""
 _CLEAN_WITH_RETAINED_WILL: Final = 0x2E
 
 
-def draw_episode(seed: int, releases: Collection[str]) -> str:
+def draw_episode(seed: int) -> str:
     """Return the name of a life's first step. Consecutive seeds take turns, so a short sweep has every episode."""
-    is_mixed = PRESENT in releases and any(each in releases for each in OLD_RELEASES)
-    kinds = (*EPISODES, *MIXED_EPISODES) if is_mixed else EPISODES
-    return f"{kinds[seed % len(kinds)]}.0"
+    return f"{EPISODES[seed % len(EPISODES)]}.0"
 
 
 class Episode(Step):
@@ -66,8 +56,7 @@ class Episode(Step):
             await self._start(each)
             await self._fleet.wait(SYNC_S)
             # No user can see that a board knows an old deletion, but the guarantees promise it for every disk.
-            upgraded = [other for other in others if other.release.name == PRESENT]
-            if each in upgraded and any(deletion in other.holdings for other in upgraded):
+            if any(deletion in other.holdings for other in others):
                 each.holdings[deletion] = 0
         await self._start(spare)
         await self._fleet.wait(SYNC_S)
@@ -103,9 +92,7 @@ class Episode(Step):
         self._tell(f"{messenger.name} is connected to {others[0].name}")
         fleet.heal(counter, messenger)
         await fleet.wait(SYNC_S)
-        if all(each.release.name == PRESENT for each in fleet.running):
-            # Only earlier releases need their logs for the old contribution, which a restart empties.
-            await self._restart_together(fleet.running)
+        await self._restart_together(fleet.running)
         await self._start(counter)
         await fleet.wait(SYNC_S)
 
@@ -122,31 +109,6 @@ class Episode(Step):
         await self._heal()
         await self._fleet.wait(SYNC_S)
 
-    async def _pioneer(self) -> None:
-        """The only upgraded board counts on a new disk, before it links to the boards with its old contribution."""
-        counter, *others = await self._cast_with_one_upgraded()
-        await self._contribute_and_lose_disk(counter)
-        await self._restart_together(others)
-        self._cut_off(counter)
-        await self._start(counter)
-        await self._contribute(counter)
-        await self._fleet.wait(SPREAD_S)
-        await self._heal()
-        await self._fleet.wait(SYNC_S)
-
-    async def _veterans(self) -> None:
-        """A board of an old release has missed weeks, so the other such boards drop the upgraded board's values."""
-        writer, absent, *_ = await self._cast_with_one_upgraded()
-        self._cut_off(absent)
-        await self._count(writer)
-        await self._write(writer)
-        await self._weeks_pass()
-        self._cut_off(writer)
-        self._fleet.heal(absent)
-        await self._fleet.wait(SYNC_S)
-        await self._heal()
-        await self._fleet.wait(SYNC_S)
-
     # Parts of several episodes.
 
     def _cast(self) -> list[Board]:
@@ -154,17 +116,6 @@ class Episode(Step):
         boards = self._fleet.running
         self._require(len(boards) > 2)
         return self._random.sample(boards, len(boards))
-
-    async def _cast_with_one_upgraded(self) -> list[Board]:
-        """Return the running boards, of which only the first then runs the present release."""
-        boards = sorted(self._cast(), key=lambda each: each.release.name != PRESENT)
-        old = self._pick(each for each in self._fleet.releases if each.name in OLD_RELEASES)
-        for board in boards:
-            code = release(PRESENT) if board is boards[0] else old
-            if board.release is not code:
-                await self._change_release(board, code)
-        await self._fleet.wait(SYNC_S)
-        return boards
 
     def _own_key(self) -> Key:
         return Key("retained", f"kept/{self._name}")
@@ -187,8 +138,7 @@ class Episode(Step):
     async def _contribute(self, board: Board) -> None:
         """Change the board's contribution to a count, and its replica of a set."""
         await self._count(board)
-        if board.release.name == PRESENT:
-            await self._change_set(board, "add", f"jobs/{self._fleet.next_number()}")
+        await self._change_set(board, "add", f"jobs/{self._fleet.next_number()}")
 
     async def _contribute_and_lose_disk(self, board: Board) -> None:
         await self._contribute(board)

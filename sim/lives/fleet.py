@@ -6,7 +6,7 @@ import asyncio
 import logging
 from contextlib import ExitStack
 from itertools import count, permutations
-from math import inf, isqrt
+from math import isqrt
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from sim.devices.disk import folder_for_disks, simulated_disks
@@ -15,7 +15,7 @@ from sim.devices.logs import LogRecorder
 from sim.devices.machines import Machine, running
 from sim.devices.releases import PRESENT, release
 from sim.devices.tcp import Network
-from sim.lives.board import UNSTORED_S, Board
+from sim.lives.board import Board
 from sim.lives.history import History
 from sim.lives.office import Office
 from sim.lives.system import simulated_system
@@ -97,18 +97,13 @@ class Fleet:
         used = {release(PRESENT), *releases}
         cleanup.enter_context(simulated_system(self.network, used, seed))
         cleanup.enter_context(simulated_disks(self._disks, used))
-        cleanup.enter_context(LogRecorder(self.ledger, folder).installed(used, log_level))
+        cleanup.enter_context(LogRecorder(self.ledger, folder).installed(log_level))
         self.office = Office(folder / "authority", has_identities=bool(tags))
 
     @property
     def running(self) -> list[Board]:
         """The boards that run."""
         return [each for each in self.boards if each.is_running]
-
-    @property
-    def has_changed_key(self) -> bool:
-        """Whether the fleet's key has ever changed."""
-        return self.office.key_changed_s > -inf
 
     def add(self, name: str, code: Release, *, is_leaf: bool) -> Board:
         """Add a board with a new identity, without starting it."""
@@ -147,8 +142,6 @@ class Fleet:
 
     async def wait(self, seconds: float) -> None:
         """Let the devices run, and then note what they show."""
-        if self.ledger.now() <= self.office.key_changed_s + UNSTORED_S["power"]:
-            self._note_missed_key_change()
         await asyncio.sleep(seconds)
         for each in self.running:
             each.observe()
@@ -207,19 +200,6 @@ class Fleet:
             )
         if reached:
             board.in_reach_s += seconds
-            board.longest_absence_s = max(board.longest_absence_s, now_s - board.met_others_s)
-            board.met_others_s = now_s
-
-    def _note_missed_key_change(self) -> None:
-        """Note the boards that may not get a key that has just changed, or may not have stored it."""
-        via = self.office.messenger
-        for each in self.boards:
-            each.has_missed_key_change |= (
-                via is None
-                or not (each.is_running and via.is_running)
-                or max(each.started_s, via.started_s) >= self.office.key_changed_s
-                or self._parts.get(each.name) != self._parts.get(via.name)
-            )
 
     def _cut(self) -> None:
         for one, other in permutations(self._disks, 2):

@@ -11,7 +11,6 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from sim.lives.small_tables import READINGS_MAX
-from sim.lives.view import SET_COUNTERS
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert
@@ -123,18 +122,13 @@ class History:
         view: View,
         now_s: float,
         waiting_origin: str = "",
-        *,
-        knows_resets: bool = True,
     ) -> None:
         """Add what a device shows to its holdings. If it has ceased to show a value, it has the next deletion.
 
         That does not follow for the readings of `waiting_origin`, which are stored but may wait for the time. The end
-        of a lifetime counts as a deletion. A release that knows no resets may overshoot for a moment, so its total of
-        a counter that is set proves nothing.
+        of a lifetime counts as a deletion.
         """
         for key, writes in self.writes.items():
-            if not knows_resets and key.name.startswith(SET_COUNTERS):
-                continue
             if key in view:
                 shown = self.write_of(key, view[key])
             elif key.kind == "reading" and (

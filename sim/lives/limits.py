@@ -1,7 +1,7 @@
 """The limits that the documentation states. A finding within one is counted, and is no violation.
 
-They stand in docs/guide/guarantees.md, in docs/developers/guarantee-limits.md, and for earlier releases in
-docs/developers/protocol/earlier-releases.md. Each limit is recognised by what has happened to the fleet. What a device
+They stand in docs/guide/guarantees.md and in docs/developers/guarantee-limits.md.
+Each limit is recognised by what has happened to the fleet. What a device
 says never suffices, but where the guide promises that a loss is reported, the limit covers it only if the status has
 named its origin and its client.
 """
@@ -287,12 +287,12 @@ class _Case(NamedTuple):
     def is_shortened_and_absent(self) -> bool:
         """Return whether an earlier report has a lifetime that has not ended, and no board can remove the obstacle.
 
-        Only its origin does that, and only since release 0.11.0.
+        Only its origin does that.
         """
         shown = self.finding.shown
         return (
             shown is not None
-            and not any(board.release.catches_up for board in self._running(shown.device))
+            and not self._running(shown.device)
             and any(each.order < shown.order for each in self._lasting(shown.key))
         )
 
@@ -347,83 +347,6 @@ class _Case(NamedTuple):
 
     def is_defect(self) -> bool:
         return all(self.finding.key in each.dropped_keys for each in self.finding.boards)
-
-    # Releases up to 0.7.0.
-
-    def is_at_old_release(self) -> bool:
-        return all(each.has_old_release for each in self.finding.boards)
-
-    def is_not_fetched(self) -> bool:
-        """Return whether an old release would have to fetch a reading or to supply it."""
-        origins, write = self._running(self.finding.key.origin), self.finding.write
-        holders = (each for each in self.fleet.running if write in each.holdings)
-        return (
-            self.is_at_old_release()
-            or any(each.has_old_release for each in origins)
-            or (write is not None and all(each.has_old_release for each in holders))
-        )
-
-    def follows_lost_disk(self) -> bool:
-        write = self.finding.write
-        return write is not None and any(
-            each.ran_old_release_s > 0 and each.lost_state_s >= write.at_s
-            for each in self._writers()
-        )
-
-    def follows_key_change(self) -> bool:
-        writers = self._writers()
-        return any(each.has_missed_key_change for each in (*writers, *self.finding.boards)) and (
-            self.is_at_old_release() or any(each.ran_old_release_s > 0 for each in writers)
-        )
-
-    def is_earlier_hall(self) -> bool:
-        fleet = self.fleet
-        halls = [
-            each
-            for key in fleet.history.writes
-            if key.kind == "hall"
-            for each in fleet.history.writes[key]
-        ]
-        return self.is_at_old_release() and any(
-            each.operator in fleet.office.revoked_s for each in halls
-        )
-
-    def drops_old_value(self) -> bool:
-        """Return whether an old release lacks an old value, which no upgraded writer can give a new stamp."""
-        can_renew = any(
-            each in self.fleet.running
-            and each.release.name == PRESENT
-            and each.longest_absence_s < TEN_DAYS_S
-            and max(each.lost_state_s, each.ran_old_release_s) < 0
-            for each in self._writers()
-        )
-        return self._is_ten_days_old() and self.is_at_old_release() and not can_renew
-
-    def is_forgotten_deletion(self) -> bool:
-        """Return whether each running board that has had a deletion has run an old release ten days later."""
-        deletion = self.finding.write or self.fleet.retired[self.finding.key.origin]
-        holders = (each for each in self.fleet.running if deletion in each.holdings)
-        return all(each.ran_old_release_s > deletion.at_s + TEN_DAYS_S for each in holders)
-
-    def was_published_again(self) -> bool:
-        """Return whether the writer of the shown value was away for ten days, and may have met an old release."""
-        shown = self.finding.shown
-        if shown is None or shown.value is None:
-            return False
-        has_met = any(
-            each.ran_old_release_s > shown.at_s + TEN_DAYS_S for each in self.fleet.all_boards
-        )
-        return has_met and any(
-            each.longest_absence_s > TEN_DAYS_S for each in self._named(shown.device)
-        )
-
-    def _is_ten_days_old(self) -> bool:
-        write = self.finding.write
-        return self.fleet.ledger.now() - (write.at_s if write else 0) > TEN_DAYS_S
-
-    def _writers(self) -> list[Board]:
-        write = self.finding.write
-        return self._named(write.device if write else self.finding.key.origin)
 
     def _named(self, name: str) -> list[Board]:
         return [each for each in self.fleet.all_boards if each.name == name]
@@ -546,55 +469,17 @@ _OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] =
         _Case.is_defect,
     ),
 }
-_OF_OLD_RELEASES: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] = {
-    "an earlier release repairs no readings": (
-        _checks("reading", "lost back differs unreported"),
-        _Case.is_not_fetched,
-    ),
-    "an earlier release has lost its disk": (
-        _checks("count order", "lost"),
-        _Case.follows_lost_disk,
-    ),
-    "an earlier release has missed a key change": (
-        _checks("order", "lost"),
-        _Case.follows_key_change,
-    ),
-    "an earlier release takes a revoked operator's hall wrongly": (
-        _checks("hall", "lost differs"),
-        _Case.is_earlier_hall,
-    ),
-    "an earlier release shows a retired device's zones": (
-        _checks("zones", "of-retired"),
-        _Case.is_at_old_release,
-    ),
-    "an earlier release drops a value after ten days": (
-        _checks(_RETAINED, "lost differs overtaken"),
-        _Case.drops_old_value,
-    ),
-    "only earlier releases have had a deletion for ten days": (
-        _checks("retained", "back overtaken") | _checks("state zones reading", "of-retired"),
-        _Case.is_forgotten_deletion,
-    ),
-    "a device publishes a value again for an earlier release": (
-        _checks("retained", "lost back overtaken"),
-        _Case.was_published_again,
-    ),
-}
-LIMITS: Final = *_OF_WRITES, *_OF_FINDINGS, *_OF_OLD_RELEASES
+LIMITS: Final = *_OF_WRITES, *_OF_FINDINGS
 
 
 def limit_of(fleet: Fleet, finding: Finding) -> str:
-    """Return the first limit that covers a finding; empty if none does.
-
-    A fleet that runs only earlier releases is held to the present promises, which shows that the checker finds faults.
-    """
+    """Return the first limit that covers a finding; empty if none does."""
     if finding.write is not None:
         case = _WriteCase(fleet, finding.write, finding.boards, finding.shown, finding.age_error_s)
         for name, (checks, covers) in _OF_WRITES.items():
             if finding.check in checks and covers(case):
                 return name
-    is_mixed = {each.name for each in fleet.releases} > {PRESENT}
-    for name, (checks, applies) in (_OF_FINDINGS | (_OF_OLD_RELEASES if is_mixed else {})).items():
+    for name, (checks, applies) in _OF_FINDINGS.items():
         if finding.check in checks and applies(_Case(fleet, finding)):
             return name
     return ""

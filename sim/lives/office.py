@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.cli.commands.fleet.authority import values_for
@@ -35,7 +34,6 @@ class Office:
         self.operators = list(OPERATORS)
         self.revoked_s: dict[str, float] = {}
         """By the name of a device or an operator: when it was last revoked."""
-        self.key_changed_s = -inf
         self.messenger: Board | None = None
         """The device through which the authority has last published."""
         if has_identities:
@@ -53,7 +51,7 @@ class Office:
         """Do what `flockmq fleet revoke` does."""
         with Authority.at(self._folder, wall_ms()) as authority:
             authority.revoke(name, wall_ms())
-        self.key_changed_s = self.revoked_s[name] = asyncio.get_running_loop().time()
+        self.revoked_s[name] = asyncio.get_running_loop().time()
         await self.publish(via)
 
     async def replace_operator(self, name: str, successor: str, via: Board) -> None:
@@ -72,7 +70,6 @@ class Office:
         """Do what `flockmq fleet rotate-key` does."""
         with Authority.at(self._folder, wall_ms()) as authority:
             authority.rotate_key(wall_ms())
-        self.key_changed_s = asyncio.get_running_loop().time()
         await self.publish(via)
 
     async def publish(self, via: Board) -> None:

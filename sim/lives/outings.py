@@ -68,10 +68,8 @@ class Outing(StateStep):
         while fleet.ledger.now() < min(until_s, max(each.first_event_s for each in checkers)):
             await self._drive(1)
         await self._drive(2 * PRESENT_S)
-        # Releases before 0.11.0 promise nothing about these seconds.
-        if all(board.release.catches_up for board in fleet.running):
-            for checker in checkers:
-                checker.close()
+        for checker in checkers:
+            checker.close()
         await self._take_away("van", *(f"cart-{number}" for number in range(CARTS)))
 
     async def _traffic(self) -> None:

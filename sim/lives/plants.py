@@ -33,7 +33,6 @@ from flockmq_broker.mesh.link.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.retained.early_writes import EarlyWrites
 from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstones
-from flockmq_broker.mesh.retained_map.read_back import ReadBack
 from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 from flockmq_broker.mesh.state import MeshState
 from flockmq_broker.mesh.state_machine import Mesh
@@ -135,10 +134,6 @@ PLANTS: Final = {
     "evicted-not-compacted": PlantedBug(
         "a tombstone that is evicted from a full map is forgotten",
         "evict", RetainedMap, "_evict", _evicts_without_trace, seed=4,
-    ),
-    "no-read-back": PlantedBug(
-        "a device does not ask new neighbours for its own earlier values",
-        "pioneer", ReadBack, "topics", returns(()),
     ),
     "no-superseded-counts": PlantedBug(
         "a contribution to a count that a newer message lacks is not retained by the others",

@@ -8,11 +8,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sim.checkers.checker import Violation
-from sim.devices.releases import PRESENT, WITH_AGENT, Release, release
+from sim.devices.releases import LAST, PRESENT, Release, release
 from sim.devices.simulation import chosen
 from sim.faults.plants import planted
 from sim.lives.check import check
-from sim.lives.episodes import EPISODES, MIXED_EPISODES, Episode, draw_episode
+from sim.lives.episodes import EPISODES, Episode, draw_episode
 from sim.lives.field_days import FIELD_DAYS, FieldDay
 from sim.lives.fleet import DAY_S, Fleet, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard, with_hazards
@@ -99,22 +99,20 @@ def steps_of(options: Options) -> list[str]:
     if options.faults == "season" or (options.faults == "swarm" and draws_season):
         return draw_season(options.seed, FIELD_DAYS[:-1], FIELD_DAYS[-1])
     if options.faults == "swarm":
-        steps = [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
+        steps = [draw_episode(options.seed), *draw_steps(options.seed)]
         if options.releases == PRESENT:
             steps = with_hazards(steps, options.seed)
         # The first check follows the episode at once, since later writes would hide what it has shown.
         steps = [steps[0], f"{CHECK}.0", *with_state_operations(steps[1:], options.seed)]
-        if not all(code.catches_up for code in _releases_of(options)):
-            return steps
         return with_shift(with_outings(steps, options.seed), options.seed)
     operations = *OPERATIONS, *STATE_OPERATIONS, SHIFT
-    known = [*EPISODES, *MIXED_EPISODES, *WRITES, *operations, *EVENTS, *HAZARDS, *OUTINGS, CHECK]
+    known = [*EPISODES, *WRITES, *operations, *EVENTS, *HAZARDS, *OUTINGS, CHECK]
     named = chosen(options.faults, [*known, *SEASON_EVENTS, *FIELD_DAYS], "step")
     return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
 
 
 def _releases_of(options: Options) -> list[Release]:
-    return [release(name) for name in chosen(options.releases, [*WITH_AGENT, PRESENT], "release")]
+    return [release(name) for name in chosen(options.releases, [LAST, PRESENT], "release")]
 
 
 async def _live(result: Result, random: Random, fleet: Fleet) -> None:
@@ -131,7 +129,7 @@ async def _live(result: Result, random: Random, fleet: Fleet) -> None:
     await fleet.wait(START_S)
 
     for name in result.steps:
-        if name.startswith((*EPISODES, *MIXED_EPISODES)):
+        if name.startswith(EPISODES):
             await Episode(fleet, seed, name).run()
         elif name.startswith(tuple(HAZARDS)):
             await Hazard(fleet, seed, name).run()

@@ -179,7 +179,6 @@ class StateStep(Step):
             (each, key)
             for each in ([board] if board else self._fleet.running)
             for key in keys_in(each.read(written_values), "obstacle", each.name)
-            if each.release.has_shared_state
         ]
         if own:
             owner, key = self._choices.choice(own)
@@ -246,10 +245,9 @@ class StateStep(Step):
         await self._await_outcome(board, client, written, dies=self._dies)
 
     async def _await_catch_up(self, board: Board) -> None:
-        if board.release.catches_up:
-            async with asyncio.timeout(CATCH_UP_S):
-                while board.read(lambda device: device.world.catch_up) == "catching_up":  # noqa: ASYNC110 - the device is another process
-                    await asyncio.sleep(POLL_S)
+        async with asyncio.timeout(CATCH_UP_S):
+            while board.read(lambda device: device.world.catch_up) == "catching_up":  # noqa: ASYNC110 - the device is another process
+                await asyncio.sleep(POLL_S)
 
     def _delete_all(self, board: Board, keys: Iterable[Key]) -> list[Write]:
         return [self._record(board, each, None) for each in keys]

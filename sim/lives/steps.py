@@ -215,8 +215,7 @@ class Step:
         name, place = f"gate-{counted // COUNT_PLACES}", counted % COUNT_PLACES
         board.turnstile.counts.put_nowait((name, COUNT_BASE**place))
         write = self._record(board, Key("count", f"{name}/{place}"), 1)
-        if board.release.has_shared_state:  # earlier releases have a count only once they show it
-            board.holdings[write] = write.at_s
+        board.holdings[write] = write.at_s
 
     async def _setting(self) -> None:
         name, number = self._pick(["speed", "load"]), self._fleet.next_number()
@@ -337,8 +336,7 @@ class Step:
         return death
 
     def _with_operations(self, but: Board | None = None) -> Board:
-        others = (each for each in self._fleet.running if each is not but)
-        return self._pick(each for each in others if each.release.has_shared_state)
+        return self._pick(each for each in self._fleet.running if each is not but)
 
     # Power, network and time.
 
@@ -507,8 +505,7 @@ class Step:
                 [self.send_order, self._retain, self._count, self._reading], 3
             ):
                 await write(board)
-            if board.release.has_shared_state:
-                await self._act_alone(board)
+            await self._act_alone(board)
             await self._fleet.wait(self._pick([0.3, 1.5, 1.5, 1.5, 18]))
 
     async def _act_alone(self, board: Board) -> None:

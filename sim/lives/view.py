@@ -127,28 +127,16 @@ def written_values(device: Device) -> View:
     if (hall := getattr(world.floor("map"), "hall", None)) and hall.shelves:
         view[Key("hall", "map")] = round(hall.shelves[0].height_m * 100)
         view[Key("hall", "is confirmed")] = hall.is_confirmed
-    for name, elements in world.tasks.items():
+    for name, elements in world.sets.items():
         view |= {Key("set", f"{name}/{element}"): 1 for element in elements}
-    has_names = hasattr(world, "tables")  # releases up to 0.9.0 have neither
     for name, total in world.counts.items():
-        view.update(_parts_of_total(name if has_names else _typed(name), total))
-    for (origin, obstacle), seen in world.obstacles.items():
-        name = seen.name if has_names else _typed(obstacle)
-        view[Key("obstacle", f"{origin}/{name}")] = _number_at(seen.event.x_m)
-    if has_names:
-        for table in world.tables:
-            for key, record in device.records(table).items():
-                view[Key("record", f"{table}/{key}")] = record["number"]
-    else:
-        for topic, payload, _ in device.node.retained_matching(f"{PREFIX}/table/#"):
-            view[Key("record", topic.split("/", 4)[4])] = json.loads(payload)["number"]
+        view.update(_parts_of_total(name, total))
+    for (origin, _), seen in world.obstacles.items():
+        view[Key("obstacle", f"{origin}/{seen.name}")] = _number_at(seen.event.x_m)
+    for table in world.tables:
+        for key, record in device.records(table).items():
+            view[Key("record", f"{table}/{key}")] = record["number"]
     return view
-
-
-def _typed(shown: str) -> str:
-    """Return a life's name, such as `Buoy_1`, for the id that an earlier release shows in its place."""
-    found = re.fullmatch(r"([a-z]+)-(\d+)-[a-z2-7]{12}", shown)
-    return f"{found[1].capitalize()}_{found[2]}" if found else shown
 
 
 def _parts_of_total(name: str, total: int) -> Iterator[tuple[Key, int]]:

@@ -18,7 +18,7 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Final
 
 from sim.devices.machines import Machine, Process
-from sim.devices.releases import PRESENT, WITH_AGENT, release
+from sim.devices.releases import LAST, PRESENT, release
 from sim.devices.tcp import Endpoint
 from sim.lives.fleet import Fleet, run_fleet
 from sim.lives.view import PREFIX
@@ -123,7 +123,7 @@ def main() -> int:
     parser.add_argument("--devices", type=int, default=100, choices=range(2, 251), metavar="2..250")
     parser.add_argument("--sensors", type=int, default=100, help="of each device")
     parser.add_argument("--months", type=int, default=12)
-    parser.add_argument("--release", choices=[*WITH_AGENT, PRESENT], default=PRESENT)
+    parser.add_argument("--release", choices=[LAST, PRESENT], default=PRESENT)
     arguments = parser.parse_args()
     code = release(arguments.release)
     gc.set_threshold(1_000_000)  # the fleet has millions of objects, and few cycles

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 import flockmq
-from sim.devices.releases import COMMITS
+from sim.devices.releases import COMMITS, LAST
 from tests.support.paths import ROOT
 
 PAGE = "".join(
@@ -37,14 +37,9 @@ def test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch
     assert printed == expected.splitlines()
 
 
-@pytest.mark.slow_cases
-@pytest.mark.parametrize(
-    "release", [each for each in COMMITS if each not in {"0.1.0", "0.4.0", "0.5.0"}]
-)
-def test_examples_of_earlier_releases_print_the_same(release, tmp_path, monkeypatch):
-    """Release 0.1.0 had no such page; tests/release/test_compatibility.py runs a program of its time."""
-    path = "docs/python.md" if release in {"0.2.0", "0.3.0", "0.6.0"} else "docs/features/python.md"
-    command = ["git", "show", f"{COMMITS[release]}:{path}"]
+@pytest.mark.slow
+def test_examples_of_the_last_release_print_the_same(tmp_path, monkeypatch):
+    command = ["git", "show", f"{COMMITS[LAST]}:docs/features/python.md"]
     page = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
     if not page:
         pytest.skip("needs the history of the repository")

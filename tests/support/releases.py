@@ -8,13 +8,12 @@ import sys
 import pytest
 
 from bench.common.archives import unpack
-from sim.devices.releases import COMMITS
+from sim.devices.releases import COMMITS, LAST
 from tests.support.paths import ROOT
 from tests.support.program import started
 
 NAMES = "deploy/earlier_names"
 """With this folder, releases 0.3.0 and 0.4.0 have the names of the earlier ones."""
-LAST = [*COMMITS][-1]
 BYTECODE = ROOT / "build" / "bytecode"
 
 

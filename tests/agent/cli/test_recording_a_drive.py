@@ -278,15 +278,18 @@ async def test_recording_without_frames_is_renamed_and_the_next_have_their_own_s
 
 
 async def test_recorder_of_the_last_release_gets_frames(car, tmp_path):
-    env = releases.environment("0.14.0", tmp_path / "release")
+    env = releases.environment(releases.LAST, tmp_path / "release")
     async with recording_at(car.port, tmp_path / "drive", *PICTURES, env=env) as drive:
         await drive.more_frames()
         await drive.exit()
     assert (drive.process.returncode, decoded(drive.lines()[0]).shape) == (0, (24, 32, 3))
 
 
-async def test_device_of_the_last_release_is_recorded_as_far_as_it_can_be(tmp_path):
-    env, config = releases.environment("0.14.0", tmp_path / "release"), tmp_path / "device.toml"
+async def test_device_of_the_last_release_is_recorded(tmp_path):
+    env, config = (
+        releases.environment(releases.LAST, tmp_path / "release"),
+        tmp_path / "device.toml",
+    )
     film(
         tmp_path / "film.avi",
         list(np.random.default_rng(1).integers(0, 256, (3, 40, 64, 3), np.uint8)),
@@ -298,12 +301,8 @@ async def test_device_of_the_last_release_is_recorded_as_far_as_it_can_be(tmp_pa
         port,
         _,
     ):
-        async with recording_at(port, tmp_path / "drive", *PICTURES) as drive:
+        async with recording_at(port, tmp_path / "drive", *PICTURES, "--jpeg") as drive:
             await drive.more_frames()
             await drive.exit()
-        jpeg = await asyncio.to_thread(
-            run_cli, "messages", "record", tmp_path / "jpeg", "-p", port, *PICTURES, "--jpeg"
-        )
-    assert "the device sends no timestamps, which need release 0.15.0" in drive.said
-    assert_one_line(jpeg, "the device needs release 0.15.0")
-    assert not (tmp_path / "jpeg").exists()
+    assert drive.process.returncode == 0
+    assert "no timestamps" not in drive.said

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_agent.contract.catch_up import CATCH_UP_S
-from sim.devices.releases import PRESENT, release
+from sim.devices.releases import LAST, PRESENT, release
 from sim.lives.fleet import run_fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
@@ -177,11 +177,9 @@ def test_rover_that_alone_has_the_time_tells_earlier_writes_from_later_ones(late
 
 @pytest.mark.long_cases
 @pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
-def test_operations_that_the_previous_release_has_stored_are_dated_by_their_wall_clock(
-    later, expected
-):
+def test_operations_that_the_last_release_has_stored_are_applied(later, expected):
     async def story(fleet):
-        base, rover = await morning(fleet, missed=YESTERDAY, code="0.11.0")
+        base, rover = await morning(fleet, missed=YESTERDAY, code=LAST)
         await send(rover, *NEW_SHIFT)
         await rover.end("kill")
         await send(base, *later)
@@ -189,19 +187,19 @@ def test_operations_that_the_previous_release_has_stored_are_dated_by_their_wall
         await rover.start()
         assert await agreed_state(fleet) == expected
 
-    run(story, "signed", "0.11.0")
+    run(story, "signed", LAST)
 
 
-def test_previous_release_applies_stored_operations():
+def test_last_release_applies_stored_operations():
     async def story(fleet):
         _, rover = await morning(fleet, missed=YESTERDAY)
         await send(rover, *NEW_SHIFT)
         await rover.end("kill")
-        rover.release = release("0.11.0")
+        rover.release = release(LAST)
         await rover.start()
         assert await agreed_state(fleet) == AFTER_NEW_SHIFT
 
-    run(story, "", "0.11.0")
+    run(story, "", LAST)
 
 
 def test_seen_writes_are_undone_although_their_clock_is_ahead():

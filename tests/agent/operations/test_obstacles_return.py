@@ -6,9 +6,6 @@ import json
 import pytest
 
 from flockmq.testing import LocalFleet, run
-from flockmq_broker.mesh.dispatch import control_handler
-from sim.devices.releases import PRESENT, release
-from sim.lives.fleet import run_fleet
 
 pytestmark = pytest.mark.slow
 
@@ -158,35 +155,3 @@ def test_obstacles_and_removals_are_stored_however_often_others_move():
             assert picture(fleet.device("r1")) == picture(fleet.device("r2")) == {}
 
     run(trial())
-
-
-@pytest.mark.interpreted
-def test_stored_obstacle_outlasts_the_way_back_to_release_0_10_0(monkeypatch):
-    async def story(fleet):
-        async def restart_scout(code):
-            for each in fleet.boards:
-                await each.end("stop")
-            scout.release = code
-            for each in fleet.boards:
-                await each.start()
-            await fleet.wait(5)
-
-        scout, rover = fleet.add("a", new, is_leaf=False), fleet.add("b", old, is_leaf=False)
-        await restart_scout(new)
-        await scout.process.spawn(scout.device.report_obstacle("hole", "hole", 3, 1))
-        await scout.process.spawn(follow_carts(scout.device, 4))
-        await fleet.wait(8)
-        before = scout.read(picture)
-        await restart_scout(old)
-        assert scout.read(picture).keys() == before.keys() - {"hole"}
-        await restart_scout(new)
-        assert scout.read(picture) == before
-        assert rover.read(picture).keys() == before.keys() - {"hole"}
-        assert not fleet.ledger.exceptions
-
-    try:
-        new, old = release(PRESENT), release("0.10.0")
-    except ValueError:
-        pytest.skip("needs the history of the repository")
-    monkeypatch.setattr(control_handler, "OWN_STORED_BUNDLES", 8)
-    run_fleet(story, 1, [new, old], tags="mac")

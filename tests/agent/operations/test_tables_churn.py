@@ -4,12 +4,11 @@ from itertools import count
 
 import pytest
 
-from sim.devices.releases import PRESENT, release
+from sim.devices.releases import LAST, PRESENT, release
 from sim.lives.fleet import DAY_S, run_fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
-OLD = "0.10.0"
 _keys = count()
 
 
@@ -96,7 +95,8 @@ async def return_after_churn(fleet, expiries, writer, witness, neighbour, spare)
 
 @pytest.mark.long_cases
 @pytest.mark.parametrize(
-    ("neighbour", "spare", "expiries"), [(PRESENT, PRESENT, 60), (PRESENT, OLD, 60), (OLD, OLD, 20)]
+    ("neighbour", "spare", "expiries"),
+    [(PRESENT, PRESENT, 60), (PRESENT, LAST, 60), (LAST, LAST, 60)],
 )
 def test_spare_brings_back_nothing_that_has_ended(run_boards, neighbour, spare, expiries):
     async def story(fleet, writer, *boards):
@@ -108,22 +108,7 @@ def test_spare_brings_back_nothing_that_has_ended(run_boards, neighbour, spare, 
     run_boards(story, PRESENT, PRESENT, neighbour, spare)
 
 
-def test_deletion_that_the_earlier_release_has_forgotten_reaches_it_at_its_upgrade(run_boards):
-    async def story(fleet, writer, witness, neighbour, spare):
-        await return_after_churn(fleet, 60, writer, witness, neighbour, spare)
-        assert "removed" in keys(neighbour)
-        assert keys(witness) == keys(spare) == {"stays"}
-        assert neighbour.device.node.statistics().mesh.differing
-        await neighbour.end("stop")
-        neighbour.release = witness.release
-        await neighbour.start()
-        await fleet.wait(20)
-        assert keys(neighbour) == {"stays"}
-
-    run_boards(story, PRESENT, PRESENT, OLD, PRESENT)
-
-
-@pytest.mark.parametrize("other", [PRESENT, OLD])
+@pytest.mark.parametrize("other", [PRESENT, LAST])
 def test_expired_record_beats_an_older_one_that_its_writer_has_never_seen(run_boards, other):
     async def story(fleet, writer, isolated):
         fleet.split(isolated)
@@ -141,10 +126,10 @@ def test_expired_record_beats_an_older_one_that_its_writer_has_never_seen(run_bo
 @pytest.mark.parametrize(
     ("before", "ends", "after"),
     [
-        (OLD, ["stop"], PRESENT),
-        (OLD, ["kill"], PRESENT),
-        (PRESENT, ["stop"], OLD),
-        (PRESENT, ["kill", "stop"], OLD),
+        (LAST, ["stop"], PRESENT),
+        (LAST, ["kill"], PRESENT),
+        (PRESENT, ["stop"], LAST),
+        (PRESENT, ["kill", "stop"], LAST),
     ],
 )
 def test_other_release_finds_all_records_lifetimes_and_tombstones(run_boards, before, ends, after):
@@ -168,29 +153,3 @@ def test_other_release_finds_all_records_lifetimes_and_tombstones(run_boards, be
         assert keys(board) == {"stays"}
 
     run_boards(story, before, after)
-
-
-def test_way_back_after_a_kill_is_reported_and_a_neighbour_restores_the_records(run_boards):
-    async def story(fleet, board, other):
-        await put(board, "removed")
-        await board.end("stop")
-        await board.start()
-        await fleet.wait(5)
-        # A neighbour's records are compressed, once they have filled the page with the board's own last write.
-        for _ in range(40):
-            await put(other, "removed")
-            await fleet.wait(0.01)
-        await remove(other, "removed")
-        await put(other, "stays")
-        await fleet.wait(5)
-        await other.end("stop")
-        await board.end("kill")
-        board.release = other.release
-        await board.start()
-        assert keys(board) == {"removed"}
-        assert board.device.node.statistics().damaged_files
-        await other.start()
-        await fleet.wait(20)
-        assert keys(board) == keys(other) == {"stays"}
-
-    run_boards(story, PRESENT, OLD)

@@ -3,21 +3,15 @@
 import asyncio
 import json
 from itertools import groupby
-from types import SimpleNamespace
 
 import pytest
 
-from flockmq import Neighbour, Node
 from flockmq.testing import LocalFleet, until
 from flockmq_broker.base.errors import PublishForbidden
 from flockmq_broker.mesh.wire.expiry import Lease, with_expiry, with_lease
 from flockmq_broker.mqtt.client_packets import Will
 from flockmq_broker.mqtt.packets import (
     PUBACK,
-    SUBACK,
-    encode_subscribe,
-    publish_frame,
-    string_field,
 )
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED
 from flockmq_broker.node.ownership import NAMED_MAX, NAMED_MS, Ownership
@@ -31,7 +25,6 @@ from tests.broker.node.command_topics import (
 )
 from tests.broker.server.clients.client5 import client5, publish5
 from tests.broker.server.clients.harness import client
-from tests.support.releases import environment, old_broker
 
 RESERVATION = "flock/v1/home/commands/r1"
 FORGED = with_lease(Lease(100, 0, b"8"))
@@ -371,30 +364,6 @@ async def test_late_message_does_not_change_the_fallback():
         publish_unchecked(fleet["r1"], b"go", properties=with_lease(Lease(0, 0, b"crawl")))
         await asyncio.sleep(1)
         assert await first(fleet["b"]) == b"stop"
-
-
-@pytest.mark.slow
-async def test_release_0_5_0_relays_the_reservation_and_follows_the_lease(tmp_path):
-    with old_broker(environment("0.5.0", tmp_path / "code"), tmp_path / "old") as (_, port):
-        old = listening(SimpleNamespace(port=port))
-        async with (
-            Node("r1", port=0, neighbours=[Neighbour("old", "127.0.0.1", port)]) as robot,
-            client(old) as raw,
-        ):
-            reservation(robot)
-            await raw.subscribe(RESERVATION)
-            await raw.take(1)
-            got = heard(robot)
-            raw.send(publish_frame(0, string_field(TOPIC), b"9"))
-            await until(lambda: robot._node.leased_topics.other_writers(TOPIC), "the other writer")
-            assert b"9" not in payloads(got)
-            raw.send(encode_subscribe(1, [(TOPIC, 0)]))
-            # The reservation may come again before the acknowledgement.
-            while (await raw.next_packet())[0] != SUBACK:
-                pass
-            robot._node.leased_topics.publish(TOPIC, b"go", 500, b"crawl")
-            while await raw.take(1) != [b"crawl"]:
-                pass
 
 
 def test_only_the_recent_writers_are_named():

@@ -1,13 +1,9 @@
 """An answer that a client is connected elsewhere cancels only the wills of that client's earlier connections."""
 
 import asyncio
-import time
 
 import pytest
 
-from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
-from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
-from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from tests.broker.node.virtual_fleet import SILENT_S, Program, VirtualFleet
 from tests.support.waiting import until
 
@@ -133,26 +129,6 @@ async def test_namesake_that_came_and_went_does_not_cancel_the_will_of_a_client(
     program.vanish()
     await asyncio.sleep(SETTLE_S)
     assert wills_at(fleet) == [b"lost 1"]
-
-
-@pytest.mark.slow_cases
-@pytest.mark.parametrize(
-    ("age_s", "is_late", "counts"), [(60, True, False), (0, True, True), (3600, False, True)]
-)
-async def test_answer_of_an_earlier_release_counts_unless_it_is_late_and_old(
-    tmp_path, age_s, is_late, counts
-):
-    fleet = VirtualFleet(tmp_path, "ac", ["ac"])
-    program, router = Program(fleet, "p", retained=False), fleet.nodes["a"].clients.router
-    program.connect("a")
-    (held,) = router.wills.all_wills()
-    program.vanish()
-    await asyncio.sleep(SILENT_S + 0.5)
-    source = "old", int((time.time() - age_s) * 1000) << LOGICAL_BITS, is_late
-    router.route(CLIENTS_TOPIC, encode_notice(ClientNotice(here=[held.key])), 1, source=source)
-    await asyncio.sleep(SETTLE_S)
-    await fleet.close()
-    assert wills_at(fleet) == ([] if counts else [b"lost 1"])
 
 
 @pytest.mark.slow

@@ -106,7 +106,7 @@ def test_seed_gives_the_same_run_in_every_process():
 
 
 @pytest.mark.slow
-def test_devices_of_earlier_releases_serve_their_clients_across_an_upgrade():
+def test_devices_of_the_last_release_serve_their_clients_across_an_upgrade():
     arguments = "--faults", "upgrade", "--clients", "p3,fixed", "--nodes", 3, "--seconds", 12
     done = report("--sweep", 0, "--seeds", 3, *arguments)
     assert done["failed"] == []

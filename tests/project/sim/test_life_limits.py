@@ -23,7 +23,6 @@ pytestmark = pytest.mark.interpreted
 DOOR, MODE = Key("reading", "a/door"), Key("retained", "kept/mode")
 ROCK, CELL = Key("obstacle", "a/rock"), Key("record", "cells/a")
 NOW_S = 100 * DAY_S
-EARLIER_RELEASE = SimpleNamespace(name="0.7.0")
 
 
 class Scene:
@@ -79,10 +78,6 @@ class Scene:
         self.history.orders[1], self.a.holdings[order] = order, 0
         self.b.reader.owed, self.b.reader.reported_s = {1}, {1: order.at_s}
         return order
-
-    def mix_releases(self):
-        self.fleet.releases = [release(PRESENT), EARLIER_RELEASE]
-        self.a.ran_old_release_s = NOW_S
 
     def violations(self):
         findings = checker.FleetChecker(self.fleet).findings()
@@ -363,25 +358,6 @@ def test_board_with_a_brief_link_is_lost_or_unknown(s):
     assert not s.violations()
     s.views[s.b][state] = "up"
     assert s.violations() == {"state-differs"}
-
-
-@scene
-def test_earlier_release_loses_only_what_was_on_its_lost_disk(s):
-    s.mix_releases()
-    s.a.lost_state_s = s.lose_order(ago_s=100).at_s + 1
-    assert not s.violations()
-    s.a.lost_state_s -= 2
-    assert s.violations() == {"order-lost"}
-
-
-@scene
-def test_earlier_release_is_excused_only_by_a_key_change_that_was_missed(s):
-    s.mix_releases()
-    s.lose_order(ago_s=100)
-    s.fleet.office.key_changed_s = NOW_S - 200
-    assert s.violations() == {"order-lost"}
-    s.a.has_missed_key_change = True
-    assert not s.violations()
 
 
 @scene

@@ -1,4 +1,4 @@
-"""All devices agree after a fleet's life, and the checker finds the faults of release 0.7.0 and forged values."""
+"""All devices agree after a fleet's life, and the checker finds forged values."""
 
 import asyncio
 import json
@@ -10,10 +10,10 @@ import pytest
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.fleet.readings.part import ReadingsPart
-from sim.devices.releases import PRESENT, release
+from sim.devices.releases import LAST, PRESENT, release
 from sim.lives import check
 from sim.lives.checker import FleetChecker
-from sim.lives.episodes import EPISODES, Episode
+from sim.lives.episodes import EPISODES
 from sim.lives.field_days import FIELD_DAYS
 from sim.lives.fleet import DAY_S, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard
@@ -30,7 +30,7 @@ SEEDS = 8, 78, *range(10, 22)
 @pytest.fixture
 def history():
     try:
-        release("0.7.0")
+        release(LAST)
     except ValueError:
         pytest.skip("needs the history of the repository")
 
@@ -136,41 +136,35 @@ def test_device_that_is_killed_soon_after_a_link_can_still_prove_its_neighbours_
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-@pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
-    ("fault", "life"),
+    "life",
     [
-        ("reading-lost", (1, 2, "reading")),
-        ("hall-lost", (1, 2, "hall,dismiss")),
-        ("order-lost", (8, 3, "off.9,dismiss.13,rotate.21")),
-        ("retained-lost", (3, 3, "retain,retain,retain,shelve,bench,check")),
-        ("retained-back", (15, 3, "retain,shelve,delete,weeks,holidays")),
-        ("count-lost", (167, 3, "count,weeks,weeks,wipe")),
+        (1, 2, "reading"),
+        (1, 2, "hall,dismiss"),
+        (8, 3, "off.9,dismiss.13,rotate.21"),
+        (3, 3, "retain,retain,retain,shelve,bench,check"),
+        (15, 3, "retain,shelve,delete,weeks,holidays"),
+        (167, 3, "count,weeks,weeks,wipe"),
     ],
 )
-def test_release_0_7_0_fails_a_life_that_the_present_code_passes(fault, life, monkeypatch):
+def test_lives_that_once_lost_writes_pass(life, monkeypatch):
     monkeypatch.setattr(check, "SETTLE_S", 20)
-    assert fault in {each.guarantee for each in simulate(Options(*life, "0.7.0")).violations}
     assert not simulate(Options(*life)).violations
 
 
 @pytest.mark.interpreted
-@pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
-    ("day", "faults"),
+    "day",
     [
-        pytest.param(
-            "latecomer", {"record-lost", "total-lost", "set-lost"}, marks=pytest.mark.slow
-        ),
-        pytest.param("barn", {"record-overtaken", "retained-overtaken"}, marks=pytest.mark.slow),
-        pytest.param("expiry", {"record-overdue", "obstacle-overdue"}, marks=pytest.mark.slow),
-        pytest.param("duel", {"total-lost"}, marks=pytest.mark.long),
-        pytest.param("shelf", {"obstacle-overdue"}, marks=pytest.mark.long),
+        pytest.param("latecomer", marks=pytest.mark.slow),
+        pytest.param("barn", marks=pytest.mark.slow),
+        pytest.param("expiry", marks=pytest.mark.slow),
+        pytest.param("duel", marks=pytest.mark.long),
+        pytest.param("shelf", marks=pytest.mark.long),
     ],
 )
-def test_release_0_11_0_fails_a_field_day_that_the_present_code_passes(day, faults, monkeypatch):
+def test_field_day_passes(day, monkeypatch):
     monkeypatch.setattr(check, "SETTLE_S", 20)
-    assert faults <= {row.guarantee for row in simulate(Options(1, 3, day, "0.11.0")).violations}
     assert not simulate(Options(1, 3, day)).violations
 
 
@@ -188,7 +182,7 @@ async def write_on_an_empty_disk(fleet, step, board):
 @pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("history")
-def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_replica():
+def test_last_release_shows_the_operations_of_agents_and_returns_a_lost_replica():
     async def story(fleet):
         for code in fleet.releases:
             await fleet.add(f"d{len(fleet.boards)}", code, is_leaf=False).start()
@@ -202,16 +196,15 @@ def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_repli
             each for each in FleetChecker(fleet).findings() if each.key.kind in {"count", "set"}
         ]
 
-    run_fleet(story, 1, [release(PRESENT), release("0.7.0")], tags="mac")
+    run_fleet(story, 1, [release(PRESENT), release(LAST)], tags="mac")
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=5)
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
     "releases",
-    [PRESENT, *(f"0.{minor}.0,{PRESENT}" for minor in range(9, 15))],
+    [PRESENT, f"{LAST},{PRESENT}"],
 )
 def test_all_agree_on_tables_totals_and_obstacles(releases):
     steps = ",".join([*STATE_OPERATIONS, "contest", "contest", "restart", *STATE_OPERATIONS])
@@ -234,26 +227,6 @@ def test_all_agree_after_a_life(seed):
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-@pytest.mark.usefixtures("history")
-@pytest.mark.parametrize("old", ["0.7.0", "0.8.0"])
-def test_only_upgraded_board_restores_what_earlier_releases_have_overwritten(old):
-    async def story(fleet):
-        for name in PRESENT, old, old:
-            await fleet.add(f"d{len(fleet.boards)}", release(name), is_leaf=False).start()
-        await fleet.wait(5)
-        episode = Episode(fleet, 1, "detour.0")
-        episode._cast = lambda: fleet.boards
-        await episode._detour()
-        await fleet.wait(15)
-        assert not [
-            each for each in FleetChecker(fleet).findings() if each.key.kind in {"count", "set"}
-        ]
-
-    run_fleet(story, 1, [release(PRESENT), release(old)], tags="mac")
-
-
-@pytest.mark.slow
-@pytest.mark.interpreted
 def test_board_that_stops_during_a_read_back_first_sends_what_it_has_held_back():
     async def story(fleet):
         writer, other = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "ab")
@@ -268,7 +241,7 @@ def test_board_that_stops_during_a_read_back_first_sends_what_it_has_held_back()
         await fleet.wait(0.1)
         await writer.end("stop")
         await fleet.wait(1)
-        assert other.read(lambda device: device.world.snapshot().tasks) == {"jobs": {"dig"}}
+        assert other.read(lambda device: device.world.snapshot().sets) == {"jobs": {"dig"}}
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
@@ -277,7 +250,7 @@ def test_board_that_stops_during_a_read_back_first_sends_what_it_has_held_back()
 @pytest.mark.usefixtures("history")
 def test_life_with_upgrades_and_ways_back_passes_and_can_be_repeated():
     kinds = "retain,count,setting,reading,upgrade,delete,model,weeks,upgrade,count,order,upgrade"
-    options = "--faults", kinds, "--releases", "0.6.0,0.7.0,present", "--no-shrink", "--json"
+    options = "--faults", kinds, "--releases", f"{LAST},{PRESENT}", "--no-shrink", "--json"
     first, second = (json.loads(run("sim", "--lives", *options)) for _ in range(2))
     assert first["counts"]["upgrade"] == 3
     assert first["timeline"] == second["timeline"]

@@ -12,7 +12,7 @@ from sim import find_bugs, interest, leaves, swarm
 from sim.checkers.checker import Violation
 from sim.devices import plants as devices
 from sim.faults import plants as meshes
-from sim.find_bugs import BugFinder, releases_for
+from sim.find_bugs import BugFinder
 from sim.lives.plants import PLANTS
 from sim.loop import plants as loop
 from sim.scenarios import SCENARIOS
@@ -25,7 +25,6 @@ FOUND_BY = {
     "compacted-not-loaded": "retained-back",
     "compacted-not-fetched": "retained-back",
     "evicted-not-compacted": "retained-back",
-    "no-read-back": "count-lost",
     "no-superseded-counts": "count-lost",
     "no-document-repair": "setting-differs",
     "no-will-replicas": "retained-lost",
@@ -95,7 +94,7 @@ def test_every_planted_bug_replaces_something_that_exists():
 )
 def test_short_life_fails_only_with_its_bug(bug):
     plant = PLANTS[bug]
-    life = "--seed", plant.seed, "--faults", plant.faults, "--releases", releases_for(bug)
+    life = "--seed", plant.seed, "--faults", plant.faults
     failed = failed_checks(*life, "--plant", bug)
     assert FOUND_BY[bug] in failed
     assert "no-exception" not in failed

@@ -18,7 +18,7 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from rover_control import STOP_TOPIC
-from sim.devices.releases import COMMITS
+from sim.devices.releases import COMMITS, LAST
 from tests.agent.apps.swarm.live import RunningAgent
 from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
@@ -203,18 +203,17 @@ async def test_device_stops_the_rover_at_once_and_also_after_a_restart_of_the_ag
 
 @slow
 @pytest.mark.parametrize("keeps_its_copy", [False, True])
-async def test_agent_of_0_13_0_drives_with_its_own_copy_or_else_the_supplied_one(
+async def test_agent_of_the_last_release_drives_with_its_own_copy_or_else_the_supplied_one(
     folder, fleet, keeps_its_copy
 ):
-    for name in "agent.py", "rover_control.py":
-        command = ["git", "show", f"{COMMITS['0.13.0']}:deploy/swarm/{name}"]
+    for name, path in ("agent.py", "deploy/swarm"), ("rover_control.py", "agent"):
+        command = ["git", "show", f"{COMMITS[LAST]}:{path}/{name}"]
         (folder / name).write_bytes(subprocess.check_output(command, cwd=ROOT))
     if not keeps_its_copy:
         (folder / "rover_control.py").unlink()
     append(folder / "hardware.py", "import rover_control\nprint(rover_control.__file__)")
     async with driving(folder, fleet) as agent:
-        reason = "results have ceased" if keeps_its_copy else "results are no longer arriving"
-        await agent.read(reason)
+        await agent.read("results are no longer arriving")
         assert (f"{folder}/rover_control.py" in agent.output) == keeps_its_copy
 
 

@@ -26,7 +26,7 @@ from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import assert_one_line, output_of, poll_until, run_cli
-from tests.support.releases import COMMITS, unpack
+from tests.support.releases import COMMITS, LAST, unpack
 
 slow = pytest.mark.slow
 
@@ -261,8 +261,8 @@ def test_model_without_a_file_is_published_once_that_is_saved(folder):
 
 
 @slow
-def test_folder_of_an_earlier_release_runs_and_obeys_the_pages_button(tmp_path):
-    command = ["git", "archive", COMMITS["0.11.0"], "deploy/swarm"]
+def test_folder_of_the_last_release_runs_and_obeys_the_pages_button(tmp_path):
+    command = ["git", "archive", COMMITS[LAST], "deploy/swarm"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("needs the history of the repository")

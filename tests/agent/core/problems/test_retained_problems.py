@@ -7,8 +7,6 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.core.problems.retained_problems import DELETION_NAMED_S, RetainedProblems
-from sim.devices.releases import PRESENT, release
-from sim.lives.fleet import run_fleet
 from sim.network import Network
 
 YEAR_MS = 365 * 86_400_000
@@ -16,10 +14,6 @@ YEAR_MS = 365 * 86_400_000
 
 def named(device):
     return [each["what"] for each in device.report()["problems"] if each["kind"] == "values"]
-
-
-def returned(device):
-    return len(device.node.statistics().mesh.returned)
 
 
 def problems_of(network, name, problems, now_s=0.0):
@@ -65,53 +59,3 @@ async def test_status_of_a_device_names_a_stamp_from_the_future(monkeypatch):
             assert named(press) == []
         await asyncio.sleep(7)
         assert named(press) == ["an older write can replace a newer one on orders/mode"]
-
-
-@pytest.mark.slow
-@pytest.mark.interpreted
-@pytest.mark.parametrize("spare_release", ["0.7.0", PRESENT])
-def test_value_that_a_spare_brings_back_after_the_upgrade_is_named(spare_release):
-    try:
-        old, present = release("0.7.0"), release(PRESENT)
-    except ValueError:
-        pytest.skip("needs the history of the repository")
-
-    async def restart(fleet, *boards):
-        for each in boards:
-            await each.end("stop")
-            each.release = present
-            await each.start()
-        await fleet.wait(5)
-
-    async def story(fleet):
-        office, press, spare = (
-            fleet.add(name, old, is_leaf=False) for name in ("office", "press", "spare")
-        )
-        for each in (office, press, spare):
-            await each.start()
-        await fleet.wait(2)
-        for topic in ("orders/1", "orders/2", "kept"):
-            await office.publish(topic, b"1", retain=True)
-        await fleet.wait(2)
-        await spare.end("stop")
-        await office.publish("missed", b"1", retain=True)
-        for topic in ("orders/1", "orders/2"):  # at QoS 0, so that no log has the deletions
-            await office.process.spawn(office.device.publish(topic, b"", qos=0, retain=True))
-        await fleet.pass_days(12)
-        await restart(fleet, office, press)
-        assert office.read(named) == []
-
-        spare.release = release(spare_release)
-        new = fleet.add("new", present, is_leaf=False)
-        for each in (spare, new):
-            await each.start()
-        await fleet.wait(15)
-        await restart(fleet, office, spare)
-        assert office.read(named) == ["a deleted value may have returned on orders/1, orders/2"]
-        assert [each.read(returned) for each in (office, spare, new)] == [2, 0, 0]
-        await office.publish("orders/1", b"", retain=True)
-        await office.publish("orders/2", b"1", retain=True)
-        await fleet.wait(7)
-        assert office.read(named) == press.read(named) == []
-
-    run_fleet(story, 1, [old, present], tags="")

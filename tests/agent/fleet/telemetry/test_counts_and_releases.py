@@ -1,4 +1,4 @@
-"""No count is lost or doubled when devices go back to release 0.7.0, and forward again, or when a disk is lost."""
+"""No count is lost or doubled when devices go back to the last release, and forward again, or when a disk is lost."""
 
 import logging
 from contextlib import ExitStack
@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from sim.devices.machines import running
-from sim.devices.releases import PRESENT, release
+from sim.devices.releases import LAST, PRESENT, release
 from sim.lives.fleet import Fleet, run_fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
@@ -53,7 +53,7 @@ async def go_back_and_forth(fleet, old, new):
 
 def test_counts_survive_going_back_and_forward(tmp_path):
     try:
-        codes = release("0.7.0"), release(PRESENT)
+        codes = release(LAST), release(PRESENT)
     except ValueError:
         pytest.skip("needs the history of the repository")
 

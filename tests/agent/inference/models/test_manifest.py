@@ -110,28 +110,6 @@ def test_model_with_several_tensors_is_described():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
-def test_releases_read_manifests_of_models_that_they_run_and_refuse_others(release, tmp_path):
-    """A version that they failed to load would stop a rollout."""
-    env = environment(release, tmp_path)
-    module = "agent.models.manifest" if release == "0.1.0" else "agent.models.package.manifest"
-    code = f"import sys\nfrom {module} import read_manifest\nprint(read_manifest(sys.stdin.buffer.read()).version)"
-    labelled = manifest(labels_file=OTHER)
-    for described, expected in ((manifest(), "1.0\n"), (labelled, "1.0\n"), (with_tensors(), "")):
-        done = subprocess.run(
-            [sys.executable, "-P", "-c", code],
-            env=env,
-            cwd=tmp_path,
-            input=encode_manifest(described),
-            capture_output=True,
-            check=False,
-        )
-        assert done.stdout.decode() == expected, done.stderr
-        assert bool(done.returncode) is not described.is_single_tensor
-        assert (b"ManifestInvalid" in done.stderr) is not described.is_single_tensor
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "module"),
     [

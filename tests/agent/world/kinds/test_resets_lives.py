@@ -154,17 +154,6 @@ def test_newest_set_wins_and_additions_that_no_set_had_seen_count_on_top(seed, f
             assert device.total == expected_total(device.seen)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
-def test_earlier_releases_reach_the_same_total(seed):
-    for history in histories(seed, "restate"):
-        for device in history.devices.values():
-            device.counters.restate_resets()
-        history.converge()
-        for device in history.devices.values():
-            assert device.world.counter(NAME).value == device.total
-
-
 @pytest.mark.parametrize("setter", ["a", "b"])
 def test_sets_before_and_after_a_restored_backup_each_replace_what_they_have_seen(setter):
     history = History(0)

@@ -137,33 +137,6 @@ def b_takes_no_skips(monkeypatch):
     monkeypatch.setattr(Peer, "send", send_as_earlier_release)
 
 
-@pytest.mark.usefixtures("b_takes_no_skips")
-def test_earlier_release_gets_obsolete_bundles_while_the_log_has_room(monkeypatch):
-    monkeypatch.setattr(log, "OBSOLETE_BUNDLES_MAX", 2)
-    network = row("ab")
-    network.kill("b")
-    publish_orders(network)
-    network.restart("b")
-    network.run(1_000)
-    assert orders_at(network, "b") == ORDERS
-    assert network.devices["b"].gaps == []
-
-
-@pytest.mark.usefixtures("b_takes_no_skips")
-def test_old_orders_leave_room_for_what_an_earlier_release_misses(monkeypatch):
-    monkeypatch.setattr(log, "LOG_BUNDLES_MAX", 70)
-    network = row("ab")
-    for _ in range(70):
-        network.publish("a", "orders", b"old", qos=1)
-        network.run(20)
-    network.kill("b")
-    publish_orders(network)
-    network.restart("b")
-    network.run(1_000)
-    assert orders_at(network, "b") == ORDERS
-    assert network.devices["b"].gaps == []
-
-
 @pytest.mark.parametrize(
     ("lane", "bundles", "messages"), [(4, 1, 1), (5, 0, 0), (5, 9, 1), (5, 1, -2), (5, 1, 5_000)]
 )

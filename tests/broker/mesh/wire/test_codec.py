@@ -3,7 +3,6 @@
 import struct
 from random import Random
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -113,21 +112,6 @@ MESSAGES = st.builds(
 def test_body_round_trips(messages):
     header, body = bundle_of(messages)
     assert contents(decode_body(header, body)) == contents(messages)
-
-
-def test_release_0_1_0_ignores_properties():
-    class OldMessage(msgspec.Struct, array_like=True):
-        clock: int
-        flags: int
-        lifetime_ms: int
-        rank: int
-        topic: str
-        payload: bytes
-
-    _, body = bundle_of([message(), message(properties=b"\x01\x01")])
-    old = msgspec.msgpack.decode(body, type=list[OldMessage])
-    assert [each.payload for each in old] == [b"p", b"p"]
-    assert len(bundle_of([message()])[1]) == len(bundle_of([message(properties=b"12")])[1]) - 4
 
 
 @pytest.mark.parametrize(

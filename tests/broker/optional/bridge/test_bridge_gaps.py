@@ -317,17 +317,6 @@ async def test_readings_that_the_mesh_delivers_late_are_not_fetched_again(tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-async def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_reports(tmp_path):
-    async with site_of(tmp_path, "a") as site:
-        await site.start("barn", keeps=False)
-        await site.miss(100)
-        await site.sent("a")
-        assert site.received == sorted(site.received) and site.received[-1] == 119
-        assert "barn" in site["a"].statistics().mesh.missing
-
-
-@pytest.mark.slow
-@pytest.mark.virtual_time
 async def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
     def entry(topic, payload, properties=b""):
         return LogEntry(1, 0, b"", topic, payload, 1, "barn", 1, properties=properties, bundle=11)

@@ -9,16 +9,13 @@ import sys
 
 import pytest
 
-from bench.common.archives import unpack
 from flockmq.testing import LocalFleet, until
-from sim.devices.releases import COMMITS
 from tests.agent.apps.swarm.live import RunningAgent, own_swarm
 from tests.project.docs.guide.real_hardware import MOCK_PINS, WATCH_PINS, add_real_hardware
 from tests.project.docs.pages import append, blocks, commands, edit
 from tests.support.core_alone import delete_optional_features
 from tests.support.paths import ROOT
 from tests.support.program import output_of
-from tests.support.releases import environment
 from tests.support.waiting import DEADLINE_S
 from tools.example_models import DRIVE_VERSIONS, drive_model
 
@@ -82,22 +79,6 @@ def run_its_test(folder):
 def test_new_swarm_passes_its_test_inside_another_project(my_swarm):
     (my_swarm.parent / "pytest.ini").write_text("[pytest]\naddopts = --no-such-option")
     assert "1 passed" in run_its_test(my_swarm)
-
-
-@pytest.mark.slow
-def test_folder_of_0_12_0_passes_its_test_with_its_own_hardware(tmp_path):
-    release = tmp_path / "release"
-    release.mkdir()
-    env = environment("0.12.0", release)
-    archive = ["git", "archive", COMMITS["0.12.0"], "deploy/swarm"]
-    unpack(subprocess.check_output(archive, cwd=ROOT), release)
-    create = [sys.executable, "-Pm", "flockmq", "swarm", "new", "my-swarm"]
-    subprocess.run(create, cwd=tmp_path, env=env, check=True, timeout=DEADLINE_S)
-    folder = tmp_path / "my-swarm"
-    assert not (folder / "rover_control.py").exists()
-    append(folder / "hardware.py", "Path('was-used').touch()")
-    assert "1 passed" in run_its_test(folder)
-    assert (folder / "was-used").exists()
 
 
 @pytest.mark.slow
