@@ -5,13 +5,9 @@
 `models`, `inference/` for `infer`, and `attackers/` for `attacks`.
 """
 
-import os
 import sys
 
-from bench.common.checkouts import VARIABLE, import_path
-from bench.common.renamed import RenamedFinder
+from bench.common.checkouts import import_path
 
 # An installed flockmq may be that of another checkout.
 sys.path[:0] = [folder for folder in map(str, import_path()) if folder not in sys.path]
-if VARIABLE in os.environ:
-    sys.meta_path.insert(0, RenamedFinder())

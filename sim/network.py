@@ -118,10 +118,8 @@ class Network(Links):
             earliest_ms=WALL_MS,
         )
         mesh.set_wall_clock(self.wall_ms(device), self.now_ns, synchronised=device.synchronised)
-        # A benchmark may run the mesh of 0.11.0, which has these two methods itself.
-        neighbours: Any = getattr(mesh, "neighbours", mesh)
-        neighbours.set_medium(self.media.get(name, UNKNOWN), self.now_ns)
-        neighbours.set_fleet_size(len(self.devices))
+        mesh.neighbours.set_medium(self.media.get(name, UNKNOWN), self.now_ns)
+        mesh.neighbours.set_fleet_size(len(self.devices))
         self.note(f"boot {name}")
         self.turn(name)
 

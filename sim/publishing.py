@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-try:
-    from flockmq_broker.mesh.dispatch.publish_options import Hints, Policy, Source
-except ModuleNotFoundError:  # a benchmark may run a mesh up to 0.14.0, which has no groups
-    _GROUPS: dict[str, Any] = {}
-else:
-    _GROUPS = {"policy": Policy, "source": Source, "hints": Hints}
+from flockmq_broker.mesh.dispatch.publish_options import Hints, Policy, Source
+
+_GROUPS: dict[str, Any] = {"policy": Policy, "source": Source, "hints": Hints}
 
 __all__ = ["grouped"]
 

@@ -3,8 +3,6 @@
 The drives have frames of 160 x 120, and a joystick's reading before each. `arrays` is a .npz file of 5,000 unscaled
 frames, and `arrays-long` has ten times as many. `json` has the 5,000 frames as JSON lines, scaled to 0..1. The time to
 write includes the start of `flockmq`. The files take up to 10 GB, and are read from the page cache.
-
-Release 0.14.0 and earlier ones write no arrays, so `--against` measures only their `json`.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ QUICK: Final = SitesPlan((CityPlan(4, 2, (0,), side=3, is_split=True),), 2.0, 2.
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure, and then simulate. `only` selects parts of `backbone` instead, which had this name up to 0.7.0."""
+    """Measure, and then simulate. `only` selects parts of `backbone` instead."""
     if only:
         return await backbone.run(quick=quick, only=only)
     if reason := namespaces.missing():

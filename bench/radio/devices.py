@@ -3,7 +3,6 @@
 The camera sees five people, who sway so that each scan is reported, and a marker that moves away at 1 m/s. A decision
 takes an object's nearest possible place, which for the marker is where it was detected, without any prediction. The
 robot's model passes that place on. So each command names its scan, even if the robot misjudges the scan's age.
-Up to 0.6.0, that place was predicted, so for those versions the model subtracts vx * age.
 """
 
 from __future__ import annotations
@@ -21,9 +20,7 @@ from bench.loop.transports import MqttTransport
 from bench.radio.namespaces import CAMERA_ADDRESS
 from bench.radio.scores import AGE_MAX_S
 from bench.radio.stations import FILE_BYTES, PERIOD_S, Camera, Robot
-from bench.warehouse.graph import HAS_LEAVES
 from flockmq import Device
-from flockmq.version import VERSION
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from tools.tflite_builder import Builder
 
@@ -34,7 +31,6 @@ BACKLOG_MESSAGE_BYTES: Final = 10_000
 PEOPLE: Final = 5
 FIRST_M: Final = 1.0
 FALLBACK: Final = -1
-IS_PLACE_PREDICTED: Final = tuple(map(int, VERSION.split(".")[:2])) <= (0, 6)
 
 
 async def prepare(folder: Path) -> None:
@@ -61,7 +57,7 @@ def _model_file(size_bytes: int) -> bytes:
         graph.tensor(name, (1, 1), np.float32) for name in ("x", "vx", "age", "way", "seen")
     )
     dense = schema.BuiltinOptions.FullyConnectedOptions, schema.FullyConnectedOptionsT()
-    factors = np.diag([1.0, float(IS_PLACE_PREDICTED), 1.0])
+    factors = np.diag([1.0, 0.0, 1.0])
     for column, output in enumerate((x, vx, age)):
         weights = graph.tensor(f"column-{column}", (1, 3), np.float32, data=factors[[column]])
         graph.operator(operators.FULLY_CONNECTED, [near, weights, -1], [output], options=dense)
@@ -138,8 +134,7 @@ class FlockmqRobot(Robot):
     async def _connect(self, settings: dict[str, Any]) -> None:
         config = _config("robot", settings)
         config["neighbour"] = [{"name": "camera", "host": CAMERA_ADDRESS}]
-        if HAS_LEAVES:
-            config["topology"] = {"wireless": True}  # the emulated radio has a virtual interface
+        config["topology"] = {"wireless": True}  # the emulated radio has a virtual interface
         config["floor"]["pose"] = [0, 0, 0]
         near = {"nearest": 1, "kinds": ["marker"], "of": ["x", "vx", "age"]}
         config["model"] = {"name": "speed", "inputs": {"near": near}}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bench.warehouse.graph import HAS_LEAVES, is_leaf
+from bench.warehouse.graph import is_leaf
 from bench.warehouse.packets import bundle_of
 from bench.warehouse.stand_ins import Topics
 from bench.warehouse.wires import DelayedPipe, frames_to
@@ -65,8 +65,8 @@ class Backbone:
         hello = control.Hello(
             frame.PROTOCOL, NAME, 1, 0, clock, heard=True, unpacks=True, stamp=stamp
         )
-        if listens and HAS_LEAVES:
-            # Its name makes it the root of all listeners. Release 0.7.0 ignores the last field, the distance.
+        if listens:
+            # Its name makes it the root of all listeners.
             self._tell(name, msgspec.structs.replace(hello, medium=1))
             attachment = msgspec.msgpack.encode([1, NAME, 0, 0, 0, 0])
             self._reply(name, frame.encode_record(frame.ATTACHMENT, attachment))

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 from ai_edge_litert import schema_py_generated as schema
 
-from bench.warehouse.graph import HAS_LEAVES
 from bench.warehouse.hall import (
     COVARIANCE,
     FRAME,
@@ -95,7 +94,7 @@ def node_config(name: str, fleet: Path, state: Path) -> dict[str, Any]:
     """Return the settings that whole devices and stand-ins share. `fleet` is the folder with the identities."""
     tls = {"identity": str(identity_of(fleet, name)), "host": "127.0.0.1", "port": 0}
     config = {"device": name, "state": str(state), "broker": {"port": 0}, "tls": tls}
-    return config | ({"topology": {"wireless": is_robot(name)}} if HAS_LEAVES else {})
+    return config | {"topology": {"wireless": is_robot(name)}}
 
 
 def agent_config(hall: Hall, name: str, models: Path | None = None) -> dict[str, Any]:

@@ -12,15 +12,12 @@ import random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.warehouse.hall import CAMERA, CAMERA_M, LIDAR_M, PROBE, is_robot
-from flockmq_agent.core.config.device_config import TopologyConfig
 from flockmq_agent.fleet.interest.footprints import slack_m
 from flockmq_broker.server.links.topology import Candidate, Topology
 
 if TYPE_CHECKING:
     from bench.warehouse.hall import Hall
 
-HAS_LEAVES: Final = "wireless" in TopologyConfig.__struct_fields__
-"""False in releases up to 0.6.0, which also send each datagram's value over the links as well."""
 CABLE_S: Final = (0.0004, 0.001)
 RADIO_S: Final = (0.001, 0.003)
 """The range of a link's delay, and what each wireless end adds to it. Both are estimates."""
@@ -38,7 +35,7 @@ class Way(NamedTuple):
 
 def is_leaf(name: str) -> bool:
     """Return whether a device relays nothing."""
-    return HAS_LEAVES and is_robot(name)
+    return is_robot(name)
 
 
 class Graph:
@@ -71,7 +68,7 @@ class Graph:
 
     def has_interest(self, reader: str, origin: str) -> bool:
         """Return whether a device wants an origin's track reports as datagrams."""
-        if HAS_LEAVES and not is_robot(origin):
+        if not is_robot(origin):
             return self._reads(reader, origin, _view_m(origin))
         return self._decides(reader, origin, _view_m(origin))
 
@@ -81,7 +78,7 @@ class Graph:
             each
             for reader, way in self.ways_from(origin).items()
             if self._reads(reader, origin, 0 if of_pose else _view_m(origin))
-            and (of_pose or not (HAS_LEAVES and self.has_interest(reader, origin)))
+            and (of_pose or not self.has_interest(reader, origin))
             for each in way.devices
         }
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import time
 from collections import Counter
@@ -12,9 +11,7 @@ from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import decode_body
 from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.packing import unpack
-
-with contextlib.suppress(ImportError):  # releases up to 0.12.0 deflate no frames
-    from flockmq_broker.server.links.deflation import Inflater
+from flockmq_broker.server.links.deflation import Inflater
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from bench.warehouse.graph import HAS_LEAVES
 from bench.warehouse.hall import (
     COVARIANCE,
     FRAME,
@@ -50,6 +49,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.api.node import DatagramClient, DatagramServer, Store
+from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 
 if TYPE_CHECKING:
@@ -137,11 +137,8 @@ class StandIn:
             self.node.leased_topics.own(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
                 self.node.sample(topic, SAMPLE_MS)
-        if HAS_LEAVES:
-            from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS  # noqa: PLC0415 - earlier releases lack it
-
-            self.node.set_medium(WIRELESS if is_robot(self._name) else WIRED)
-            self.node.set_fleet_size(self._hall.size)
+        self.node.set_medium(WIRELESS if is_robot(self._name) else WIRED)
+        self.node.set_fleet_size(self._hall.size)
         await self.node.start()
         DatagramServer(self.node, self._calls, self.tls)
 

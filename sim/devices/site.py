@@ -92,7 +92,7 @@ class Device:
         store.close = cache(
             store.close
         )  # the node closes it if it stops in order, and the site in any case
-        node = code.node.Node(
+        node = code.node.BrokerNode(
             self.name,
             store,
             host=self.name,
@@ -103,9 +103,8 @@ class Device:
             bridges=[self._bridge(self.hub)] if self.hub is not None else [],
             seed=self.machine.random.getrandbits(32),
         )
-        if code.name == PRESENT:
-            node._commits.uses_thread = True  # as on a device that carries commands
-            node.set_medium(self.medium)
+        node._commits.uses_thread = True  # as on a device that carries commands
+        node.set_medium(self.medium)
         node.subscribe(self._on_delivered)
         await node.start()
         self.node = node

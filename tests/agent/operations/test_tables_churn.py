@@ -28,7 +28,7 @@ def run_boards(monkeypatch):
                 ("compacted_tombstones", "TOMBSTONE_BUCKETS", 1),
                 ("compacted_tombstones", "TOMBSTONES_PER_BUCKET", 40),
             ):
-                monkeypatch.setattr(code.retained_map(module), limit, value)
+                monkeypatch.setattr(code.broker(f"mesh.retained_map.{module}"), limit, value)
 
         async def live(fleet):
             boards = [fleet.add(f"d{at}", code, is_leaf=False) for at, code in enumerate(codes)]
