@@ -67,10 +67,11 @@ class ResultTopic:
         state_age_ms: float,
         further_classes: Mapping[str, float] | None = None,
         others: tuple[ObjectResult, ...] | None = None,
+        rows: Mapping[str, tuple[str | None, ...]] | None = None,
         **more: Any,
     ) -> Inference:
         """Publish a model's outputs as a result, with the extra fields `more`. Return the message without `outputs`."""
-        reserved = len(msgspec.json.encode(others)) if others else 0
+        reserved = sum(len(msgspec.json.encode(part)) for part in (others, rows) if part)
         fields = result_fields(
             flat, outputs, tensors, self.consumers.classes, further_classes, reserved
         )
@@ -83,6 +84,7 @@ class ResultTopic:
             best=_best_of(fields.classes),
             classes=fields.classes,
             others=others,
+            rows=dict(rows or {}),
             **more,
         )
         if message.version != self._version:

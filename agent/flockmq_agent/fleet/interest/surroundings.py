@@ -153,8 +153,14 @@ class Surroundings:
         }
         self._searches = list(self._searches_of(read, now_ns)) if knows_hall else []
         interest = TopicNeeds(dict(self._required_topics()), set(), {})
+        own = world.floor_state.own_pose
+        has_claims = bool(own and own.claim) or any(need.reads_claims for need in needs)
         for (device, sensor), place in places.items():
             if device == world.device or place.topic in interest.needed:
+                continue
+            if (
+                has_claims and sensor == POSE_REPORT
+            ):  # a robot may claim an object from any distance
                 continue
             box = place.box and place.box.widened(self._slack_m(device))
             is_bare = _is_bare_pose(sensor, place.kinds)
@@ -227,9 +233,7 @@ class Surroundings:
                 )
                 if (pose := moment.pose) is None:
                     continue
-                last = next(
-                    islice(moment.nearby(need.kinds, need.where), need.rows - 1, None), None
-                )
+                last = next(islice(moment.rows(need), need.rows - 1, None), None)
                 range_m = last.distance_m + MARGIN_M + self._ahead_m() if last else math.inf
                 area = _Area(moment.floor.frame, Box.around([pose[:2]]), range_m)
                 yield _Search(area, pose, need.where.view_deg, need.kinds)

@@ -5,11 +5,13 @@ Each record names its frame. Lengths are metres, rounded to centimetres.
 
 from __future__ import annotations
 
+import time
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flockmq_agent.http.page.limits import OBJECTS_MAX
 from flockmq_agent.http.page.map_objects import MapObjects, Objects, ReportedObjects
+from flockmq_agent.world.floor.objects import FloorObject
 from flockmq_agent.world.floor.own_pose import body_id
 
 if TYPE_CHECKING:
@@ -18,7 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.http.page.steps import Steps
     from flockmq_agent.world.floor.hall import Hall
-    from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.view import Zone
     from flockmq_agent.world.snapshot import Snapshot
@@ -30,6 +31,11 @@ _Key = tuple[str, str]
 class _Place(NamedTuple):
     pose: Pose
     is_fixed: bool
+
+
+class _Claimed(NamedTuple):
+    object: FloorObject
+    by: str
 
 
 class FloorSources:
@@ -68,7 +74,7 @@ class FloorSources:
             },
         }
 
-    def _objects(self, world: Snapshot) -> Steps[Objects]:
+    def _objects(self, world: Snapshot) -> Steps[Mapping[_Key, FloorObject | _Claimed]]:
         """Return the objects for which there is room: people first, then all else in sight, then remembered ones."""
         self._frames = {at: self._frames.get(at) or MapObjects(at) for at in world.floors}
         yield from self._reported.follow(world.obstacles)
@@ -88,20 +94,27 @@ class FloorSources:
             for key, floor_object in all_seen.items()
             if floor_object.kind == "person"
         }
-        objects = people | all_seen | all_remembered
+        objects: dict[_Key, FloorObject | _Claimed] = {**people, **all_seen, **all_remembered}
+        for at, floor in world.floors.items():
+            for object_id, robot in floor.claimed_by(time.monotonic_ns()).items():
+                if isinstance(claimed := objects.get((at, object_id)), FloorObject):
+                    objects[at, object_id] = _Claimed(claimed, robot)
         self.left_out = max(len(objects) - OBJECTS_MAX, 0)
         return dict(islice(objects.items(), OBJECTS_MAX)) if self.left_out else objects
 
 
-def object_record(key: _Key, floor_object: FloorObject) -> tuple[str, Any]:
+def object_record(key: _Key, shown: FloorObject | _Claimed) -> tuple[str, Any]:
     """Return the page's key and record of an object.
 
     `at` is the time from which the browser predicts its place. `label` is the id that agents have given it, if any.
+    `claimed_by` is the robot that holds its claim, if any.
     """
+    floor_object, robot = shown if isinstance(shown, _Claimed) else (shown, "")
     velocity = _rounded(floor_object.vx_mps, floor_object.vy_mps)
     return _record(
         key,
         **({} if floor_object.id == key[1] else {"label": floor_object.id}),
+        **({"claimed_by": robot} if robot else {}),
         kind=floor_object.kind,
         position=_rounded(floor_object.x_m, floor_object.y_m),
         velocity=velocity,

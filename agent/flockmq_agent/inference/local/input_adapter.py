@@ -87,6 +87,8 @@ class FilledInput(NamedTuple):
     """The object whose picture is the input."""
     reading_id: Any = None
     """The field `id` of the reading that has caused the run."""
+    rows: Mapping[str, tuple[str | None, ...]] = {}
+    """By input with `nearest`: the id of the object in each row."""
 
 
 class AdapterContext(NamedTuple):

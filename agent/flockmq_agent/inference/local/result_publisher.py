@@ -8,7 +8,7 @@ from flockmq_agent.inference.engine.tensors.outputs import published_outputs
 from flockmq_agent.inference.local.object_results import ObjectResults
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping
 
     from flockmq_agent.contract.messages import DetectedObject
     from flockmq_agent.core.interfaces.features import Features
@@ -43,6 +43,7 @@ class ResultPublisher:
         learner: LearnsLabels | None,
         about: DetectedObject | None = None,
         reading_id: object = None,
+        rows: Mapping[str, tuple[str | None, ...]] | None = None,
     ) -> None:
         """Label a result, and publish it unless its version is unknown or another device has already published it."""
         label = learner.recognise(decision) if learner is not None else ""
@@ -70,6 +71,7 @@ class ResultPublisher:
             object=about,
             others=others,
             id=reading_id,
+            rows=rows,
         )
         if about is not None:
             self.is_about_object, self._classes = True, message.classes

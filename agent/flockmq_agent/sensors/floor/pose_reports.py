@@ -54,7 +54,9 @@ class PoseReporter:
         self._usable: Pose | None = None
         """The last pose that all releases accept. While an ambiguous key rejects later ones, the body may be there."""
 
-    def report(self, own: OwnPose, now_ns: int) -> TrackReport | None:
+    def report(
+        self, own: OwnPose, now_ns: int, fields: dict[str, float] | None = None
+    ) -> TrackReport | None:
         """Return the report of a pose; None if none is due. A refused pose is withdrawn, and its body expires."""
         last, left_ms = self._last, (own.at_ns + own.lifetime_ns - now_ns) / 1e6
         next_ns, self._previous_ns = 2 * own.at_ns - self._previous_ns, own.at_ns
@@ -69,10 +71,12 @@ class PoseReporter:
         else:
             elsewhere = self._usable or elsewhere
         tracks = self._tracks(own, elsewhere)
+        fields = fields or {}
         if last is not None and has_pose and pose:
-            is_same = (pose, tracks) == (last.pose, last.tracks)
+            is_same = (pose, tracks, fields) == (last.pose, last.tracks, last.fields)
             can_wait = is_same and next_ns - self._measured_ns <= STANDING_MS * 1_000_000
-            if can_wait or own.at_ns - self._measured_ns < MOVING_MS * 1_000_000:
+            is_early = own.at_ns - self._measured_ns < MOVING_MS * 1_000_000
+            if (can_wait or is_early) and own.claim == last.claim:
                 return None
             # A pause that outlasts a report is an outage, and no period.
             if (elapsed_ms := (now_ns - self._published_ns) // 1_000_000) <= last.ttl_ms:
@@ -85,6 +89,8 @@ class PoseReporter:
             tracks=tracks,
             delay_ms=round(max(now_ns - own.at_ns, 0) / 1e6, 1),
             pose=pose,
+            claim=own.claim,
+            fields=fields,
         )
         if 0 < own.ambiguous_ns < math.inf:
             age = AmbiguousKey(own.ambiguous_key, age_ms=own.ambiguous_ns / 1e6)

@@ -28,7 +28,15 @@ from flockmq_agent.sensors.floor.earlier_keys import (
     says_invalid,
 )
 from flockmq_agent.sensors.floor.headings import HeadingCheck
+from flockmq_agent.sensors.floor.pose_statements import (
+    PLACE_KEYS,
+    Mistake,
+    own_fields,
+    read_claim,
+    read_velocity,
+)
 from flockmq_agent.sensors.floor.repetitions import Repetitions
+from flockmq_agent.sensors.floor.velocity_estimate import VelocityEstimate
 from flockmq_agent.world.floor.hall import NO_HALL, Hall
 from flockmq_agent.world.floor.own_pose import HISTORY_NS, POSE_LIFETIME_NS, OwnPose
 
@@ -47,7 +55,6 @@ LATE_SCAN: Final = (
 )
 _REQUIRED_KEYS: Final = "x_m, y_m, and heading_rad or heading_deg"
 _HEADING_KEYS: Final = ("heading_rad", "heading_deg", "compass_deg")
-_PLACE_KEYS: Final = frozenset({"x_m", "y_m", "lat", "lon", *_HEADING_KEYS})
 
 
 class PoseReader:
@@ -112,6 +119,13 @@ class PoseHistory:
         )
         self._has_safe_commands = any(command.safe for command in commands)
         self._repetitions = Repetitions()
+        self._estimate = VelocityEstimate()
+        self.claimed = ""
+        """The name of the object that the newest pose claims; empty if there is none."""
+        self.fields: dict[str, float] = {}
+        """The numbers of the newest pose that other robots get."""
+        self.mistakes: dict[str, Mistake | None] = {}
+        """What is wrong with the `velocity` and the `claim` of the newest pose."""
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
         self._was_known = False
@@ -144,6 +158,7 @@ class PoseHistory:
             with suppress(PlacementError):
                 self._was_known &= _is_in(self._config.frame, read_frame(fields))
             return
+        self.claimed, self.mistakes["claim"] = read_claim(fields)
         if self._repetitions.is_repeated(pose, meaning.timestamp, at_ns):
             return
         at_ns -= int((meaning.age_ms + more_ms) * 1e6)
@@ -152,6 +167,10 @@ class PoseHistory:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
         elif at_ns >= self.own.at_ns:
             self.own = self.own.followed_by(at_ns, pose)
+        if self.own.at_ns == at_ns:
+            stated, self.mistakes["velocity"] = read_velocity(fields, self.own)
+            self.own = self.own._replace(velocity_mps=stated or self._estimate.update(self.own))
+            self.fields = own_fields(fields) if self._config.body else {}
         if self._has_safe_commands and before is not None and at_ns >= before.at_ns:
             self.own = self.own._replace(jump=before.jump_to(at_ns, pose))
         if self.ambiguous:
@@ -245,7 +264,7 @@ def _fields_of(payload: bytes) -> Mapping[str, Any]:
     non_finite = {
         key: value
         for key, value in non_finite_fields(payload).items()
-        if key in _PLACE_KEYS or (key in AGE_KEYS and value == math.inf)
+        if key in PLACE_KEYS or (key in AGE_KEYS and value == math.inf)
     }
     return {**fields, **non_finite}
 

@@ -130,7 +130,7 @@ class FloorChanges:
             else:
                 range_m, place = where.range_m, moment.pose[:2]
                 if range_m == math.inf:
-                    last = islice(moment.nearby(need.kinds, where), need.rows - 1, None)
+                    last = islice(moment.rows(need), need.rows - 1, None)
                     range_m = next((near.distance_m for near in last), math.inf)
                 ground = Circle(place, where.limited(REACH_M).range_m)
                 objects = Circle(place, range_m + floor.bodies.widest_m(need.kinds))

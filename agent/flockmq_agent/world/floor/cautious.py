@@ -17,6 +17,7 @@ import msgspec
 from flockmq_agent.world.floor.fusion import ObservedTrack, clusters
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.floor.objects import PREDICTION_S_MAX, FloorObject, object_of
+from flockmq_agent.world.floor.observing import POSE_REPORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -43,6 +44,19 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     is_lost: bool = False
     """Whether the object's observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
 
+    @property
+    def id(self) -> str:
+        """The object id that the tracks have. That of `object` has a suffix if they contradict others with this id."""
+        return self.observed_tracks[0].track.object if self.observed_tracks else self.object.id
+
+    @property
+    def body(self) -> ObservedTrack | None:
+        """The track in which a robot reports this object as itself; None if there is none."""
+        for observed in self.observed_tracks:
+            if observed.sensor == POSE_REPORT:
+                return observed
+        return None
+
     def places(self, at_ns: int) -> list[Point]:
         """Return where the object may be at a time: wherever a track has detected it, or predicts it.
 
@@ -62,6 +76,9 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:
         """Return the object's velocity at one of its possible positions; zero if it must have stopped there."""
+        body = self.body
+        if body is not None and at_ns <= body.due_ns and not self.is_lost:
+            return (0.0, 0.0) if place == body.track.expected_at else body.track.velocity
         stands = any(
             place == observed.track.expected_at
             or (

@@ -45,7 +45,7 @@ class ObservedTrack(msgspec.Struct, frozen=True, gc=False):
     jumped_from: tuple[tuple[int, Point], ...] = ()
     """The times and positions of recent detections that the track has left abruptly. The object may still be there."""
     further_fields: Mapping[str, object] | None = None
-    """If the track represents an obstacle that an agent has reported, the custom fields of that report."""
+    """The custom fields of the agent's report or the robot's pose that the track represents, if any."""
     obstacle: str = ""
     """If the track represents an obstacle that an agent has reported, the obstacle's id as the agent wrote it."""
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import heapq
 import math
+from bisect import bisect_left
 from functools import cached_property
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.fusion import ObservedTrack
 
     PatchKey = tuple[str | float, ...]
+    Trail = tuple[tuple[int, Point], ...]
+    """The times and places of a robot's recent pose reports, the oldest first."""
     _Spot = tuple[Point, float, str]
     """The position of a track or a landmark, its bounding radius (see `reach_m`), and its kind."""
 
@@ -37,6 +40,10 @@ SKIN_M: Final = 4.0
 """The margin around a query within which index entries are cached: the distance that a robot drives in two seconds."""
 LOCAL_M: Final = 10.0
 """The radius within which a search usually finds the nearest objects. The cache of nearby entries is never smaller."""
+TRAIL_NS: Final = 3_000_000_000
+"""For how long a robot's places are kept, which is longer than a track of it outlasts its last detection."""
+TRAIL_STEP_NS: Final = 70_000_000
+"""The least time between two of those places, which bounds their number."""
 
 
 class Circle(NamedTuple):
@@ -74,7 +81,10 @@ class Patch:
         bounds: Contains all those circles.
         observer: The observer whose report this is, if it is one.
         view: Contains what that observer covers; the whole floor if a scan does not say.
+        trail: Where the robot has been, if this is the pose report of one with a body.
     """
+
+    trail: Trail = ()
 
     def __init__(self, spots: Mapping[str, _Spot], observer: Observing | None = None) -> None:
         self.spots, self.observer = spots, observer
@@ -90,6 +100,12 @@ class Patch:
             patch.view = before.view
         elif observer.sensor != POSE_REPORT:
             patch.view = _EVERYWHERE if covers is None else Circle.around(covers.outline)
+        if observer.sensor == POSE_REPORT and observer.report.tracks:
+            trail, at_ns = before.trail if before else (), observer.scanned_ns
+            if not trail or at_ns - trail[-1][0] >= TRAIL_STEP_NS:
+                trail = trail[bisect_left(trail, (at_ns - TRAIL_NS,)) :]
+                trail += ((at_ns, observer.report.tracks[0].position),)
+            patch.trail = trail
         return patch
 
     @classmethod

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.world.floor.fusion import Estimate, ObservedTrack, clusters
+from flockmq_agent.world.floor.observing import POSE_REPORT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -152,8 +153,13 @@ def object_of(
     """Build the object for a cluster of tracks, given their fused estimate at a time."""
     xx, xy, yy = estimate.covariance
     error_m = math.sqrt((xx + yy) / 2 + math.hypot((xx - yy) / 2, xy))
+    vx, vy = estimate.vx, estimate.vy
+    for observed in cluster:
+        # A robot knows its velocity better than those who watch it.
+        if observed.sensor == POSE_REPORT and observed.due_ns >= at_ns:
+            vx, vy = observed.track.velocity
     return FloorObject(
-        object_id, cluster[0].track.kind, frame, estimate.x, estimate.y, estimate.vx, estimate.vy,
+        object_id, cluster[0].track.kind, frame, estimate.x, estimate.y, vx, vy,
         error_m, tuple(map(_observer, cluster)), at_ns,
     )  # fmt: skip
 

@@ -67,7 +67,8 @@ class Observing(NamedTuple):
         at_ns, due_ns = self.scanned_ns, self.due_ns
         if self.report.is_partial:  # a blind observer repeats its last tracks, which renews nothing
             due_ns -= self.published_ns - at_ns
+        fields = self.report.fields or None
         return [
-            ObservedTrack(device, sensor, name, track, at_ns, due_ns)
+            ObservedTrack(device, sensor, name, track, at_ns, due_ns, (), fields)
             for track in self.report.tracks
         ]

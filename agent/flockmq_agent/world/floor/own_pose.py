@@ -11,7 +11,7 @@ from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.world.floor.geometry import from_pose, to_pose
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.payloads.floor import Point, Pose
+    from flockmq_agent.contract.payloads.floor import Claim, Point, Pose
 
     _Sample = tuple[int, Pose]
 
@@ -80,11 +80,15 @@ class OwnPose(NamedTuple):
     """Why the robot's newest reading was refused, which has ended this pose; empty if it was accepted."""
     jump: Jump | None = None
     motion: _Motion = _Motion()
-    """The robot's velocity and turn rate at `at_ns`, measured from its recent poses."""
+    """The robot's velocity and turn rate at `at_ns`, measured from its recent poses. They continue the pose for
+    over a second, so they follow only gentle changes."""
     ambiguous_key: str = ""
     """The JSON key in the newest pose reading that flockmq's releases interpret differently; empty if none."""
     ambiguous_ns: float = 0.0
     """The extra age that commands assume for a pose with an ambiguous key; infinite if they cannot use the pose."""
+    velocity_mps: Point = (0.0, 0.0)
+    """The velocity along the floor's x and y at `at_ns`: as the pose states it, or else estimated."""
+    claim: Claim | None = None
 
     @property
     def expires_ns(self) -> int:
@@ -92,8 +96,8 @@ class OwnPose(NamedTuple):
         return self.at_ns - 1 if self.problem else self.at_ns + self.lifetime_ns
 
     @property
-    def velocity_mps(self) -> Point:
-        """The velocity along the floor's x and y at `at_ns`."""
+    def steady_velocity_mps(self) -> Point:
+        """The velocity of `motion` along the floor's x and y."""
         return from_pose((0.0, 0.0, self.pose[2]), *self.motion.velocity_mps)
 
     def followed_by(self, at_ns: int, pose: Pose) -> OwnPose:
@@ -104,7 +108,8 @@ class OwnPose(NamedTuple):
         elif at_ns // SLOT_NS != self.at_ns // SLOT_NS:
             earlier += ((self.at_ns, self.pose),)
         new = OwnPose(self.frame, at_ns, pose, earlier, self.lifetime_ns)
-        return new._replace(motion=new._measured_motion())
+        new = new._replace(motion=new._measured_motion())
+        return new._replace(velocity_mps=new.steady_velocity_mps)
 
     def jump_to(self, at_ns: int, pose: Pose) -> Jump | None:
         """Return the localisation jump that makes a newer pose suspect; None if there is none.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from flockmq_agent.world.floor.claims import holders
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import REACH_M
 from flockmq_agent.world.floor.index import Circle
@@ -100,6 +101,8 @@ def _object_summary(
     floor: Floor, floor_object: FloorObject, pose: Pose | None, now_ns: int
 ) -> dict[str, Any]:
     observed_tracks = floor.track_index.observed_tracks(floor_object.id)
+    claims = [robot for robot in floor.claims if robot.claim.object == floor_object.id]
+    holder = holders(claims, now_ns).get(floor_object.id)
     obstacle = next((observed.obstacle for observed in observed_tracks if observed.obstacle), "")
     summary = {
         "id": floor_object.id,
@@ -112,6 +115,7 @@ def _object_summary(
         "error_m": round(floor_object.error_m, 2),
         "age_ms": max(now_ns - floor_object.at_ns, 0) // 1_000_000,
         "observers": floor_object.observers,
+        **({"claimed_by": holder} if holder else {}),
     }
     if pose is not None:
         ahead_m, left_m = to_pose(pose, floor_object.x_m, floor_object.y_m)

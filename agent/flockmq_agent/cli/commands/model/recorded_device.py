@@ -35,6 +35,7 @@ from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, match_keys
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
 from flockmq_agent.inference.local.local_topics import is_new_reading
+from flockmq_agent.sensors.floor.own_claim import OwnClaim
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.evidence.floor_schedule import FloorSchedule
 from flockmq_agent.world.outcomes import Outcome
@@ -144,6 +145,7 @@ class RecordedDevice:
         if config.keeps_lost_objects:
             self._world.floor_state.remember_lost((), 0, reach_age_ms=config.reach_age_ms)
         self._poses = PoseHistory(self._floor_config, config.command)
+        self._claim = OwnClaim(device)
         self._versions = [
             (_fields_for(config.model, device, name, backend), backend)
             for name, backend in backends
@@ -390,7 +392,8 @@ class RecordedDevice:
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
         self._poses.add_payload(message.payload, self._now_ns)
-        self._world.floor_state.set_own_pose(self._poses.own)
+        own = self._claim.newest_pose(self._poses, self._world, self._now_ns)
+        self._world.floor_state.set_own_pose(own)
         if self._schedule is not None:
             self._schedule.note_pose(self._now_ns)
 

@@ -156,8 +156,10 @@ class NearestInput(ConfigTable, frozen=True):
     """The columns. `x`, `y`: metres ahead and to the left. `vx`, `vy`: the velocity over the ground along these axes,
     in m/s. `distance`: metres, to the edge of another device's `body`, or else to the object's position. `bearing`:
     radians to the left. `error`: the position's standard deviation. `age`: seconds since the newest scan. `present`: 1,
-    which distinguishes an object from a row of zeros. `fields.radius_m`: an additional field of an agent's report, or 0
-    for an object without it."""
+    which distinguishes an object from a row of zeros. `mine`, `taken`: 1 if this robot, or another one, holds the claim
+    of the object. `heading`: where a robot with a `body` points, in radians to the left of this one's heading; 0 for
+    other objects. `fields.radius_m`: an additional field of an agent's report or of a robot's pose, or 0 for an object
+    without it."""
     kinds: tuple[str, ...] = ()
     """The classes that count; default: all, including the robot itself unless it has a `body`."""
     range_m: Annotated[float, Meta(ge=0.5, le=100)] | None = None
@@ -165,6 +167,8 @@ class NearestInput(ConfigTable, frozen=True):
     view_deg: Annotated[float, Meta(ge=10, le=360)] | None = None
     """Limits the objects to this angle around the heading. Without it, people behind a robot can fill the rows and hide
     the one ahead. Allow for turns and reversing."""
+    skip_taken: bool = False
+    """Whether to leave out the objects that another robot holds, so that all rows are free or this robot's own."""
 
 
 class GridInput(ConfigTable, frozen=True):

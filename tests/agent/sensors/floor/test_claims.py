@@ -1,0 +1,134 @@
+"""Robots claim objects in their poses."""
+
+import asyncio
+
+import pytest
+
+from flockmq_agent.http.page.floor_records import FloorSources, object_record
+from tests.agent.http.page.pages import finished
+from tests.agent.operations.swarm import merged, swarm
+from tests.agent.sensors.floor.team import ROBOT, publish_pose, rows, stand
+
+pytestmark = pytest.mark.virtual_time
+
+MINE, TAKEN, FREE = [1, 0], [0, 1], [0, 0]
+
+
+def at(x_m, claim=None):
+    return {"x_m": x_m, "claim": claim}
+
+
+def claims(fleet, names, target="Probe 1"):
+    return [rows(fleet, name, "sample", "mine", "taken")[target] for name in names]
+
+
+async def report(fleet):
+    for name, x_m in ("Probe 1", 5), ("7", 9):
+        await fleet.device("a").report_obstacle(name, "sample", x_m, 0, shared=True)
+
+
+@pytest.mark.parametrize("floor", [ROBOT, {"pose": "pose"}])
+async def test_first_claim_holds_against_a_nearer_robot_until_it_is_released(floor):
+    async with swarm(*"abc", floor=floor) as fleet:
+        await report(fleet)
+        await stand(fleet, 0.3, a=at(4), b=at(0, "Probe 1"), c=at(1))
+        await stand(fleet, 3, a=at(4, "Probe 1"), b=at(0, "Probe 1"), c=at(1, 7))
+        assert claims(fleet, "abc") == [TAKEN, MINE, TAKEN]
+        assert list(rows(fleet, "c", "sample", "x", skip_taken=True)) == ["7"]
+        await stand(fleet, 0.1, a=at(4, "Probe 1"), b=at(0), c=at(1))
+        assert claims(fleet, "abc") == [MINE, TAKEN, TAKEN]
+        assert claims(fleet, "abc", "7") == [FREE] * 3
+
+
+async def test_nearer_of_two_simultaneous_claims_wins_and_stays_the_winner_when_overtaken():
+    async with swarm(*"abc", floor=ROBOT) as fleet:
+        await report(fleet)
+        await stand(fleet, 0.3, a=at(0), b=at(1), c=at(2))
+        for step in range(20):
+            await stand(fleet, 0.1, a=at(step / 5, "Probe 1"), b=at(1, "Probe 1"), c=at(2))
+            assert claims(fleet, "abc") == [TAKEN, MINE, TAKEN]
+
+
+async def test_claim_of_a_silent_robot_is_free_within_two_seconds_and_is_not_regained():
+    async with swarm(*"ab", floor=ROBOT) as fleet:
+        await report(fleet)
+        await stand(fleet, 1, a=at(4, "Probe 1"), b=at(0))
+        await stand(fleet, 1.2, b=at(0))
+        assert claims(fleet, "b") == [TAKEN]
+        await stand(fleet, 0.4, b=at(0))
+        assert claims(fleet, "b") == [FREE]
+        await stand(fleet, 0.2, b=at(0, "Probe 1"))
+        await stand(fleet, 0.2, a=at(4, "Probe 1"), b=at(0, "Probe 1"))
+        assert claims(fleet, "ab") == [TAKEN, MINE]
+
+
+async def test_rejected_pose_ends_its_claim():
+    async with swarm(*"ab", floor=ROBOT) as fleet:
+        await report(fleet)
+        await stand(fleet, 0.3, a=at(4, "Probe 1"), b=at(0))
+        await stand(fleet, 0.1, a=at(4, "Probe 1") | {"valid": False}, b=at(0))
+        assert claims(fleet, "b") == [FREE]
+
+
+async def test_both_sides_of_a_split_hold_an_object_and_settle_within_a_second():
+    async with swarm(*"ab", floor=ROBOT) as fleet:
+        await report(fleet)
+        await stand(fleet, 0.3, a=at(0), b=at(4))
+        fleet.cut("b")
+        poses = {"a": at(0, "Probe 1"), "b": at(4, "Probe 1")}
+        await stand(fleet, 3, **poses)
+        assert claims(fleet, "ab") == [MINE, MINE]
+        await fleet.heal()
+        await stand(fleet, 1, **poses)
+        assert claims(fleet, "ab") == [TAKEN, MINE]
+
+
+async def test_each_id_of_a_row_claims_its_object_and_no_other():
+    async with swarm(*"ab", floor=ROBOT) as fleet:
+        for y_m, name in enumerate("ab", 1):
+            await fleet.device(name).report_obstacle("0", "rock", 3, y_m)
+        await fleet.device("b").report_obstacle("b", "rock", 3, 3, shared=True)
+        await fleet.device("b").publish(
+            "local/flockmq/scan/lidar", [{"kind": "cow", "x": 9, "y": 9}]
+        )
+        await stand(fleet, 0.2, a=at(0), b=at(1))
+        ids = list(rows(fleet, "a", [], "x"))
+        assert (len(ids), ids[1], ids[3]) == (5, "0", "b")
+        for claim in ids:
+            await stand(fleet, 0.1, a=at(0, claim), b=at(1))
+            assert [key for key, (mine,) in rows(fleet, "a", [], "mine").items() if mine] == [claim]
+
+
+async def test_map_says_who_holds_an_object():
+    async with swarm(*"ab", floor=ROBOT) as fleet:
+        await report(fleet)
+        await publish_pose(fleet, "b", 0, claim="7")
+        listed = await merged(fleet, "a", "floor/map/objects")
+        assert {one["obstacle"]: one["claimed_by"] for one in listed if "claimed_by" in one} == {
+            "7": "b"
+        }
+        drawn = finished(FloorSources().update(fleet.device("a").world.snapshot()))["objects"]
+        records = [object_record(*item)[1] for item in drawn.items()]
+        assert {one["label"]: one.get("claimed_by") for one in records} == {
+            "Probe 1": None,
+            "7": "b",
+        }
+
+
+@pytest.mark.parametrize(
+    ("claim", "text"),
+    [
+        (["7"], "claim is ['7']"),
+        ("a/b", "claim is 'a/b'"),
+        ("8", "claims 8, which is not on the map"),
+    ],
+)
+async def test_claim_without_an_effect_is_a_problem_and_the_pose_still_counts(claim, text):
+    async with swarm("a", floor=ROBOT) as fleet:
+        await report(fleet)
+        for _ in range(15):
+            await publish_pose(fleet, "a", 0, claim=claim)
+            await asyncio.sleep(1)
+            problems = fleet.device("a").report()["problems"]
+        assert [text in f"{one['what']} {one['why']}" for one in problems] == [True]
+        assert claims(fleet, "a", "7") == [FREE]
