@@ -295,7 +295,7 @@ class Device(Startable):
         await self._operate("obstacle", obstacle, "report", report)
 
     async def remove_obstacle(self, obstacle: str) -> None:
-        """Remove an obstacle that was reported to this device."""
+        """Remove an obstacle that was reported to this device, or take a shared one off every device's map."""
         await self._operate("obstacle", obstacle, "remove")
 
     async def add_to_count(self, name: str, amount: int = 1) -> None:

@@ -174,11 +174,15 @@ class StateStep(Step):
         await self._send(board, f"obstacle/{name}/report", report | {"shared": is_shared}, writes)
 
     async def _withdraw(self, board: Board | None = None) -> None:
-        """An agent removes one of the obstacles that its device shows as its own."""
+        """An agent removes one of the obstacles that its device shows as its own, and that is not shared."""
+        reports = self._fleet.history.shared_reports.values()
+        shared = {report.write.value for of_name in reports for report in of_name}
         own = [
             (each, key)
             for each in ([board] if board else self._fleet.running)
-            for key in keys_in(each.read(written_values), "obstacle", each.name)
+            for view in [each.read(written_values)]
+            for key in keys_in(view, "obstacle", each.name)
+            if view[key] not in shared
         ]
         if own:
             owner, key = self._choices.choice(own)

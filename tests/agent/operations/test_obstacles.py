@@ -164,7 +164,7 @@ async def test_stored_event_that_has_expired_is_not_taken_over():
     device.world.expire_until(time.monotonic_ns())
     device.deliver(replace(before.published[0], rebuild=True))
     await device.do("obstacle", "r", "remove")
-    assert not device.published
+    assert before.published[0].topic not in [message.topic for message in device.published]
 
 
 async def test_id_of_a_sensor_is_refused_until_its_obstacle_has_gone():

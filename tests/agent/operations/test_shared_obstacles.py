@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from flockmq_agent.contract.geodetic import Origin
+from flockmq_agent.contract.typed_names import id_for
+from flockmq_agent.core.parts.local_device import LocalDevice
 from tests.agent.operations.swarm import merged, send, swarm
 
 pytestmark = pytest.mark.virtual_time
@@ -21,7 +23,7 @@ async def places(fleet, name):
 
 
 @pytest.mark.slow
-async def test_shared_reports_are_one_object_at_the_newest_position_until_the_last_ends():
+async def test_shared_reports_are_one_object_at_the_newest_position_until_that_expires():
     async with swarm(*"abc", floor={}) as fleet:
         for name, x_m, ttl_s in ("c", 1, 600), ("b", 2, 600), ("a", 3, 2):
             await fleet.device(name).report_obstacle("R4", "buoy", x_m, 0, ttl_s=ttl_s, shared=True)
@@ -31,10 +33,81 @@ async def test_shared_reports_are_one_object_at_the_newest_position_until_the_la
         await asyncio.sleep(2)
         assert fleet.device("a").world.snapshot().counts == {"obstacles": 1}
         assert await places(fleet, "c") == [2]
+
+
+async def sight(fleet, name, x_m=1, ttl_s=600):
+    await fleet.device(name).report_obstacle("R4", "buoy", x_m, 0, ttl_s=ttl_s, shared=True)
+
+
+async def shown(fleet, names="abc"):
+    """Return x of the objects on each device's map, which the list of obstacles must have too."""
+    await asyncio.sleep(2)
+    worlds = [fleet.device(name).world.snapshot() for name in names]
+    on_maps = [[each.x_m for each in world.objects.values()] for world in worlds]
+    assert on_maps == [[each.event.x_m for each in world.distinct_obstacles()] for world in worlds]
+    return on_maps
+
+
+def set_clock(monkeypatch, fleet, name, ahead_s):
+    """Date the operations of a device wrongly."""
+    right, target = LocalDevice.now_ms, fleet.device(name).node
+    monkeypatch.setattr(
+        LocalDevice, "now_ms", lambda self: right(self) + ahead_s * 1000 * (self.node is target)
+    )
+
+
+@pytest.mark.parametrize("finders", ["a", "ab", "ac"])
+@pytest.mark.parametrize("again", "ab")
+async def test_any_device_removes_a_shared_obstacle_until_it_is_seen_again(finders, again):
+    async with swarm(*"abc", floor={}) as fleet:
+        for name in finders:
+            await sight(fleet, name)
         await fleet.device("b").remove_obstacle("R4")
-        assert await places(fleet, "a") == [1]
+        assert await shown(fleet) == [[]] * 3
+        for _ in range(2):
+            await fleet.device("b").remove_obstacle("R4")
+            await sight(fleet, "b", 2)
+        await sight(fleet, again, 2, ttl_s=3)
+        assert await shown(fleet) == [[2]] * 3
         await fleet.device("c").remove_obstacle("R4")
-        assert await merged(fleet, "a", "obstacles") == []
+        assert await shown(fleet) == [[]] * 3
+
+
+@pytest.mark.parametrize("ahead_s", [0, 30, -30])
+@pytest.mark.parametrize("is_sighting_later", [False, True])
+async def test_later_of_a_sighting_and_a_removal_wins_after_a_split(
+    monkeypatch, ahead_s, is_sighting_later
+):
+    async with swarm(*"abc", floor={}) as fleet:
+        set_clock(monkeypatch, fleet, "a", ahead_s)
+        fleet.cut("a")
+        steps = [sight(fleet, "a"), fleet.device("b").remove_obstacle("R4")]
+        for step in steps[:: -1 if is_sighting_later else 1]:
+            await step
+            await asyncio.sleep(3)
+        await fleet.heal()
+        assert await shown(fleet) == [[1] * is_sighting_later] * 3
+
+
+async def test_report_of_a_device_that_is_gone_stays_removed_on_one_that_joins_later():
+    async with swarm(*"ab", floor={}) as fleet:
+        await sight(fleet, "a")
+        await fleet.agreed()
+        fleet.cut("a")
+        await fleet.device("b").remove_obstacle("R4")
+        await asyncio.sleep(70)
+        await fleet.add_device({"device": "c", "floor": {}})
+        assert await shown(fleet, "bc") == [[], []]
+        assert fleet.device("c").world.obstacle_event("flock/v1/home/obstacle/a/" + id_for("R4"))
+
+
+async def test_sighting_after_a_removal_expires_on_time_although_its_device_is_gone():
+    async with swarm(*"ab", floor={}) as fleet:
+        await fleet.device("a").remove_obstacle("R4")
+        await sight(fleet, "a", ttl_s=3)
+        assert await shown(fleet, "b") == [[1]]
+        fleet.cut("a")
+        assert await shown(fleet, "b") == [[]]
 
 
 @pytest.mark.slow

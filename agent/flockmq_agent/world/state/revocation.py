@@ -74,7 +74,7 @@ class Revocation:
             if (
                 ids["device"] in devices
                 and isinstance(event, Obstacle)
-                and event.state == "present"
+                and (event.state == "present" or event.removes)
             ):
                 key, published_ns = (ids["device"], ids["id"]), entry.weight[0] - event.ttl_ms * MS
                 store.floor.set_obstacle(
