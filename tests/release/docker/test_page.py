@@ -51,7 +51,7 @@ def test_devices_and_links_are_those_of_the_demo():
 def test_map_is_that_of_the_demo(tmp_path):
     for device in fleet_plan(2000):
         text = device.toml(
-            tmp_path, tmp_path, speed=1, started_ms=0, has_page=True, in_stages=False
+            tmp_path, tmp_path, speed=1, started_ms=0, operator=tmp_path, in_stages=False
         )
         (tmp_path / "device.toml").write_text(text)
         floor, plan = load(tmp_path / "device.toml").floor, None

@@ -25,11 +25,10 @@ class ScenarioAction(Enum):
 
 
 class FaultInjection(StrEnum):
-    """The fault injections and the rollback that operators can request on a device's web page."""
+    """The fault injections that operators can request on a device's web page."""
 
     KILL = "kill"
     CUT = "cut the network"
-    ROLL_BACK = "roll back"
 
 
 class ScenarioStep(NamedTuple):

@@ -44,8 +44,5 @@ async def perform(request: FaultRequested, fleet: SwarmFleet, say: Callable[[str
                 await asyncio.sleep(CUT_S)
                 await fleet.processes.heal()
                 say("The network heals.")
-            case FaultInjection.ROLL_BACK:
-                say("An operator rolls the model back.")
-                await fleet.operate(rovers[0], "model", "rollback", fleet.models.main)
     except FlockmqError as error:
         say(f'The request "{request.drill}" has failed: {error}')

@@ -8,10 +8,11 @@ import re
 import shlex
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
 from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.swarm.layout import SITE, dials
+from flockmq_agent.core.config.device_config import UsersConfig
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.inference.local.requires_advice import Advice, advise_requires
 
@@ -62,6 +63,8 @@ class SwarmFleet(OperatedFleet):
         """The keys of `rover.toml` that the devices do not get."""
         self.advice: list[Advice] = []
         """The risks in those settings."""
+        self.needs_logins = False
+        """Whether `[users]` keeps out an agent that does not log in."""
         self.configure()
 
     def configure(self) -> None:
@@ -74,6 +77,10 @@ class SwarmFleet(OperatedFleet):
         models = self._folder.models()
         self.site, self.models = config.site, models
         self.left_out = [key for key in _LEFT_OUT if _remove(settings, key)]
+        self.needs_logins = config.users is not None and config.users.anonymous != "device"
+        if config.users is not None:  # a device would seek the file in its temporary folder
+            file = settings["users"].get("file", UsersConfig().file)
+            settings["users"]["file"] = str(self._folder.path / file)
         self.advice = advise_requires(config)
         self._copy.mkdir(exist_ok=True)
         _write_toml(self._copy / SETTINGS, settings)
@@ -117,7 +124,11 @@ class SwarmFleet(OperatedFleet):
             "state": str(self.directory / f"{rover}.{self.site}.state"),
             "broker": {"host": HOST, "port": 0},
             "amqtt": {"port": ports.amqtt},
-            "http": {"host": HOST, "port": ports.page},
+            "http": {
+                "host": HOST,
+                "port": ports.page,
+                "operator": str(identity_of(self.directory, DESK)),
+            },
             "tls": {"identity": str(identity), "host": HOST, "port": ports.tls},
             "neighbour": [
                 {"name": name, "host": HOST, "port": self._ports[name].tls}

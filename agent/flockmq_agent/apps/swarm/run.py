@@ -86,6 +86,11 @@ class _LiveSwarm:
         while True:
             if left_out := self._fleet.left_out:
                 write_line(f"On this machine, the devices run without {', '.join(left_out)}.")
+            if self._fleet.needs_logins:
+                write_line(
+                    "With [users], agent.py must log in too: give its MQTT client the username and password of a "
+                    "user with the role device."
+                )
             for advice in self._fleet.advice:
                 write_line(f"Warning: {advice.what}; {advice.do}")
             try:

@@ -300,8 +300,7 @@ class Story:
 
     def _say_about(self, request: FaultRequested, text: str) -> None:
         kills_first = (request.drill, request.subject) == (FaultInjection.KILL, FIRST)
-        topic = model_status_topic("+") if request.drill == FaultInjection.ROLL_BACK else AGENTS
-        self._say(text, LAST if kills_first else FIRST, topic)
+        self._say(text, LAST if kills_first else FIRST, AGENTS)
 
     # What the clients have received.
 

@@ -7,8 +7,9 @@
     POST /page/backlogs consumers with a backlog of messages, and those that have lost some
     POST /page/history  time series of values, with `[history]`
     POST /page/publish  publish a message, if the client may do so over MQTT
-    POST /page/rollback publish the previous version of a model; operators only, and needs an operator identity here
-    POST /page/drill    demo fault injection: kill a device, cut the network, roll a model back; operators only
+    POST /page/previous the version of a model that a rollback would go back to
+    POST /page/rollback publish that version; operators only, and needs an operator identity here
+    POST /page/drill    demo fault injection: kill a device, or cut the network; operators only
 
 Each request has a JSON object as its body, because a topic may be too long for a URL. The first three may refer to a
 remote site with `?site=north`. A failed request gets an error status and a plain-text reason.
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_agent.http.page.other_sites import SitePage
     from flockmq_agent.http.page.queries import SiteQueries
-    from flockmq_agent.http.page.rollbacks import RollbackRunner
+    from flockmq_agent.http.page.rollbacks import RollbackOutcome, RollbackRunner
     from flockmq_broker.api.node import BrokerNode
 
 QueryT = TypeVar("QueryT")
@@ -66,12 +67,18 @@ class _PublishRequest(msgspec.Struct):
     retained: bool = False
 
 
-class _RollbackRequest(msgspec.Struct):
-    """A request to roll a model back."""
+class _PreviousQuery(msgspec.Struct):
+    """A query for the version that a rollback would go back to."""
 
     model: str
     version: str
     """The current version, as the page shows it."""
+
+
+class _RollbackRequest(_PreviousQuery):
+    """A request to roll a model back."""
+
+    to: str
 
 
 class _DrillRequest(msgspec.Struct):
@@ -79,7 +86,7 @@ class _DrillRequest(msgspec.Struct):
 
     drill: str
     subject: str = ""
-    """The device or model that the fault affects."""
+    """The device that the fault affects."""
 
 
 class PageRequests:
@@ -128,6 +135,7 @@ class PageRequests:
             access=RouteAccess.PUBLISH,
             body_bytes_max=PUBLISH_BYTES_MAX,
         )
+        routes.add("POST", "/page/previous", self._show_previous)
         routes.add("POST", "/page/rollback", self._roll_back)
         routes.add("POST", "/page/drill", self._drill)
 
@@ -205,18 +213,25 @@ class PageRequests:
         self._note(client, f"published on {ask.topic[:200]}")
         return web.Response(status=204)
 
+    async def _show_previous(self, request: web.Request) -> web.Response:
+        rollbacks, ask = self._rollbacks_for(request), read_query(request, _PreviousQuery)
+        return _outcome(await rollbacks.target(ask.model, ask.version))
+
     async def _roll_back(self, request: web.Request) -> web.Response:
-        client, ask = client_of(request), read_query(request, _RollbackRequest)
+        rollbacks, ask = self._rollbacks_for(request), read_query(request, _RollbackRequest)
+        who = _described(client_of(request))
+        return _outcome(await rollbacks.run(who, ask.model, ask.version, ask.to))
+
+    def _rollbacks_for(self, request: web.Request) -> RollbackRunner:
+        """Return what rolls models back, if the sender of a request may use it."""
+        client = client_of(request)
         check_read_access(client)
         if self._rollbacks is None:
             raise web.HTTPNotFound(
                 text="this device has no operator key; use `flockmq model rollback`\n"
             )
         check_operator(client)
-        outcome = await self._rollbacks.run(_described(client), ask.model, ask.version)
-        if not outcome.succeeded:
-            raise web.HTTPConflict(text=f"{outcome.text}\n")
-        return _json(msgspec.json.encode(outcome.text))
+        return self._rollbacks
 
     async def _drill(self, request: web.Request) -> web.Response:
         client, ask = client_of(request), read_query(request, _DrillRequest)
@@ -271,6 +286,12 @@ def read_query(request: web.Request, kind: type[QueryT]) -> QueryT:
         return msgspec.json.decode(body_of(request), type=kind)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise web.HTTPBadRequest(text=f"the request is malformed: {error}\n") from None
+
+
+def _outcome(outcome: RollbackOutcome) -> web.Response:
+    if not outcome.succeeded:
+        raise web.HTTPConflict(text=f"{outcome.text}\n")
+    return _json(msgspec.json.encode(outcome.text))
 
 
 def _json(body: bytes) -> web.Response:

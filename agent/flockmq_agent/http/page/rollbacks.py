@@ -1,7 +1,8 @@
 """Rolls models back from the live page of a device that has an operator identity (`operator` in `[http]`).
 
 One rollback runs at a time, and only if the version that the page showed is still current. Otherwise a double click
-would bring the bad version back. A failure yields one line of text for the page and its journal. A rollback continues
+would go back two versions. The page first asks for the version to go back to, so that the operator sees it.
+A failure yields one line of text for the page and its journal. A rollback continues
 if the browser disconnects. If the device stops, the version is published either completely or not at all.
 """
 
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
-from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
+from flockmq_agent.inference.models.publishing.rollback import prepare_rollback, previous_version
 from flockmq_broker.api.errors import FlockmqError
 from flockmq_broker.api.runtime import cancel_and_wait
 from flockmq_broker.api.topics import is_id
@@ -61,13 +62,23 @@ class RollbackRunner:
         self._task: asyncio.Task[RollbackOutcome] | None = None
         self._is_stopped = False
 
-    async def run(self, who: str, model: str, replaces: str) -> RollbackOutcome:
-        """Publish the previous version of a model.
+    async def target(self, model: str, replaces: str) -> RollbackOutcome:
+        """Return the version that a rollback would go back to as the outcome's text, or why there is none."""
+        try:
+            await self._check(model)
+            version = await previous_version(model, self._access, self._operator.folder, replaces)
+        except (FlockmqError, OSError) as error:
+            return RollbackOutcome(succeeded=False, text=str(error))
+        return RollbackOutcome(succeeded=True, text=version)
+
+    async def run(self, who: str, model: str, replaces: str, to: str) -> RollbackOutcome:
+        """Publish an earlier version of a model.
 
         Args:
             who: The requester, for the journal.
             model: The model's name.
             replaces: The version that the page showed as current.
+            to: The version that the page showed as the target.
         """
         problem = ""
         if self._is_stopped:
@@ -76,7 +87,7 @@ class RollbackRunner:
             problem = "another rollback is running; wait until it has finished"
         if problem:
             return self._note(who, model, RollbackOutcome(succeeded=False, text=problem))
-        self._task = asyncio.create_task(self._run(who, model, replaces))
+        self._task = asyncio.create_task(self._run(who, model, replaces, to))
         return await asyncio.shield(self._task)
 
     async def stop(self, app: web.Application) -> None:
@@ -85,22 +96,32 @@ class RollbackRunner:
         self._is_stopped = True
         await cancel_and_wait(self._task)
 
-    async def _run(self, who: str, model: str, replaces: str) -> RollbackOutcome:
+    async def _run(self, who: str, model: str, replaces: str, to: str) -> RollbackOutcome:
         try:
-            outcome = RollbackOutcome(succeeded=True, text=await self._roll_back(model, replaces))
+            outcome = RollbackOutcome(
+                succeeded=True, text=await self._roll_back(model, replaces, to)
+            )
         except asyncio.CancelledError:
             outcome = RollbackOutcome(succeeded=False, text=STOPPED)
         except (FlockmqError, OSError) as error:
             outcome = RollbackOutcome(succeeded=False, text=str(error))
         return self._note(who, model, outcome)
 
-    async def _roll_back(self, model: str, replaces: str) -> str:
+    async def _check(self, model: str) -> None:
         if not is_id(model):
             raise ModelMissing(f"{model[:32]!r} is not the name of a model")
         await asyncio.to_thread(self._operator.check)
+
+    async def _roll_back(self, model: str, replaces: str, to: str) -> str:
+        await self._check(model)
         prepared = await prepare_rollback(
             model, self._access, self._operator.folder, replaces=replaces
         )
+        if (target := prepared.earlier.signed.manifest.version) != to:
+            raise ModelMissing(
+                f"the previous version of {model} is now {target} instead of {to[:64]}; check whether you still want "
+                "to roll back"
+            )
         publishing = asyncio.create_task(prepared.publish())
         try:
             _, lines = await asyncio.shield(publishing)

@@ -14,7 +14,8 @@ from tests.support.program import output_of
 
 REQUESTS = {
     "save": {"device": "a", "values": {"press": []}},
-    "rollback": {"model": "speed", "version": "2"},
+    "previous": {"model": "speed", "version": "2"},
+    "rollback": {"model": "speed", "version": "2", "to": "1"},
     "release": {"device": "a"},
 }
 

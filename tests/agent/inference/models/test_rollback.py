@@ -82,9 +82,23 @@ def test_rollback_returns_to_the_last_version_that_ran(tmp_path, monkeypatch, st
     for version, reported in (("1", "active"), ("2", state), ("3", "watched")):
         desk.publish(version, reported)
     assert desk.roll_back() == "1"
-    assert desk.roll_back() == "3"
     assert desk.roll_back("failed", version="2") == "2"
-    assert desk.roll_back() == "3"
+    assert desk.roll_back() == "1"
+
+
+@pytest.mark.slow
+def test_second_rollback_does_not_return_to_the_version_that_the_first_has_left(
+    tmp_path, monkeypatch
+):
+    desk = Desk(tmp_path, monkeypatch)
+    for version in "123":
+        desk.publish(version, "active")
+    assert desk.roll_back() == "2"
+    desk.publish("4", "active")
+    assert [desk.roll_back(), desk.roll_back()] == ["2", "1"]
+    with pytest.raises(ModelMissing, match=r"no usable version older than 1; .* --to VERSION"):
+        desk.roll_back()
+    assert desk.roll_back(version="4") == "4"
 
 
 @pytest.mark.slow
@@ -142,7 +156,7 @@ def test_only_an_earlier_version_that_ran_returns_at_once(tmp_path, monkeypatch,
 
 
 async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
-    """The version may be published already, and a second plain rollback would return to the bad one."""
+    """The version may be published already, and a second plain rollback would go back further."""
 
     class Access:
         identity = None
@@ -163,7 +177,7 @@ async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
         await prepared.publish()
     assert str(told.value) == (
         "the broker closed the connection; version 1 may have been published anyway, so repeat this with "
-        "`flockmq model rollback forecast --to 1`: without --to, it could return to the version that you replace"
+        "`flockmq model rollback forecast --to 1`: without --to, it could go back one version too far"
     )
 
 

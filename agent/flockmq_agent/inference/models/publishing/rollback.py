@@ -8,6 +8,7 @@ reason, a version that has run before returns to all devices at once, with its o
 from __future__ import annotations
 
 import asyncio
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -71,6 +72,15 @@ class _Earlier(NamedTuple):
     """The package in that folder; None if a file is missing or has changed."""
 
 
+class _Choice(NamedTuple):
+    """The version to go back to, and what is needed to sign it."""
+
+    earlier: PublishedVersion
+    current: Manifest
+    signer: Signer
+    lineage: Lineage
+
+
 class PreparedRollback(NamedTuple):
     """An earlier version that is signed and uploaded, but not published."""
 
@@ -96,7 +106,7 @@ class PreparedRollback(NamedTuple):
             name, version = signed.manifest.name, signed.manifest.version
             raise NoDevice(
                 f"{error}; version {version} may have been published anyway, so repeat this with `flockmq model "
-                f"rollback {name} --to {version}`: without --to, it could return to the version that you replace"
+                f"rollback {name} --to {version}`: without --to, it could go back one version too far"
             ) from None
         lines, uploaded = [published.describe(self.days)], self.uploaded
         if uploaded is None:
@@ -112,6 +122,13 @@ class PreparedRollback(NamedTuple):
                 "package with `flockmq model publish`"
             )
         return RollbackResult(published, lines)
+
+
+async def previous_version(name: str, access: FleetAccess, identity: Path, replaces: str) -> str:
+    """Return the version that a rollback would go back to. Arguments and errors are those of `prepare_rollback`."""
+    fleet = await fetch_retained(access, topics_of(name))
+    choice = await asyncio.to_thread(_choose, name, fleet, identity, None, replaces)
+    return choice.earlier.manifest.version
 
 
 async def prepare_rollback(
@@ -130,8 +147,8 @@ async def prepare_rollback(
         name: The model.
         access: Connects to the fleet.
         identity: The operator's identity folder.
-        version: The version to go back to; None selects the last version that ran and has other files than the current
-            one.
+        version: The version to go back to; None selects the last version that ran and is older than the current one.
+            A second rollback thus never returns to the version that the first has left.
         replaces: Precondition: this version must be current, and its predecessor must be in the identity folder. None
             accepts any.
         days: For how long devices may adopt the version.
@@ -174,6 +191,25 @@ def _sign_earlier(
     ignores_readers: bool,
 ) -> _Earlier:
     """Find the version to go back to, and sign it with a new counter."""
+    (old, folder, unused), current, signer, lineage = _choose(
+        name, fleet, identity, version, replaces
+    )
+    package = _package_of(old, folder)
+    draft = old if package is not None else msgspec.structs.replace(old, deltas=())
+    if (old.counter != current.counter and not unused) or lineage.is_going_back(old):
+        rollout = AT_ONCE
+    else:
+        rollout = msgspec.structs.replace(
+            old.rollout, ignores_readers=ignores_readers or msgspec.UNSET
+        )
+    draft = msgspec.structs.replace(draft, rollout=rollout)
+    return _Earlier(sign_version(draft, fleet, signer, days, replace_cases=True), folder, package)
+
+
+def _choose(
+    name: str, fleet: FleetSnapshot, identity: Path, version: str | None, replaces: str | None
+) -> _Choice:
+    """Find the version to go back to."""
     history = _with_states(read_published(identity, fleet.site, name), fleet, name)
     signer = Signer(identity, fleet.of_all_sites)
     lineage = Lineage(name, fleet, signer)
@@ -185,7 +221,8 @@ def _sign_earlier(
             f"version {current.version} of {name} is now current instead of {replaces}; check whether you still want "
             "to roll back"
         )
-    old, folder, unused = _find_earlier(history, current, version)
+    earlier = _find_earlier(history, current, version)
+    old = earlier.manifest
     counters = {entry.manifest.counter for entry in history}
     if replaces is not None and any(
         counter not in counters for counter in range(old.counter + 1, current.counter)
@@ -194,16 +231,7 @@ def _sign_earlier(
             f"{identity} is missing versions of {name} that were published after {old.version}, so the previous one is "
             f"unknown here; use `flockmq model rollback {name}` where they were published"
         )
-    package = _package_of(old, folder)
-    draft = old if package is not None else msgspec.structs.replace(old, deltas=())
-    if (old.counter != current.counter and not unused) or lineage.is_going_back(old):
-        rollout = AT_ONCE
-    else:
-        rollout = msgspec.structs.replace(
-            old.rollout, ignores_readers=ignores_readers or msgspec.UNSET
-        )
-    draft = msgspec.structs.replace(draft, rollout=rollout)
-    return _Earlier(sign_version(draft, fleet, signer, days, replace_cases=True), folder, package)
+    return _Choice(earlier, current, signer, lineage)
 
 
 def _with_states(
@@ -239,7 +267,10 @@ def _find_earlier(
     if version is not None:
         earlier = [entry for entry in history if entry.manifest.version == version]
     else:
-        others = [entry for entry in history if _used_files(entry.manifest) != _used_files(current)]
+        files = [_used_files(entry.manifest) for entry in history]
+        # A version is as old as its first publication, since a rollback publishes it again.
+        older = list(takewhile(lambda each: each != _used_files(current), files))
+        others = [entry for entry, each in zip(history, files, strict=True) if each in older]
         candidates = [entry for entry in others if not _is_rejected(entry, history)]
         earlier = [entry for entry in candidates if not entry.unused] or candidates
     if earlier:
@@ -249,9 +280,13 @@ def _find_earlier(
         f"{name} ({state} on devices)" if state in REJECTED else name
         for name, state in states.items()
     )
-    sought = "version with other files" if version is None else f"version {version}"
+    if version is not None:
+        raise ModelMissing(
+            f"there is no earlier version {version} of {current.name}; known versions: {versions}"
+        )
     raise ModelMissing(
-        f"there is no earlier {sought} of {current.name}; known versions: {versions}"
+        f"{current.name} has no usable version older than {current.version}; `flockmq model rollback {current.name} "
+        f"--to VERSION` takes any of the known versions: {versions}"
     )
 
 

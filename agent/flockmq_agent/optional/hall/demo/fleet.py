@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from pathlib import Path
 from typing import Final
 
+from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
 from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 from flockmq_agent.apps.demo.ports import PORT, TLS_PORT_OFFSET, amqtt_port
 from flockmq_agent.optional.hall.demo.layout import DEVICES, ROBOTS, SITE
@@ -43,6 +45,9 @@ class HallFleet(OperatedFleet):
         for name in names:
             text = device_toml(name, port)
             text = re.sub(r"(?<=\[amqtt]\nport = )\d+", str(self.amqtt_ports[name]), text)
+            if revive:  # the dashboard then rolls back, too
+                operator = json.dumps(str(identity_of(directory, DESK)), ensure_ascii=False)
+                text = text.replace("[http]\n", f"[http]\noperator = {operator}\n")
             (directory / f"{name}.toml").write_text(text)
 
     async def set_hall(self, device: str) -> None:

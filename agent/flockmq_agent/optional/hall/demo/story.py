@@ -315,9 +315,6 @@ class Story:
                         step_count = len(self._steps)
                         await self._split()
                         del self._steps[step_count:]  # a request is no step of the story
-                    case FaultInjection.ROLL_BACK:
-                        self._say("An operator rolls the model back.", MODEL_STATUSES)
-                        await self._fleet.operate(ROBOTS[0], "model", "rollback", MODEL)
             except FlockmqError as error:
                 self._say(f'The request "{request.drill}" has failed: {error}', OBJECTS)
 

@@ -73,7 +73,6 @@ class DeviceFleet:
         make_fleet(directory, SITE, self._names)
         self.drills = self._group.drills
         """Fault-injection requests that operators have made on the devices' web pages."""
-        self._version = ""
         self.first_version = "2" if in_stages else "1"
         """The initial model version. Only version 2 is cut into stages."""
         self._operator = DemoOperator(identity_of(directory, DESK), SITE)
@@ -86,7 +85,7 @@ class DeviceFleet:
                 identity,
                 speed=speed,
                 started_ms=started_ms,
-                has_page=revive,
+                operator=identity_of(directory, DESK) if revive else None,
                 in_stages=in_stages,
             )
             (directory / f"{plan.name}.toml").write_text(toml)
@@ -144,13 +143,6 @@ class DeviceFleet:
         """Publish a model version through a device, as an operator."""
         signed = self._operator.signed(MODEL, version).decode()
         await self._group.running[device].ask(PublishModel, signed=signed)
-        self._version = version
-
-    async def roll_back(self) -> None:
-        """Publish the model version that was current before."""
-        await self.publish_model(
-            next(iter(self._group.running)), "1" if self._version == "2" else "2"
-        )
 
     async def stop_sensors(self) -> None:
         """Stop the sensors of all devices."""

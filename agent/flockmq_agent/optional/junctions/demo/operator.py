@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.inference.models.publishing.history import read_published, remember
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS, ModelKey
 
@@ -26,19 +29,24 @@ class DemoOperator:
 
     def __init__(self, identity: Path, site: str) -> None:
         self._key = ModelKey(identity, wall_ms())
+        self._identity = identity
         self._site = site
         self._files = PackageFolder()
-        self._counter = 0
 
     def signed(self, name: str, version: str) -> bytes:
-        """Return the signed manifest of a version, ready to publish."""
-        self._counter += 1
+        """Return the signed manifest of a version, ready to publish, and store it for rollbacks."""
+        counter = 1
+        with suppress(ModelMissing):  # a rollback on the dashboard has a counter too
+            counter += read_published(self._identity, self._site, name)[-1].manifest.counter
+        package = self._files.package(name, version)
         now_ms = wall_ms()
         manifest = manifest_from_draft(
-            self._files.package(name, version).draft,
+            package.draft,
             site=self._site,
-            counter=self._counter,
+            counter=counter,
             made_ms=now_ms,
             expires_ms=now_ms + LIFE_DAYS * DAY_MS,
         )
-        return self._key.sign(encode_manifest(manifest))
+        data = encode_manifest(manifest)
+        remember(self._identity, manifest, data, package.folder)
+        return self._key.sign(data)

@@ -85,7 +85,7 @@ class DevicePlan:
         *,
         speed: float,
         started_ms: int,
-        has_page: bool,
+        operator: Path | None,
         in_stages: bool,
     ) -> str:
         """Return the device's device.toml.
@@ -95,7 +95,7 @@ class DevicePlan:
             identity: The identity folder.
             speed: Trace seconds per second.
             started_ms: Wall time at which the trace was at second 0.
-            has_page: Whether the device serves its web page and is on its map, as in an interactive demo.
+            operator: The identity with which the dashboard rolls back; None for a device without a dashboard and a map.
             in_stages: Whether three devices share one model.
         """
         sections: list[str] = [
@@ -124,8 +124,9 @@ class DevicePlan:
             sections.append(_table("[model]", {"name": MODEL}))
         if in_stages:
             sections += [_table(head, table) for head, table in STAGES.get(self.name, {}).items()]
-        if has_page:
-            sections.append(_table("[http]", {"host": HOST, "port": self.http_port}))
+        if operator is not None:
+            http = {"host": HOST, "port": self.http_port, "operator": str(operator)}
+            sections.append(_table("[http]", http))
             floor = floor_tables(CENTRES_M[self.name])
             sections += [_table(head, table) for head, table in floor.items()]
         return "\n".join(sections)

@@ -141,8 +141,6 @@ class DemoRun:
             match request.drill:
                 case FaultInjection.KILL:
                     self._fleet.crash(request.subject)
-                case FaultInjection.ROLL_BACK:
-                    await self._fleet.roll_back()
                 case FaultInjection.CUT:
                     async with self._fault:
                         await self._until(lambda: self._fleet.all_back)
